@@ -9,8 +9,9 @@ use std::fs;
 use prost::Message;
 use tonic_prost_build::FileDescriptorSet;
 
-/// Environment variable with the path of the descriptor set. Cargo passes it to this script because
-/// `quorate-proto` sets `links`.
+/// Environment variable with the path of the protobuf descriptor set. The build script of
+/// `quorate-proto` exports the path, and Cargo passes it on because that crate's manifest sets
+/// `links`.
 const DESCRIPTOR: &str = "DEP_QUORATE_PROTO_DESCRIPTOR";
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -17,7 +17,7 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 const ROOT: &str = "proto";
 
-/// The files that no other file imports. All other files are reached through their imports.
+/// The `.proto` files that no other file imports. The compiler finds the rest by following imports.
 const ROOT_FILES: [&str; 9] = [
     "etcdserverpb/cluster.proto",
     "etcdserverpb/replicated.proto",
@@ -123,7 +123,8 @@ fn wire_kind(field: &FieldDescriptorProto) -> &'static str {
     }
 }
 
-/// Generates the expression that merges a message-typed field.
+/// Generates the Rust expression that decodes `bytes` into `field` of `message`. The field's type
+/// must itself be a message.
 fn merge_expression(path: &str, message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
     let name = field.name().to_snake_case();
     if let Some(oneof) = field.oneof_index {

@@ -1,7 +1,8 @@
 //! Exits quietly on a broken stdout pipe, as in `quorate-bench ... | head`.
 //!
 //! `println!` panics on a broken pipe, and this module silences that panic. Unwinding is preferable
-//! to dying from SIGPIPE, because destructors kill the server processes that were started.
+//! to dying from SIGPIPE, because unwinding runs the destructors that kill any servers that this
+//! process started.
 
 use std::any::Any;
 use std::panic::{self, AssertUnwindSafe};

@@ -2,7 +2,8 @@
 
 use std::fmt::Display;
 
-/// Converts the error of a `Result` to a message that names its subject.
+/// Converts the error of a `Result` to a message that names what failed, such as a file or a
+/// server.
 pub(crate) trait Context<T> {
     /// Formats the error as `subject: error`.
     fn context(self, subject: impl Display) -> Result<T, String>;

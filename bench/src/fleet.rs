@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 use crate::error::Context as _;
 
-/// After sending a snapshot, etcd retains all Raft log entries in memory for this long, for the
-/// member that received it.
+/// After sending a snapshot, etcd keeps all Raft log entries in memory for this long, so that the
+/// member that received the snapshot can catch up.
 const ETCD_LOG_RETENTION: Duration = Duration::from_secs(31);
 
 /// A cluster member and its process.
@@ -27,20 +27,22 @@ pub(crate) struct Member {
     pub(crate) process: quorate_testkit::Member,
     pub(crate) id: u64,
     pub(crate) is_etcd: bool,
-    /// The member's network namespace, if the fleet has a virtual network.
+    /// The member's network namespace, or `None` if all members share the loopback interface.
     pub(crate) host: Option<Host>,
     /// Whether the test has deliberately stopped or partitioned this member.
     is_offline: bool,
 }
 
-/// A cluster of server processes. A member is listed once it has become a voter.
+/// A cluster of server processes. A joining member is added to `members` only once it has been
+/// promoted to a voter.
 pub(crate) struct Fleet {
     directory: PathBuf,
     members: Vec<Member>,
     network: Option<Rc<Network>>,
-    /// Publishes [`Fleet::urls`] to background tasks.
+    /// Publishes the client URLs of the online members to background tasks.
     online_urls: watch::Sender<Vec<String>>,
-    /// The number of members created so far. New names derive from it, so they are never reused.
+    /// The number of members created so far. A new member's name contains this count, so names are
+    /// never reused.
     members_created: usize,
     /// The last time that a member received, or may have received, a snapshot.
     snapshot_at: Instant,
@@ -101,7 +103,8 @@ impl Fleet {
         Ok(url)
     }
 
-    /// Records that a member has received a snapshot.
+    /// Records that a member has just received a snapshot, which starts the period that
+    /// [`Fleet::wait_for_log_retention_to_end`] waits for.
     pub(crate) fn on_snapshot(&mut self) {
         self.snapshot_at = Instant::now();
     }
@@ -119,7 +122,8 @@ impl Fleet {
     pub(crate) async fn remove(&mut self, name: &str) -> Result<(), String> {
         let mut member = self.members.remove(self.index_of(name));
         self.publish_urls();
-        // The request goes to the remaining members, so at least one must be left.
+        // Send the `MemberRemove` request to the other members. At least one of them must be
+        // online.
         api::remove(&self.urls(), member.id).await?;
         if member.process.process_id().is_some() {
             member.wait_for_exit().await?;
@@ -149,7 +153,8 @@ impl Fleet {
         self.bring_online(name).await
     }
 
-    /// Restarts a stopped member with another binary and exactly these arguments.
+    /// Restarts a stopped member with the binary of `server`. `arguments` replaces the member's
+    /// whole command line.
     pub(crate) async fn start_as(
         &mut self,
         name: &str,
@@ -200,7 +205,7 @@ impl Fleet {
             .collect()
     }
 
-    /// Returns the names of all members except one, oldest first.
+    /// Returns the names of all members except `name`, oldest member first.
     pub(crate) fn names_except(&self, name: &str) -> Vec<String> {
         self.names().into_iter().filter(|it| it != name).collect()
     }
@@ -247,7 +252,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Returns an error with the member's last log lines if any member has exited unexpectedly.
+    /// Returns an error if a member has exited unexpectedly. The error includes that member's last
+    /// lines of output.
     pub(crate) fn check_alive(&mut self) -> Result<(), String> {
         let Some((index, _)) = self.exited_member() else {
             return Ok(());
@@ -257,8 +263,8 @@ impl Fleet {
         Err(format!("{} exited unexpectedly:\n{lines}", process.name))
     }
 
-    /// Returns the index of a member that has exited unexpectedly, if any, and its exit status and
-    /// last output.
+    /// Looks for a member that has exited unexpectedly. Returns its index, and a message with its
+    /// exit status and last output.
     pub(crate) fn exited_member(&mut self) -> Option<(usize, String)> {
         let mut members = self.members.iter_mut().enumerate();
         members.find_map(|(index, Member { process, .. })| {
@@ -267,8 +273,9 @@ impl Fleet {
         })
     }
 
-    /// Like [`Fleet::exited_member`], but waits briefly. A crashing server closes its connections
-    /// before it exits.
+    /// Like [`Fleet::exited_member`], but waits up to two seconds for an exit. A crashing server
+    /// closes its connections before it exits, so a client can see the failure while the process
+    /// still runs.
     pub(crate) async fn wait_for_crash(&mut self) -> Option<(usize, String)> {
         let exit = until("a crash", async || {
             self.exited_member().ok_or_else(String::new)
@@ -324,7 +331,7 @@ impl Member {
         transitions.next_back().unwrap_or(true)
     }
 
-    /// Returns the output of all launches of this member.
+    /// Returns this member's log output, including the output from before any restarts.
     fn log(&self) -> String {
         Log::new(self.process.log().path()).text()
     }

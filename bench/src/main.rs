@@ -153,7 +153,8 @@ mod tests {
             let parent = tempfile::tempdir().unwrap();
             let file = parent.path().join("unrelated");
             std::fs::write(&file, "data").unwrap();
-            // `false` exits at once, which ends the benchmark and starts its cleanup.
+            // Use the `false` command as both server binaries. It exits at once, so the benchmark
+            // fails and cleans up. The cleanup must leave the unrelated file alone.
             let directory = parent.path().display();
             let line = format!("{subcommand} --ours false --etcd false --directory {directory}");
             let error = execute(parse(&line).unwrap()).await.unwrap_err();

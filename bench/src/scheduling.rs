@@ -18,8 +18,8 @@ pub(crate) fn pin_to_core(core: usize) -> Result<(), String> {
         .map_err(|error| format!("cannot pin a thread to CPU core {core}: {error}"))
 }
 
-/// Gives the calling thread the highest priority (nice -20), so that measured latencies do not
-/// include the client's wait for a CPU that it shares with the server.
+/// Gives the calling thread the highest priority (nice -20). Client threads call this so that the
+/// latency they measure does not include waiting for a CPU that the server is using.
 pub(crate) fn raise_priority() {
     const MIN_NICE: i32 = -20;
     if let Err(error) = setpriority_process(None, MIN_NICE) {

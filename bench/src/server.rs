@@ -15,10 +15,12 @@ use crate::error::Context as _;
 use crate::http2::Connection;
 use crate::usage;
 
-/// Flags for a benchmark's servers: an 8 GiB quota, and no log output on the measured path.
+/// Flags for a benchmark's servers: an 8 GiB quota, and a log level that keeps logging from
+/// affecting the results.
 pub(crate) const BENCHMARK_FLAGS: [&str; 2] =
     ["--quota-backend-bytes=8589934592", "--log-level=error"];
-/// The interval between readiness checks. It is short, because restart times are measured with it.
+/// The interval between readiness checks. It is short, because it limits the precision of measured
+/// restart times.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The timeout for a new member to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -72,7 +74,8 @@ impl Server {
         Self::new(&name, binary, parent, 1, flags)
     }
 
-    /// Adds a TLS listener to the first member from its next start, and returns its address.
+    /// Configures an additional TLS client listener on the first member, and returns the listener's
+    /// address. The change takes effect when the member next starts.
     pub(crate) fn add_tls(&mut self) -> Result<SocketAddr, String> {
         let directory = self.directory().join("certificate");
         let pair = self_signed::certificate(&directory, &["127.0.0.1".to_owned()], 1);
@@ -121,7 +124,8 @@ impl Server {
         Ok(())
     }
 
-    /// Returns an error with the end of the member's log if any member has exited.
+    /// Returns an error if a member has exited. The error includes that member's last lines of
+    /// output.
     pub(crate) fn check_alive(&mut self) -> Result<(), String> {
         let Some(exited) = self.cluster.exited_member() else {
             return Ok(());
@@ -135,13 +139,15 @@ impl Server {
         self.cluster.iter_mut().for_each(Member::kill);
     }
 
-    /// Pauses all members, so that they do not disturb another server's round, or resumes them.
+    /// Pauses all members with SIGSTOP if `pause` is `true`, and resumes them otherwise. A paused
+    /// server cannot disturb the measurement of another server.
     pub(crate) fn pause(&mut self, pause: bool) {
         let signal = if pause { Signal::STOP } else { Signal::CONT };
         self.cluster.iter_mut().for_each(|it| it.signal(signal));
     }
 
-    /// Configures another member without starting it. Register its peer URL with `MemberAdd` first.
+    /// Configures a member that will join this cluster, and returns it as a separate `Server`.
+    /// Register its peer URL with `MemberAdd` before starting it.
     pub(crate) fn new_joiner(&self) -> Result<Self, String> {
         let binary = &self.cluster[0].binary;
         let mut joiner = Self::new("joiner", binary, Some(self.directory()), 1, &self.flags)?;
@@ -166,7 +172,8 @@ impl Server {
         self.directory.path()
     }
 
-    /// Opens a low-overhead connection to the first member.
+    /// Connects to the first member with this crate's minimal HTTP/2 client, which uses very little
+    /// CPU.
     pub(crate) fn connect(&self) -> Result<Connection, String> {
         Connection::open(&self.address, true)
     }
@@ -187,7 +194,7 @@ impl Server {
     }
 
     /// Returns the process ID of the first member, which must have been started.
-    pub(crate) fn process(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.cluster[0]
             .process_id()
             .expect("the server was started")

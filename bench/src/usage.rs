@@ -7,8 +7,8 @@ use std::fs;
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Returns the user and system CPU time of a process, in seconds.
-pub(crate) fn cpu_seconds(process: u32) -> f64 {
-    let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
+pub(crate) fn cpu_seconds(pid: u32) -> f64 {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The process name, in parentheses, may contain any character. The numeric fields follow it.
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let user_and_system = after_name.split_whitespace().skip(11).take(2);
@@ -23,28 +23,28 @@ pub(crate) fn thread_cpu_seconds() -> f64 {
 }
 
 /// Resets the peak resident set size of a process to its current value.
-pub(crate) fn reset_peak(process: u32) {
+pub(crate) fn reset_peak(pid: u32) {
     // If the kernel lacks `clear_refs`, the peak covers the whole lifetime of the process.
-    let _ = fs::write(format!("/proc/{process}/clear_refs"), "5");
+    let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
 }
 
 /// Returns the peak resident set size of a process in bytes, or 0 if the process has exited.
-pub(crate) fn peak_bytes(process: u32) -> u64 {
-    status_bytes(process, "VmHWM:")
+pub(crate) fn peak_bytes(pid: u32) -> u64 {
+    status_bytes(pid, "VmHWM:")
 }
 
 /// Returns the resident set size of a process in bytes, including mapped files.
-pub(crate) fn resident_bytes(process: u32) -> u64 {
-    status_bytes(process, "VmRSS:")
+pub(crate) fn resident_bytes(pid: u32) -> u64 {
+    status_bytes(pid, "VmRSS:")
 }
 
 /// Returns the resident set size of a process in bytes, excluding mapped files.
-pub(crate) fn anonymous_bytes(process: u32) -> u64 {
-    status_bytes(process, "RssAnon:")
+pub(crate) fn anonymous_bytes(pid: u32) -> u64 {
+    status_bytes(pid, "RssAnon:")
 }
 
-fn status_bytes(process: u32, field: &str) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+fn status_bytes(pid: u32, field: &str) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find(|line| line.starts_with(field));
     let kilobytes = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
     kilobytes.unwrap_or(0) * 1024

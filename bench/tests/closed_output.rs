@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 
 #[test]
 fn closed_stdout_exits_with_141_and_no_message() {
-    // `hostile-attack` is used because it prints without needing a server. It connects only to this
-    // test's listener.
+    // Run the `hostile-attack` subcommand, because it prints to stdout without needing a real
+    // server. It connects only to this test's listener.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (reader, writer) = std::io::pipe().unwrap();

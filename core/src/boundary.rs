@@ -34,7 +34,7 @@ pub enum Input {
     },
     /// A request from a client or from the local server. It gets exactly one [`Output::Reply`].
     Request {
-        /// The ID that matches the reply to this request.
+        /// The ID of this request. The reply carries the same ID.
         ticket: Ticket,
         /// The requested operation.
         request: Request,
@@ -44,7 +44,7 @@ pub enum Input {
     /// The result of [`Output::ReadEntries`]: contiguous entries starting at `first`, or none if
     /// the WAL no longer has them.
     EntriesRead {
-        /// The first requested index.
+        /// The index of the first entry that was requested.
         first: Index,
         /// The entries that were read, possibly fewer than requested.
         entries: Vec<raftpb::Entry>,
@@ -99,7 +99,7 @@ pub enum Input {
 pub struct GatheredHashes {
     /// The sequence number of the [`Output::GatherHashes`] request.
     pub number: u64,
-    /// This member's own hash, if it was requested.
+    /// This member's hash, or `None` if the request was only for the peers' hashes.
     pub own: Option<Result<MemberHash, RequestError>>,
     /// One response for each peer that was queried.
     pub peers: Vec<PeerHash>,
@@ -109,15 +109,15 @@ pub struct GatheredHashes {
 /// validation in [`crate::request`].
 #[derive(Clone, Debug)]
 pub enum Request {
-    /// Proposes an encoded `InternalRaftRequest` whose header ID is the ticket. The reply is sent
-    /// once this member has applied the entry.
+    /// Proposes an encoded `InternalRaftRequest`, whose header ID must equal the request's
+    /// [`Ticket`]. The reply is sent once this member has applied the entry.
     Propose(Bytes),
     /// Starts a linearizable read. The reply, [`Response::ReadReady`], is sent once this member has
     /// applied every entry that was committed when the request arrived. The caller may then read
     /// the store.
     ReadIndex,
-    /// Renews a lease. Only the leader serves this, without a log entry, after a quorum has
-    /// confirmed its leadership.
+    /// Renews a lease. Only the leader serves renewals. It writes no Raft entry, but first has a
+    /// quorum confirm its leadership.
     LeaseRenew(LeaseId),
     /// Returns a lease's remaining TTL and optionally its keys. Only the leader serves this.
     LeaseTimeToLive {
@@ -138,16 +138,16 @@ pub enum Request {
         /// Whether write permission is required instead of read permission.
         writes: bool,
     },
-    /// Proposes a membership change; changes run one at a time. The reply, [`Response::Members`],
-    /// is sent once this member has applied it.
+    /// Proposes a membership change. Only one change runs at a time. The reply,
+    /// [`Response::Members`], is sent once this member has applied the change.
     ChangeMembers(MembersChange),
     /// Transfers leadership to a voter. `None` selects the most up-to-date voter (used at
     /// shutdown).
     TransferLeader(Option<MemberId>),
     /// Writes a checkpoint immediately and replies once it is durable (used at shutdown).
     Checkpoint,
-    /// Captures the current state for a backup, without writing to disk. Waits for any compaction
-    /// in progress.
+    /// Captures a consistent view of the applied state for a backup, without writing to disk. Waits
+    /// for any compaction in progress.
     Image,
 }
 
@@ -192,10 +192,11 @@ pub enum Output {
         /// The response or error.
         result: Result<Response, RequestError>,
     },
-    /// The store's revision or compact revision advanced. Wake the watch hubs.
+    /// The store's revision or compact revision advanced, so the driver should deliver new events
+    /// to its watch streams.
     StoreAdvanced,
-    /// Update the server's auth tokens. This must happen before any reply from the same flush is
-    /// sent.
+    /// Apply this change to the server's auth tokens. The driver must do so before it sends any
+    /// reply that the same call to `Node::flush` returned.
     Token(TokenChange),
     /// Request key-value hashes from peers through their peer ports, then report
     /// [`Input::HashesGathered`].
@@ -208,7 +209,7 @@ pub enum Output {
         /// The peers to query.
         peers: Vec<MemberId>,
     },
-    /// A corruption check produced findings that should be logged.
+    /// Log these findings of a corruption check.
     Compared(Vec<Finding>),
     /// The set of peers or their URLs changed. Connect to exactly these peers.
     Peers(Vec<Peer>),
@@ -232,8 +233,8 @@ pub struct Write {
     pub snapshot: Option<SnapshotRecord>,
     /// Entries before this index may be purged once this write is durable.
     pub purge_before: Option<Index>,
-    /// Whether [`Input::Written`] must wait for an fsync. A write of only the commit index need
-    /// not.
+    /// Whether [`Input::Written`] must wait for an fsync. A write that changes only the commit
+    /// index needs no fsync.
     pub must_sync: bool,
 }
 

@@ -23,7 +23,7 @@ pub struct Config {
     pub election_ticks: u32,
     /// Whether elections start with a pre-vote round (`--pre-vote`).
     pub pre_vote: bool,
-    /// The size limit for a client's log entry (`--max-request-bytes`).
+    /// The size limit for the Raft entry of a client request (`--max-request-bytes`).
     pub request_bytes_max: usize,
     /// The effective storage quota in bytes. A negative value disables it.
     pub quota_bytes: i64,
@@ -40,21 +40,23 @@ pub struct Config {
     pub compact_hash_check_interval: Option<Duration>,
     /// Whether the LeaseCheckpoint feature gate is on.
     pub lease_checkpoint: bool,
-    /// A checkpoint is due once the bytes logged since the last checkpoint exceed both this value
-    /// and the data size at that checkpoint.
+    /// A checkpoint is due once the Raft entries applied since the last checkpoint total at least
+    /// this many bytes, and at least the size that the store had at that checkpoint.
     pub checkpoint_bytes_min: u64,
     /// The size limit for applied entries cached in memory for lagging followers. Older entries are
     /// read from the WAL.
     pub log_bytes_in_memory_max: usize,
-    /// A soft limit on the entry bytes in one append message, which always has room for one entry.
+    /// A soft limit on the total size of the entries in one append message. A single larger entry
+    /// is still sent.
     pub append_bytes_max: u64,
     /// How long a proposal or read may wait before it times out.
     pub request_timeout: Duration,
-    /// This member's name, published when it starts.
+    /// This member's name, which it publishes to the cluster through Raft when it starts.
     pub name: String,
-    /// This member's client URLs, published when it starts.
+    /// This member's client URLs, which it publishes to the cluster through Raft when it starts.
     pub client_urls: Vec<String>,
-    /// The ID generator for the node's internal proposals.
+    /// The generator of request IDs for the proposals that the node makes itself, such as the
+    /// revocation of an expired lease.
     pub request_ids: RequestIds,
 }
 

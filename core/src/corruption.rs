@@ -1,11 +1,11 @@
 //! Corruption detection: compares the members' key-value hashes by etcd's rules.
 //!
 //! This module only compares hashes and identifies corrupt members; it never raises an alarm. The
-//! node (`node/corruption.rs`) decides when to run a check, and the server runs the initial one
+//! node (`node/corruption.rs`) schedules the periodic checks, and the server runs the initial check
 //! before the member starts.
 //!
-//! Two hashes are comparable only if they cover the same rows, which requires the same revision and
-//! the same compact revision.
+//! Two hashes are comparable only if they cover the same key-value history, which requires the same
+//! revision and the same compact revision.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -84,7 +84,8 @@ pub enum FindingKind {
     OtherHash {
         /// The check that found the mismatch.
         look: CorruptionCheck,
-        /// The expected hash: the local hash, or the majority's in a compaction check.
+        /// The expected hash. This is the local member's hash, except in a compaction check, where
+        /// it is the hash that a majority of the members reported.
         own: HashKv,
         /// The affected member's hash.
         other: HashKv,
@@ -98,7 +99,7 @@ pub enum FindingKind {
     },
     /// The peer returned no hash.
     Refused(PeerHashError),
-    /// The local member hashed the same rows twice and got different results.
+    /// The local member hashed the same key-value history twice and got different results.
     OwnHashChanged {
         /// The earlier hash.
         first: HashKv,
@@ -166,15 +167,19 @@ impl fmt::Display for FindingKind {
 
 /// Runs the initial check, which compares the local hash with the peers' hashes. The member must
 /// not start if any finding [indicates corruption](FindingKind::is_corruption).
-pub fn compare_at_start(own: HashKv, peers: &[PeerHash]) -> Vec<Finding> {
+pub fn compare_at_start(local: HashKv, peers: &[PeerHash]) -> Vec<Finding> {
     let findings = peers.iter().filter_map(|peer| {
         let look = CorruptionCheck::Start;
         let kind = match peer.answer.as_ref().map(|it| it.hash) {
-            Ok(other) if other.hash == own.hash => return None,
-            Ok(other) if other.compact_revision == own.compact_revision => {
-                FindingKind::OtherHash { look, own, other }
+            Ok(other) if other.hash == local.hash => return None,
+            Ok(other) if other.compact_revision == local.compact_revision => {
+                FindingKind::OtherHash {
+                    look,
+                    own: local,
+                    other,
+                }
             }
-            Ok(other) => FindingKind::OtherCompaction { own, other },
+            Ok(other) => FindingKind::OtherCompaction { own: local, other },
             Err(error) => FindingKind::Refused(error.clone()),
         };
         let member = peer.member;
@@ -183,21 +188,24 @@ pub fn compare_at_start(own: HashKv, peers: &[PeerHash]) -> Vec<Finding> {
     findings.collect()
 }
 
-/// The hash that the leader computed before querying its peers at the same revision.
+/// The hash that the leader computes at the start of a periodic check. It then asks its peers for
+/// their hashes at the same revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InitialHash {
     /// The leader's hash.
     pub hash: HashKv,
-    /// Whether hashes at that revision are comparable (see
-    /// [`crate::mvcc::View::is_hash_comparable_at`]). If not, only the revisions are checked.
+    /// Whether all healthy members have the same hash at the hashed revision (see
+    /// [`crate::mvcc::View::is_hash_comparable_at`]). If `false`, the check ignores the hashes and
+    /// only verifies that no peer's revision or compact revision is ahead of the leader's.
     pub is_telling: bool,
 }
 
 /// Runs the leader's periodic check of all data.
 ///
-/// `first` was computed before the peers were queried at its revision. `second` was computed
-/// afterward, following a linearizable read, so no healthy follower can be ahead of it. The caller
-/// should raise an alarm for the first finding that indicates corruption.
+/// `first` and `second` are both hashes of the leader's store. `first` was computed before the
+/// peers were asked for their hashes at its revision. `second` was computed afterward, following a
+/// linearizable read, so no healthy follower can be ahead of its revision. The caller should raise
+/// an alarm for the first finding that indicates corruption.
 pub fn compare_with_leader(
     leader: MemberId,
     first: InitialHash,
@@ -247,7 +255,8 @@ pub fn compare_with_leader(
 pub enum CompactionAgreement {
     /// Every member has a hash for this compaction, and all are equal.
     All,
-    /// The available hashes are equal, but some are missing. Check an earlier compaction next.
+    /// The available hashes are equal, but some members returned no comparable hash. The caller
+    /// should check an earlier compaction next.
     Incomplete,
     /// The hashes differ. The caller should raise an alarm for each finding's member.
     Broken(Vec<Finding>),
@@ -371,10 +380,18 @@ mod tests {
         let elsewhere = peer(3, 10, hash(2, 10, 3));
         assert!(
             check(later, &[elsewhere]).is_empty(),
-            "the hashes cover different rows"
+            "hashes with different compact revisions are not compared"
         );
-        assert_eq!(check(later, &[peer(3, 13, hash(1, 10, 4))]), [3], "ahead");
-        assert_eq!(check(later, &[peer(3, 12, hash(5, 10, 6))]), [3], "ahead");
+        assert_eq!(
+            check(later, &[peer(3, 13, hash(1, 10, 4))]),
+            [3],
+            "the peer's revision is ahead of the leader's"
+        );
+        assert_eq!(
+            check(later, &[peer(3, 12, hash(5, 10, 6))]),
+            [3],
+            "the peer has compacted further than the leader"
+        );
         let again = MemberHash {
             hash: hash(2, 10, 4),
             newest: Revision(10),
@@ -399,8 +416,16 @@ mod tests {
             check(peer(2, 10, hash(3, 10, 4))).is_empty(),
             "hashes are not compared"
         );
-        assert_eq!(check(peer(3, 11, hash(1, 10, 4))), [3], "ahead");
-        assert_eq!(check(peer(3, 10, hash(1, 10, 5))), [3], "compacted further");
+        assert_eq!(
+            check(peer(3, 11, hash(1, 10, 4))),
+            [3],
+            "the peer's revision is ahead of the leader's"
+        );
+        assert_eq!(
+            check(peer(3, 10, hash(1, 10, 5))),
+            [3],
+            "the peer has compacted further than the leader"
+        );
     }
 
     #[test]
@@ -419,7 +444,7 @@ mod tests {
         assert_eq!(
             check(&[equal, peer(3, 12, hash(7, 10, 5))]),
             CompactionAgreement::Incomplete,
-            "a hash of different rows counts as missing"
+            "a hash with a different compact revision counts as missing"
         );
     }
 
@@ -433,7 +458,11 @@ mod tests {
         let other = hash(2, 10, 4);
         assert_eq!(wrong(&[peer(2, 12, own), peer(3, 12, other)]), [3]);
         assert_eq!(wrong(&[peer(2, 12, other), peer(3, 12, other)]), [1]);
-        assert_eq!(wrong(&[peer(2, 12, other)]), [0], "one against one");
+        assert_eq!(
+            wrong(&[peer(2, 12, other)]),
+            [0],
+            "two members that disagree have no majority"
+        );
         let unreachable = failed_peer(3, PeerHashError::NoAnswer("down".into()));
         assert_eq!(
             wrong(&[peer(2, 12, other), unreachable]),

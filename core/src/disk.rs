@@ -48,9 +48,11 @@ pub trait Disk {
     /// Makes the entries of `directory` durable.
     fn sync_directory(&mut self, directory: &str) -> Result<(), DiskError>;
 
-    /// Called when the WAL cannot continue because the disk is full, with the number of earlier
-    /// calls for the same file. Returns whether to retry. A disk that is shared with other threads
-    /// pauses first, so that a checkpoint in progress can finish, or fail and free its space.
+    /// Called when the WAL cannot continue because the disk is full. Returns whether the WAL should
+    /// retry. `_retries` is the number of earlier calls for the same file.
+    ///
+    /// An implementation whose disk is shared with other threads sleeps before it returns, so that
+    /// a checkpoint in progress can finish, or fail and free its space.
     fn wait_for_space(&mut self, _retries: u32) -> bool {
         false
     }
@@ -70,7 +72,8 @@ pub(crate) fn remove_on_error<D: Disk, T, E>(
     path: &str,
     write: impl FnOnce(&mut D) -> Result<T, E>,
 ) -> Result<T, E> {
-    // Report the original error. If the removal also fails, the next startup retries it.
+    // If the removal also fails, ignore that and return the error from `write`. The next startup
+    // deletes the file.
     write(disk).inspect_err(|_| drop(disk.remove(path)))
 }
 
@@ -94,7 +97,8 @@ pub trait DiskFile {
     /// be visible in the returned bytes.
     fn read(&self) -> Result<Bytes, DiskError>;
 
-    /// Returns the whole file for one sequential scan, during which its memory can be released.
+    /// Returns the whole file for one sequential scan. Unlike [`Self::read`], it lets the caller
+    /// release the memory of the pages that it has scanned.
     fn content(&self) -> Result<Content, DiskError>;
 
     /// Writes `bytes` at `offset`, extending the file if necessary.
@@ -138,7 +142,8 @@ impl Content {
         Self { prefetch, ..self }
     }
 
-    /// Hints that `part` is about to be read, without read-ahead.
+    /// Hints to the kernel that `part`, a slice of this file, is about to be read. The surrounding
+    /// pages are not read ahead.
     pub fn prefetch(&self, part: &[u8]) {
         if let Some(prefetch) = &self.prefetch {
             prefetch(part);

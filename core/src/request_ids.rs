@@ -1,13 +1,13 @@
 //! Request ID generation in etcd's format, without reusing IDs across restarts.
 //!
 //! An applied entry is matched to its waiting request by ID, so reusing the ID of a request that is
-//! still in flight would deliver the wrong response. etcd relies on the wall clock to prevent that.
-//! However, the clock may be set back, may start at the same time on every boot, and falls behind
-//! the counter above 256 requests per millisecond.
+//! still in flight would deliver the wrong response. etcd prevents reuse by starting its IDs at the
+//! wall clock time. However, the clock may be set back or may start at the same time on every boot,
+//! and above 256 requests per millisecond the IDs run ahead of the clock.
 //!
-//! IDs therefore start above those in the member's own log, plus a margin for proposals that were
-//! in flight to the leader, plus a random jitter of about a minute at most for IDs that the log
-//! does not show.
+//! Quorate therefore starts above the member's IDs in its own Raft log. It adds a margin for
+//! proposals that were in flight to the leader, and a random offset of up to about a minute for
+//! used IDs that the log does not show.
 //!
 //! ```text
 //!   63        48 47                            8 7         0
@@ -28,9 +28,9 @@ const COUNT_BITS: u32 = 8;
 const TIME_BITS: u32 = 40;
 const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 
-/// The margin to skip after the last ID in the member's log, in timestamp milliseconds. It covers
-/// proposals that were in flight to the leader before the restart. At 256,000 requests per second,
-/// a member takes a minute to use this many IDs.
+/// How far after the last ID in its Raft log a restarted member starts, in units of the ID's
+/// timestamp field. The gap skips the IDs of proposals that were still in flight to the leader. At
+/// 256,000 requests per second, a member takes a minute to use this many IDs.
 const IN_FLIGHT_MS: u64 = 60_000;
 
 /// The exclusive upper bound of the random offset added to the start time, so that restarts with
@@ -38,8 +38,8 @@ const IN_FLIGHT_MS: u64 = 60_000;
 const JITTER_MS: u64 = 1 << 16;
 
 /// A generator of request IDs in etcd's format: 16 bits of member ID, 40 bits of start time, and an
-/// 8-bit counter that overflows into the time by design. Generators on the same member interleave
-/// their IDs by striding.
+/// 8-bit counter that overflows into the time by design. If a member has `n` generators, each takes
+/// every `n`th ID, so they never collide.
 #[derive(Clone, Debug)]
 pub struct RequestIds {
     prefix: u64,
@@ -48,10 +48,13 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
-    /// Creates generator `slot` of `slots` for a member whose IDs start at the timestamp
-    /// `begin_ms`.
+    /// Creates one of a member's `slots` generators. `slot` is its zero-based number, and
+    /// `begin_ms` is the timestamp at which the member's IDs start.
     pub fn new(member: MemberId, begin_ms: u64, slot: u64, slots: u64) -> Self {
-        assert!(slot < slots, "slot {slot} of {slots}");
+        assert!(
+            slot < slots,
+            "generator number {slot} must be below the generator count {slots}"
+        );
         let suffix = (begin_ms & TIME_MASK) << COUNT_BITS;
         Self {
             prefix: (member.0 & 0xffff) << (TIME_BITS + COUNT_BITS),
@@ -71,13 +74,14 @@ impl RequestIds {
 /// Returns the timestamp at which a starting member's IDs begin: the wall clock time or, if later,
 /// a time past every ID that its previous run can have used, plus jitter.
 pub(crate) fn begin_ms(member: MemberId, unix_ms: u64, entropy: u64, entries: &[Entry]) -> u64 {
-    let own = entries
+    let own_ids = entries
         .iter()
         .filter_map(id_of)
         .filter(|id| id >> (TIME_BITS + COUNT_BITS) == member.0 & 0xffff);
-    let begin_ms = own.fold(unix_ms, |begin_ms, id| {
+    let begin_ms = own_ids.fold(unix_ms, |begin_ms, id| {
         let free_ms = (id >> COUNT_BITS) + 1 + IN_FLIGHT_MS;
-        // The timestamp wraps every 35 years, so less than half that range ahead counts as later.
+        // The 40-bit timestamp wraps every 35 years, so compare with wraparound: `free_ms` counts
+        // as later if it is less than half of that range ahead.
         let ahead_ms = free_ms.wrapping_sub(begin_ms) & TIME_MASK;
         let is_later = ahead_ms < 1 << (TIME_BITS - 1);
         begin_ms + if is_later { ahead_ms } else { 0 }
@@ -155,8 +159,8 @@ mod tests {
     fn ids_are_never_reused_after_clock_changes() {
         let mut used = std::collections::BTreeSet::new();
         let mut log = Vec::new();
-        // The clock moves forward, back by a day, repeats a reading, and reaches the 40-bit
-        // wraparound.
+        // Each time is the wall clock at one restart. The clock moves forward, goes back by a day,
+        // repeats a reading, and finally reaches the wraparound of the 40-bit timestamp.
         let hours = [0, 30, 6, 6, 6, 0];
         let times = hours.map(|hour| NOW_MS + hour * 3_600_000);
         for unix_ms in times.into_iter().chain([2 * TIME_MASK, 0, 2 * TIME_MASK]) {

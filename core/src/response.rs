@@ -38,8 +38,8 @@ pub enum Response {
     RoleList(pb::AuthRoleListResponse),
     /// The user has the requested access to the leases.
     Permitted,
-    /// A proposal without a result was applied (cluster version, member attributes, lease
-    /// checkpoint).
+    /// A proposal that has no result was applied, such as an update of the cluster version, of
+    /// member attributes or of a lease checkpoint.
     Done,
     /// ReadIndex completed, so a read of the store is linearizable.
     ReadReady,
@@ -58,6 +58,7 @@ pub enum Response {
     LeaderTransferred(MemberId),
     /// The checkpoint is durable at this applied index.
     Checkpointed(Index),
-    /// A pinned view of the state, for a backup. Compaction is delayed while it is held.
+    /// A consistent view of the applied state, for a backup. Compaction is delayed while the view
+    /// is held.
     Image(SharedJob),
 }

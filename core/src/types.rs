@@ -32,8 +32,8 @@ pub struct LeaseId(pub i64);
 /// The ID that matches a reply to its request. The driver never reuses the ticket of a pending
 /// request.
 ///
-/// A proposal's ticket is the ID in its `RequestHeader`, which lets an applied entry find its
-/// caller.
+/// A proposal's ticket is the ID in its `RequestHeader`, so the node can find the waiting request
+/// when it applies the entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 

@@ -105,7 +105,7 @@ fn the_manual_stays_short() {
     assert!(total <= MAX_WORDS_IN_MANUAL, "the manual has {total} words");
 }
 
-/// Code blocks are exempt, because they show real output.
+/// Code blocks are exempt from the line width limit, because they show real output.
 #[test]
 fn prose_is_wrapped() {
     for page in all_pages() {
@@ -130,8 +130,9 @@ fn assert_exists(test: &str) {
     assert!(attribute.ends_with(']'), "{test} has no test attribute");
 }
 
-/// In `etcd-bugs.md`, each bug is a list item. Each of its tests follows on an indented line, in
-/// backticks, as `path::function` or as the path of a scenario.
+/// Checks that every bug in `etcd-bugs.md` names at least one test that exists. On that page, each
+/// bug is a list item, followed by one indented line per test. The line holds, in backticks, either
+/// `path::function` or the path of a simulator scenario file.
 #[test]
 fn every_listed_etcd_bug_has_a_regression_test() {
     let page = read("docs/internals/etcd-bugs.md");

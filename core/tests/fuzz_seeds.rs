@@ -10,7 +10,7 @@ fn replay(name: &str, target: fn(&[u8])) {
     let mut replayed = 0;
     for file in std::fs::read_dir(&directory).unwrap() {
         let path = file.unwrap().path();
-        println!("{}", path.display()); // Identifies the input after a failure.
+        println!("{}", path.display()); // Shows which input caused a panic.
         target(&std::fs::read(path).unwrap());
         replayed += 1;
     }

@@ -202,7 +202,8 @@ impl ImportGraph {
         }
     }
 
-    /// Scans the module whose name is `tokens[0]`, and returns the number of tokens consumed.
+    /// Scans the module declared by a `mod` item, whether its body is inline or in another file.
+    /// `tokens` starts at the module's name. Returns the number of tokens consumed.
     fn enter(
         &mut self,
         tokens: &[TokenTree],
@@ -268,8 +269,10 @@ impl ImportGraph {
             None => self.reexports.get(name).map_or(ROOT, String::as_str),
         };
         let user = scope.module.first().map_or(ROOT, String::as_str);
-        // Modules re-export their aliases from `compat`, but no code uses them. Failpoints call
-        // into `museum`, whose bugs act on the caller's types, but are absent from normal builds.
+        // Imports of two modules do not count as dependencies. `compat` holds aliases for old
+        // public names, which other modules re-export but never use. `museum` holds the bugs that
+        // the simulator can inject. They act on the types of the modules that call them, but are
+        // absent from normal builds.
         if used != user && !["compat", "museum"].contains(&used) {
             self.edges
                 .entry((user.to_owned(), used.to_owned()))

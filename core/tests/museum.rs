@@ -34,8 +34,8 @@ fn no_shipped_binary_enables_bug_injection() {
     assert!(features_of_core(&with_feature).contains("museum"));
 }
 
-/// Without the feature, each injection check is a constant, so the compiler removes the buggy
-/// branch.
+/// Without the `museum` feature, `planted` (which reports whether a bug is injected) is a constant
+/// `false`, so the compiler removes the code of the injected bugs.
 #[cfg(not(feature = "museum"))]
 #[test]
 fn bug_injection_is_compiled_out_without_the_feature() {

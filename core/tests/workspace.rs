@@ -10,14 +10,14 @@ fn root() -> PathBuf {
         .to_path_buf()
 }
 
-/// Enforces the crate layering: `server -> proxy -> net -> core -> proto`, `sim -> core`,
-/// `ctl -> net` and `bench -> net`. A crate may use a lower layer directly, and all command-line
-/// tools use `lib/etcd-cli`.
+/// Enforces the crate layering, where `a -> b` means that `a` may depend on `b`:
+/// `server -> proxy -> net -> core -> proto`, `sim -> core`, `ctl -> net` and `bench -> net`. A
+/// crate may skip layers, and all command-line tools use `lib/etcd-cli`.
 ///
-/// The simulator's socket-based clients (`quorate-sim-clients`) build on `sim`. The simulated
-/// servers (`sim/shell`) and the real-process runner (`sim/real`, also used by `bench`) build on
-/// those clients. Only `sim/shell` and `quorateutl` depend on the server; `quorateutl` reuses its
-/// disk and configuration code.
+/// `quorate-sim-clients` holds the simulator's socket-based clients and depends on `sim`. Two
+/// crates depend on those clients: `sim/shell`, which simulates whole servers, and `sim/real`,
+/// which runs real server processes and is also used by `bench`. Only `sim/shell` and `quorateutl`
+/// depend on the server; `quorateutl` reuses the server's disk and configuration code.
 #[test]
 fn dependencies_point_down() {
     // Each crate, without the prefix `quorate-`, and the crates that it may depend on.
@@ -56,7 +56,8 @@ fn dependencies_point_down() {
     }
 }
 
-/// Each top-level directory is one layer, so their imports form no cycle, even in tests.
+/// Each top-level directory of the repository is one layer. Dependencies between crates in
+/// different directories, including dev-dependencies, must not form a cycle of directories.
 #[test]
 fn top_level_directories_do_not_import_each_other() {
     let top_level = |path: &Path| {
@@ -71,7 +72,8 @@ fn top_level_directories_do_not_import_each_other() {
     }
     imports.retain(|(from, to)| from != to);
     assert!(imports.contains(&("server".into(), "testkit".into())));
-    // Peel off the lowest layer until nothing is left. Imports that remain lead into a cycle.
+    // Repeatedly remove the imports of directories that import nothing themselves. If a round
+    // removes none, the remaining imports contain a cycle.
     while !imports.is_empty() {
         let importers: BTreeSet<_> = imports.iter().map(|(from, _)| from.clone()).collect();
         let before = imports.len();
@@ -240,7 +242,8 @@ fn published_crates_contain_their_included_files() {
     assert!(checked > 5, "only {checked} files are included");
 }
 
-/// Each crate has its own copy, because a packaged crate contains only its own directory.
+/// The web console (in `ctl`) and the simulator's HTML report each have a copy of the stylesheet,
+/// because a packaged crate contains only its own directory.
 #[test]
 fn the_console_and_the_html_report_have_the_same_stylesheet() {
     let read = |path: &str| std::fs::read_to_string(root().join(path)).unwrap();

@@ -25,7 +25,8 @@ struct Arguments {
     command: Command,
 }
 
-/// Returns clap's definition of all commands and flags, before the cobra adjustments.
+/// Returns clap's definition of all commands and flags, before [`as_cobra`] adapts it to etcdctl's
+/// parsing rules.
 fn command_definition() -> clap::Command {
     Arguments::command()
 }
@@ -48,13 +49,14 @@ pub(crate) fn run(arguments: Vec<OsString>) -> Result<(), Failure> {
         .enable_all()
         .build()?;
     let result = runtime.block_on(command.run(&context, command_definition));
-    // A thread may still be blocked reading stdin, so do not wait for it.
+    // The command has finished. Exit without waiting for background threads, because one may still
+    // be blocked reading stdin.
     runtime.shutdown_background();
     result
 }
 
 /// Prints help if it was requested or the subcommand is missing. Otherwise returns a usage error
-/// worded like cobra's.
+/// with the wording of cobra, etcdctl's argument parser.
 fn handle_parse_error(
     root: &mut clap::Command,
     arguments: &[OsString],

@@ -35,7 +35,7 @@ const SIGPIPE_EXIT_CODE: u8 = 128 + 13;
 pub(crate) struct Failure {
     /// The process exit code: an [`Exit`] value, or the exit code of a child process.
     code: u8,
-    /// Newline-terminated text for stderr. Empty if there is nothing more to report.
+    /// Newline-terminated text for stderr. Empty if the command exits without printing an error.
     stderr: String,
 }
 
@@ -84,7 +84,7 @@ impl Failure {
         Self::raw(Exit::General, String::new())
     }
 
-    /// Fails without a message if `has_failed` is set.
+    /// Returns a failure that prints no message if `has_failed` is true, and `Ok` otherwise.
     pub(crate) fn silent_if(has_failed: bool) -> Result<(), Self> {
         if has_failed {
             Err(Self::silent())
@@ -121,11 +121,11 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// Formats a client error as etcd's Go client does: an `etcdserver:` error is just its message, and
-/// any other gRPC status includes its code.
+/// Formats a client error as etcd's Go client does. A gRPC status whose message starts with
+/// `etcdserver:` is shown as just that message, and any other status also shows its code.
 ///
-/// etcdctl reports a connection failure as "context deadline exceeded". This function does the
-/// same, and logs the real cause to stderr.
+/// etcdctl reports a connection failure as "context deadline exceeded". This function returns the
+/// same text, and logs the real cause to stderr.
 pub(crate) fn describe_error(error: &ClientError) -> String {
     match error {
         ClientError::Connect(reason) => {

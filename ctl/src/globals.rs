@@ -235,7 +235,8 @@ impl GlobalFlags {
             ..TlsInfo::default()
         };
         Security::tls(&info).map_err(|error| match error {
-            // Omit the file name, to match Go's error message.
+            // The file's contents are invalid. Report only the reason, without the file name, as
+            // etcdctl does.
             TlsError::Content { words: message, .. } => Failure::arguments(message),
             other => Failure::arguments(other),
         })
@@ -285,8 +286,9 @@ impl GlobalFlags {
         Ok(endpoints)
     }
 
-    /// Returns the name that server certificates must match: the `--discovery-srv` domain, or an
-    /// empty string (no override) with `--insecure-discovery`.
+    /// Returns the name that server certificates must match, which is the `--discovery-srv` domain.
+    /// With `--insecure-discovery` it returns an empty string, so each certificate is checked
+    /// against its endpoint's host name.
     fn server_name(&self) -> &str {
         if self.insecure_discovery {
             ""
@@ -351,8 +353,9 @@ impl Context {
         }
     }
 
-    /// Returns the TLS and user flags from this command line, so that a suggested command can
-    /// connect to the same servers. The password is omitted.
+    /// Returns the TLS and user flags from this command line, without the password.
+    /// `check migration` adds them to the commands that it suggests, so that those can connect to
+    /// the same servers.
     pub(crate) fn connection_flags(&self) -> Vec<String> {
         let needed = ["cacert", "cert", "key", "insecure-skip-tls-verify", "user"];
         let given = needed
@@ -388,8 +391,9 @@ impl Context {
         self.open_with(timeout, &[]).await
     }
 
-    /// Like [`Context::open`], but does not warn that `known_variables` are unrecognized
-    /// environment variables.
+    /// Like [`Context::open`], for a command that reads its own `ETCDCTL_*` environment variables.
+    /// The names in `known_variables` do not trigger the "unrecognized environment variable"
+    /// warning.
     pub(crate) async fn open_with(
         &self,
         timeout: CallTimeout,
@@ -420,25 +424,28 @@ impl Context {
 
     /// Creates a client for a second cluster, reusing the global dial timeout, keepalive settings
     /// and message size limits.
-    pub(crate) async fn open_destination(&self, other: Destination) -> Result<Client, Failure> {
+    pub(crate) async fn open_destination(
+        &self,
+        destination: Destination,
+    ) -> Result<Client, Failure> {
         let mut flags = self.flags.clone();
         self.apply_environment(&mut flags, &[])?;
-        let [cert, key, cacert] = other
+        let [cert, key, cacert] = destination
             .files
             .map(|file| Some(file).filter(|file| !file.is_empty()));
         let flags = GlobalFlags {
             cert,
             key,
             cacert,
-            insecure_transport: other.insecure_transport,
+            insecure_transport: destination.insecure_transport,
             insecure_skip_tls_verify: false,
             discovery_srv: String::new(),
             auth_jwt_token: String::new(),
-            user: other.user,
-            password: other.password,
+            user: destination.user,
+            password: destination.password,
             ..flags
         };
-        let config = config(&flags, &[other.endpoint], CallTimeout::Unlimited)?;
+        let config = config(&flags, &[destination.endpoint], CallTimeout::Unlimited)?;
         connect(config).await
     }
 
@@ -460,7 +467,8 @@ impl Context {
             }
             let value = value.to_string_lossy();
             if !value.is_empty() {
-                // Like etcdctl, keep the default if the value is invalid.
+                // Like etcdctl, keep the flag's default if the environment variable has an invalid
+                // value.
                 let _ = flags.set(name, &value);
             }
         }

@@ -1,11 +1,9 @@
 //! quoratectl: a command-line client with the same arguments, output and exit codes as etcdctl
 //! 3.7.4.
 //!
-//! ```text
-//!   arguments ─► cli ─► commands/* ─► Session (globals) ─► net::client ─► a server
-//!                          │
-//!                          └─► output: simple, fields, json, table, protobuf
-//! ```
+//! `cli` parses the arguments and runs one of the `commands`. The command opens a
+//! `globals::Session`, sends its requests through the session's `quorate_net` client, and passes
+//! the responses to `output`, which prints them in the format chosen by `--write-out`.
 //!
 //! This crate builds requests and formats responses; the client library manages connections. An
 //! unsupported etcdctl feature is rejected with an error, never silently ignored.

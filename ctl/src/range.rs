@@ -70,10 +70,12 @@ pub(crate) fn prefix_request(prefix: &[u8]) -> pb::RangeRequest {
     }
 }
 
-/// Advances a paginated `request` to the keys after `page`, at the same revision.
+/// Updates a paginated `request` so that it reads the keys after `page`, the previous response, at
+/// the revision at which `page` was read.
 pub(crate) fn continue_after(page: &pb::RangeResponse, request: &mut pb::RangeRequest) {
-    // The header holds the store's current revision, which is the one that was read only if the
-    // request named none.
+    // A request without a revision read the latest one, which the header reports, so pin that
+    // revision. An explicit revision is kept, because the header reports the store's current
+    // revision and not the one that was read.
     if request.revision <= 0 {
         request.revision = page.header.map_or(0, |header| header.revision);
     }

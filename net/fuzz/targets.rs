@@ -10,12 +10,11 @@ use quorate_proto::raftpb::{Message, MessageType};
 /// The messages decoded from a stream, and whether decoding finished without an error.
 type Decoded = (Vec<Message>, bool);
 
-/// Fuzzes the decoder of peer streams.
+/// Fuzzes the decoder of the streams that carry Raft messages between members.
 ///
-/// ```text
-/// input = flags, then the stream
-/// flags   bit 0: 1 for the msgapp stream, 0 for the message stream;  bits 1-7: chunk size - 1
-/// ```
+/// The first byte of `input` configures the run, and the rest is decoded as a stream. Bit 0 of that
+/// byte selects the format: 1 for the msgapp stream, 0 for the message stream. Bits 1-7, plus one,
+/// give the size of the chunks that are fed to the decoder.
 ///
 /// Checks that the result does not depend on how the input is split into chunks, and that decoded
 /// messages survive an encode and decode round trip.
@@ -47,8 +46,8 @@ pub(crate) fn peer_frames(input: &[u8]) {
 fn decode(stream: Stream, bytes: &[u8], chunk_bytes: usize) -> Decoded {
     let mut decoder = Decoder::new(stream, MemberId(1), MemberId(2));
     let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
-    for chunk_bytes in bytes.chunks(chunk_bytes.max(1)) {
-        buffer.extend_from_slice(chunk_bytes);
+    for chunk in bytes.chunks(chunk_bytes.max(1)) {
+        buffer.extend_from_slice(chunk);
         if decoder.decode(&mut buffer, &mut messages).is_err() {
             return (messages, false);
         }

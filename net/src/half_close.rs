@@ -1,8 +1,10 @@
-//! Serves HTTP/1 probes that shut down their write side after the request, as `nc -N` does.
+//! Serves HTTP/1 health checks whose client shuts down its write side after sending the request, as
+//! `nc -N` does.
 //!
-//! hyper cancels a request when it reads EOF. Its `half_close` option stops it from reading at all,
-//! so an abandoned watch would leak and an abandoned lock request would still take the lock.
-//! Instead, EOF is held back only until the response to a `GET` or `HEAD` request is flushed.
+//! hyper cancels a request when it reads EOF. Its `half_close` option avoids that by not reading
+//! during a request, but then no disconnect is noticed: an abandoned watch would leak, and an
+//! abandoned lock request would still take the lock. So this module hides EOF from hyper only until
+//! the response to a `GET` or `HEAD` request is flushed.
 
 use std::io;
 use std::sync::Arc;
@@ -15,11 +17,12 @@ use hyper::body::Body;
 
 use crate::intercept::{Intercepted, Interceptor};
 
-/// The CPU profiling endpoint. It runs for as long as the client requests, so it must be canceled
-/// when the client disconnects.
+/// Path of the CPU profiling endpoint. The client chooses how long a profile runs, so EOF must
+/// cancel this request even though it is a `GET`.
 const CPU_PROFILE: &str = "/debug/pprof/profile";
 
-/// Links one connection's stream to its request handler. Clones share the state.
+/// Lets a request handler delay the EOF of its connection, so that hyper does not cancel the
+/// request. There is one per connection, and clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct HalfClose(Arc<State>);
 
@@ -32,7 +35,7 @@ struct State {
     reader: AtomicWaker,
 }
 
-/// Holds back EOF until it is dropped and the stream is flushed.
+/// Hides a connection's EOF from hyper until this guard is dropped and the response is flushed.
 #[derive(Debug)]
 pub struct EofGuard(Arc<State>);
 
@@ -45,8 +48,9 @@ impl HalfClose {
         Intercepted::new(stream, self.clone())
     }
 
-    /// Returns a guard if `request` is served despite EOF. Call this before the handler's future is
-    /// first polled, and keep the guard until the response is ready.
+    /// Returns a guard that delays EOF if `request` should be served even after the client has shut
+    /// down its write side. Call this before the handler's future is first polled, and keep the
+    /// guard until the response is ready.
     pub fn guard(&self, request: &Request<impl Body>) -> Option<EofGuard> {
         let is_probe = matches!(*request.method(), Method::GET | Method::HEAD)
             && request.body().is_end_stream()
@@ -70,7 +74,8 @@ impl Interceptor for HalfClose {
     fn on_read(&mut self, context: &Context<'_>, read: Result<usize, &io::Error>) -> Poll<()> {
         let is_eof = match read {
             Ok(bytes) => bytes == 0,
-            // A TLS peer closed the connection without sending close_notify.
+            // rustls returns this error if the client closes the connection without sending
+            // `close_notify`.
             Err(error) => error.kind() == io::ErrorKind::UnexpectedEof,
         };
         let state = &self.0;
@@ -105,7 +110,8 @@ mod tests {
 
     const BODY_BYTES: usize = 100_000;
 
-    /// Sends `request` and EOF to a handler that is not ready at once. Returns the response.
+    /// Sends `request` and then EOF to a server whose handler yields once before it responds.
+    /// Returns everything that the server writes.
     async fn exchange(request: &str) -> String {
         let (mut client, server) = tokio::io::duplex(1024);
         client.write_all(request.as_bytes()).await.unwrap();

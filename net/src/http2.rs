@@ -17,28 +17,31 @@ pub const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 
 /// Flow control window shared by all streams of a connection.
 ///
-/// The `h2` crate also limits the overhead of unread messages to half of this window, counting each
-/// as 256 bytes. The smallest gRPC message has 5 bytes, so a stream full of them counts as about 50
-/// times its window. That fits in the limit, so a client can queue any number of lease renewals
-/// while the member waits for its leader.
+/// The window is this large because the `h2` crate also derives a second limit from it: each unread
+/// message counts as 256 bytes of overhead, and the total may not exceed half of the window. The
+/// smallest gRPC message has 5 bytes, so a stream window (1 MiB) full of them counts as about 50
+/// MiB. That is below the 64 MiB limit, so a client can queue any number of lease renewals while
+/// the member waits for its leader.
 pub const CONNECTION_WINDOW_BYTES: u32 = 128 * 1024 * 1024;
 
-/// Maximum number of calls that a client has canceled before the server accepted them.
+/// Maximum number of calls on one connection that the client has canceled before the server
+/// accepted them.
 ///
 /// Such calls accumulate when a client times out while the member is stalled. Each costs as much as
-/// an open call, and time slicing bounds their effect on other connections.
+/// an open call. The server gives each connection a limited time slice, which bounds the effect on
+/// other connections.
 pub const CANCELLED_CALLS_MAX: usize = 16_384;
 
-/// Maximum number of stream errors over the lifetime of a connection: frames that are invalid for
-/// their stream, and calls beyond the concurrency limit.
+/// Maximum number of HTTP/2 stream errors over the lifetime of a connection. A stream error is a
+/// frame that is invalid for its stream, or a call beyond the limit on concurrent calls.
 ///
-/// Late frames also count, such as the body of a call that was already rejected. The limit is high
-/// because these errors use no memory, whereas closing a connection with all its calls blocks the
-/// thread for milliseconds.
+/// Frames that arrive too late also count, such as the body of a call that was already rejected.
+/// The limit is high because these errors use no memory, whereas closing a connection with all its
+/// calls blocks the thread for milliseconds.
 pub const STREAM_ERRORS_MAX: usize = 1 << 20;
 
-/// Maximum header size of one call, as defined in RFC 9113. Tokens that list a user's groups can be
-/// tens of kilobytes long.
+/// Maximum header size of one call, measured as RFC 9113 defines it. Auth tokens that list a user's
+/// groups can be tens of kilobytes long.
 pub const HEADER_BYTES_MAX: u32 = 1024 * 1024;
 
 /// Header size above which a call is charged to the connection's [`HeaderBudget`].

@@ -8,8 +8,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Callbacks for the I/O on an [`Intercepted`] stream.
 pub trait Interceptor {
-    /// Receives the size or the error of each completed read. Returning `Pending` discards the
-    /// result, so do that only for one that the next read will repeat, such as EOF.
+    /// Receives the size or the error of each completed read. If this returns `Pending`, the reader
+    /// never sees that result. Return `Pending` only for a result that the next read will repeat,
+    /// such as EOF.
     fn on_read(&mut self, context: &Context<'_>, read: Result<usize, &io::Error>) -> Poll<()>;
 
     /// Runs after each successful flush.

@@ -37,7 +37,7 @@ pub struct SrvTarget {
     pub port: u16,
 }
 
-/// A failed SRV lookup. The message has the same format as Go's.
+/// A failed SRV lookup. The message has the format of Go's DNS errors, which etcd prints.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("lookup {name} on {server}: {reason}")]
 pub struct LookupError {

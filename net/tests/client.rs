@@ -283,8 +283,8 @@ async fn health_check_returns_reported_status() {
     assert_eq!(response.get_ref().status(), HealthStatus::NotServing);
 }
 
-/// A mock watch service. It confirms each watcher and sends one event at the start revision, and
-/// then breaks the stream if it is the first one.
+/// A mock watch service. It confirms each watcher and sends it one event at its start revision. The
+/// first stream that a client opens then fails with `Unavailable`; later streams stay open.
 #[derive(Clone, Debug)]
 struct MockWatch {
     streams: Arc<AtomicUsize>,
@@ -354,10 +354,10 @@ async fn watch_resumes_after_last_revision_when_stream_breaks() {
         start_revision: 7,
         ..pb::WatchCreateRequest::default()
     };
-    let number = watches.add(request).await;
+    let index = watches.add(request).await;
     for revision in [7, 8] {
-        let (numbers, response) = watches.next().await.unwrap();
-        assert_eq!(numbers, [number]);
+        let (indexes, response) = watches.next().await.unwrap();
+        assert_eq!(indexes, [index]);
         let kv = response.events[0].kv.as_ref().unwrap();
         assert_eq!(kv.mod_revision, revision);
         assert_eq!(revisions.recv().await, Some(revision));

@@ -20,8 +20,8 @@ const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 
-/// Accepts one connection and never responds to its calls. Returns the time from the call to the
-/// client's first ping.
+/// Acts as an HTTP/2 server that accepts one connection and never responds to a request. Returns
+/// the time from the client's request to its first ping.
 async fn time_to_first_ping(listener: UnixListener) -> Duration {
     let (mut stream, _) = listener.accept().await.unwrap();
     let mut preface = [0; 24];

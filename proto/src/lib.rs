@@ -5,7 +5,6 @@
 //! Framing, checksums and service stubs live in higher layers.
 //!
 //! # Example
-//!
 //! Encode a put as the payload of a Raft entry, then decode it:
 //!
 //! ```
@@ -22,15 +21,13 @@
 //! ```
 //!
 //! # Wire compatibility
-//!
 //! Field presence follows these rules, so that the output is byte-identical to etcd 3.7's:
 //!
-//! ```text
-//! proto3   client API, Raft requests, raftpb::Message   zero is not written    plain fields
-//! proto2   walpb, the rest of raftpb
-//!            required  etcd always writes it            zero is written        plain fields
-//!            optional  etcd writes it when set          written when Some      Option fields
-//! ```
+//! - The client API, Raft requests and `raftpb::Message` use proto3. Their fields are plain Rust
+//!   values, and a zero is not written.
+//! - `walpb` and the rest of `raftpb` use proto2. A field that etcd always writes is `required`: it
+//!   is a plain Rust value, and is written even if zero. A field that etcd writes only when set is
+//!   `optional`: it is an `Option`, and is written if `Some`.
 //!
 //! Decoding is lenient: a missing `required` field decodes as zero, an explicit zero is accepted,
 //! and unknown fields are skipped. Use [`decode`] for external input; it matches Go's decoder,

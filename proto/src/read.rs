@@ -16,15 +16,16 @@ use bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 use prost::{DecodeError, Message};
 
-/// Maximum nesting depth of messages from clients and peers, counting the outermost message.
+/// Maximum nesting depth of protobuf messages from clients and peers, counting the outermost
+/// message.
 ///
-/// A transaction nested `n` deep needs `2n + 4` levels in a Raft entry, so this limit admits a
-/// depth of 254; etcd's default settings admit 127. The limit exists because decoding, validation
-/// and dropping are recursive and run on default-sized thread stacks.
+/// In a Raft entry, `n` nested transactions take `2n + 4` levels of messages, so this limit allows
+/// 254 nested transactions. etcd's default settings allow 127. The limit exists because decoding,
+/// validating and dropping a message are recursive, and run on default-sized thread stacks.
 pub const LEVELS_MAX: u32 = 512;
 
-/// Go's maximum nesting depth. An etcd with a raised `--max-txn-ops` may have written Raft entries
-/// this deep.
+/// The maximum nesting depth that Go's protobuf decoder accepts. An etcd server with a raised
+/// `--max-txn-ops` may have written Raft entries this deep.
 pub const LEVELS_MAX_OF_GO: u32 = 10_000;
 
 /// Maximum nesting depth of unknown protobuf groups, the same as in Go.
@@ -82,8 +83,8 @@ fn decode_fallback<M: Fields>(
     }
 }
 
-/// Field metadata that the fallback decoder needs. The build script implements this trait for every
-/// message.
+/// Field metadata for the fallback decoder, which handles input that Go accepts but prost rejects.
+/// The build script implements this trait for every message.
 pub trait Fields: Message + Default {
     /// Returns the expected encoding of the field with this tag.
     #[doc(hidden)]
@@ -129,7 +130,8 @@ impl Wire {
     }
 }
 
-/// An error from the fallback decoder.
+/// An error from the fallback decoder, which runs when prost rejects the input. The variants
+/// correspond to those of [`ReadError`].
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
@@ -177,8 +179,8 @@ fn take_length_delimited(bytes: &mut Bytes) -> Result<Bytes, Trouble> {
     Ok(bytes.split_to(length))
 }
 
-/// Skips one field, including any nested groups. The loop is iterative, because a client could
-/// otherwise overflow the stack.
+/// Skips one field, including any nested groups. Uses a loop instead of recursion, so that deeply
+/// nested input from a client cannot overflow the stack.
 fn skip(mut tag: u32, mut wire_type: WireType, bytes: &mut Bytes) -> Result<(), Trouble> {
     let mut groups = Vec::new();
     loop {

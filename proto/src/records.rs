@@ -19,8 +19,8 @@ impl Record {
     pub const ENTRY: i64 = 2;
     /// Type of the record whose data is an encoded `raftpb::HardState`.
     pub const STATE: i64 = 3;
-    /// Type of the first record in each segment. It has no data, and its checksum seeds the rolling
-    /// CRC.
+    /// Type of the first record in each WAL segment. It has no data, and its `crc` field is the
+    /// initial value of the segment's rolling CRC.
     pub const CRC: i64 = 4;
     /// Type of the record whose data is an encoded `walpb::Snapshot`.
     pub const SNAPSHOT: i64 = 5;
@@ -78,7 +78,7 @@ impl HardState {
 }
 
 impl ConfState {
-    /// Creates a configuration without joint consensus, which etcd never uses.
+    /// Creates a configuration that is not in joint consensus. etcd never uses joint consensus.
     pub fn simple(voters: Vec<u64>, learners: Vec<u64>) -> Self {
         Self {
             voters,

@@ -21,7 +21,8 @@ const OPERATION_PUT: u8 = 2;
 const OPERATION_DELETE_RANGE: u8 = 3;
 const OPERATION_TXN: u8 = 4;
 
-/// Encodes a request as the data of a Raft entry.
+/// Encodes a request as the data of a Raft entry, in time linear in its size even if it contains
+/// deeply nested transactions.
 pub fn encode_entry(mut request: InternalRaftRequest) -> Vec<u8> {
     let Some(txn) = request.txn.take() else {
         return request.encode_to_vec();

@@ -1,10 +1,11 @@
 //! Golden test of the `.proto` files: renders every message, field number, type and method as text
-//! and compares the result with `wire_numbers.txt`. Any change to that file is a protocol change.
+//! and compares the result with `wire_numbers.txt`. Any change to `wire_numbers.txt` is a protocol
+//! change.
 //!
 //! The expected lines for the client API and for Raft requests were written from notes on etcd's
-//! API, independently of the `.proto` files, so a typo in either is detected. The lines for the
-//! Raft, WAL and snapshot packages were generated and then checked against etcd's field numbers;
-//! `vectors.rs` tests their encodings.
+//! API, independently of the `.proto` files, so a typo on either side fails the test. The lines for
+//! the Raft, WAL and snapshot packages were generated and then checked against etcd's field
+//! numbers; `vectors.rs` tests their encodings.
 
 use expect_test::expect_file;
 use prost::Message;

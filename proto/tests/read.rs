@@ -13,7 +13,8 @@ use quorate_proto::read::{Fields, LEVELS_MAX, ReadError, decode};
 
 /// Differential test against google.golang.org/protobuf 1.36.11 with etcd 3.7.4's types. Each line
 /// of `go_reads.txt` holds a message type, random input, Go's verdict (`read` or `refused`) and
-/// Go's re-encoding without unknown fields. Half of the known fields have the wrong wire type.
+/// Go's re-encoding without unknown fields. In the random inputs, half of the fields with a known
+/// number deliberately have the wrong wire type.
 #[test]
 fn random_inputs_decode_as_in_go() {
     let mut mismatches = Vec::new();
@@ -116,7 +117,8 @@ fn encode_entry_is_equivalent_to_prost() {
 
 #[test]
 fn deeply_nested_entry_with_many_keys_round_trips() {
-    // prost would compute the length of each of these puts 500 times.
+    // The puts end up inside 250 nested transactions, or 500 levels of messages. prost's encoder
+    // would recompute the length of every put at each level.
     let put = |key: usize| RequestOp {
         request: Some(Request::RequestPut(PutRequest {
             key: key.to_string().into(),
@@ -144,7 +146,8 @@ fn deeply_nested_entry_with_many_keys_round_trips() {
 
 #[test]
 fn nested_helper_matches_prost_encoding() {
-    // Verifies the field numbers that the other tests pass to `nested`.
+    // The other tests build their input with `nested` and hard-coded field numbers. Check that
+    // those numbers produce the same bytes as prost.
     let txn = TxnRequest {
         success: vec![RequestOp {
             request: Some(Request::RequestTxn(TxnRequest::default())),
@@ -179,8 +182,9 @@ fn unknown_groups_are_skipped_without_recursion() {
     );
 }
 
-/// Encodes a transaction or its response, nested `depth` levels deep. Each level is an operation in
-/// the repeated field `list`, whose field `oneof` holds the next level.
+/// Encodes a `TxnRequest` or `TxnResponse` that contains `depth` nested levels of its own type.
+/// `list` is the field number of the message's list of operations. `oneof` is the field number
+/// under which an operation holds the next level.
 fn nested(list: u8, oneof: u8, depth: usize) -> Vec<u8> {
     let mut reversed = Vec::new();
     for _ in 0..depth {

@@ -218,8 +218,9 @@ fn append_message() {
 
 #[test]
 fn message_with_gogos_zeros_and_foreign_fields_decodes() {
-    // etcd 3.6 encodes all zero fields, including an empty snapshot and its local `vote` (field
-    // 13). raft-rs sets `commit_term` (field 15).
+    // The input mixes fields that Quorate never writes. etcd 3.6 encodes every field even if it is
+    // zero, including an empty snapshot and `vote` (field 13), which has only local meaning.
+    // raft-rs adds `commit_term` (field 15).
     let message = raftpb::Message {
         r#type: MessageType::MsgHeartbeatResp as i32,
         to: 1,
@@ -328,7 +329,8 @@ fn put_foo_bar() -> InternalRaftRequest {
     }
 }
 
-/// Checks both encoding and decoding, and returns the bytes for embedding in an outer message.
+/// Asserts that `message` encodes to `expected_hex` and decodes back from it. Returns the encoded
+/// bytes, for use as a field of an outer message.
 fn check<M: Message + Default + PartialEq + Debug>(expected_hex: &str, message: M) -> Bytes {
     let encoded = Bytes::from(message.encode_to_vec());
     assert_eq!(

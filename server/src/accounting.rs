@@ -17,7 +17,8 @@ use quorate_net::rt::Remote;
 
 use crate::metrics::{Client, Cost, Costs};
 
-/// A connection's client, and the cost accumulated during the current poll.
+/// The client of one connection, and the cost that it has caused during the current poll of that
+/// connection.
 struct Account {
     client: Arc<Client>,
     spent: Cost,
@@ -62,7 +63,8 @@ pub(crate) async fn charge<F: Future>(
     .await
 }
 
-/// Counts a request on the current connection. Identifies an anonymous client by its user agent.
+/// Counts a request on the connection that this thread is polling. If the client has no user name,
+/// the first `User-Agent` header that it sends becomes part of its identity.
 pub(crate) fn count_request(headers: &HeaderMap) {
     with_account(|account| {
         account.spent.requests += 1;

@@ -17,10 +17,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A thread is idle if it has used less CPU time than this since the previous check.
 const IDLE_CPU_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// The CPU time that a thread must use between two collections, which take a few milliseconds each.
+/// The CPU time that a thread must have used before it releases its free memory again. Releasing
+/// the memory takes a few milliseconds, so it is only worthwhile after some work.
 const COLLECT_CPU_TIME_MIN: Duration = Duration::from_millis(50);
 
-/// Several times the length of mimalloc's statistics as JSON.
+/// The size of the buffer for mimalloc's JSON statistics, which is several times their usual
+/// length.
 const STATISTICS_BYTES: usize = 64 << 10;
 
 /// Installs a handler that logs a fatal error before a failed allocation aborts the process.
@@ -28,11 +30,13 @@ pub(crate) fn log_failures() {
     sys::on_allocator_error(on_error);
 }
 
-/// Aborts here, because Rust's own handler bypasses the log outputs and hangs on a stalled stderr.
+/// Handles an error from mimalloc. If memory is exhausted, logs that and aborts the process. Rust's
+/// own out-of-memory handler would bypass the configured log outputs, and would hang on a stalled
+/// stderr.
 extern "C" fn on_error(code: c_int, _: *mut c_void) {
     static LOGGED: Once = Once::new();
     if code == libc::ENOMEM {
-        // Other threads that fail meanwhile wait here until the line is flushed.
+        // Other threads whose allocations fail meanwhile wait here until the log line is flushed.
         LOGGED.call_once(quorate_daemon::log::out_of_memory);
         std::process::abort();
     }
@@ -43,7 +47,8 @@ pub(crate) fn reserved_bytes() -> Option<u64> {
     let mut buffer = vec![0_u8; STATISTICS_BYTES];
     sys::allocator_statistics(&mut buffer);
     let json = CStr::from_bytes_until_nul(&buffer).ok()?.to_str().ok()?;
-    // Parses only this object: the whole text is long, and this runs up to 20 times a second.
+    // Parse only the `reserved` object, because the whole JSON text is long and this function runs
+    // up to 20 times a second.
     let reserved = json
         .split_once("\"reserved\":")?
         .1
@@ -94,8 +99,8 @@ impl IdleCollector {
         }
     }
 
-    /// Returns whether the thread, with a total CPU time of `cpu_time`, is idle and has done enough
-    /// work since the last collection to justify another.
+    /// Returns whether the thread is idle and has done enough work to justify releasing its free
+    /// memory again. `cpu_time` is the thread's total CPU time.
     fn should_collect(&mut self, cpu_time: Duration) -> bool {
         let since_check = cpu_time.saturating_sub(self.cpu_at_last_check);
         self.cpu_at_last_check = cpu_time;
@@ -142,7 +147,7 @@ mod tests {
         assert!(should_collect(955), "small amounts of work add up");
     }
 
-    /// Pins the format of the statistics, which a new mimalloc may change.
+    /// Detects a mimalloc upgrade that changes the format of the JSON statistics.
     #[test]
     fn mimalloc_reports_its_reserved_bytes() {
         assert!(!sys::testing::mi_malloc(1 << 20).is_null());

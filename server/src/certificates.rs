@@ -7,7 +7,8 @@ use tracing::{info, warn};
 
 use crate::config::{Config, Security, Url};
 
-/// Returns the certificate files that the member presents, each with its side: `client` or `peer`.
+/// Returns the certificate files that the member presents. Each is labeled `client` or `peer`, for
+/// the kind of connection that uses it.
 pub(crate) fn files(config: &Config) -> Vec<(&'static str, PathBuf)> {
     let clients = config.listen_client_urls.iter();
     let clients = clients

@@ -14,8 +14,8 @@ use crate::io::handshakes::ListenerTls;
 #[derive(Debug)]
 pub(crate) struct ClientTls {
     clients: ServerTls,
-    /// Used for metrics listeners, where etcd also checks a client's certificate against its
-    /// address.
+    /// The configuration of the metrics listeners. As in etcd, they also check that a client's
+    /// certificate matches the client's address.
     metrics: ServerTls,
     common_name_is_user: bool,
 }

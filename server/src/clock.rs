@@ -1,4 +1,4 @@
-//! The monotonic clock that drives the node.
+//! The monotonic clock that supplies the current time to the sans-IO core.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};

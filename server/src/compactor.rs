@@ -15,18 +15,18 @@ use crate::services;
 /// The interval between checks in revision mode, as in etcd.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 /// The longest interval between compactions in periodic mode, as in etcd.
-const STEP_MAX: Duration = Duration::from_secs(3600);
+const COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 /// How many times per compaction interval the revision is sampled and a failed compaction is
 /// retried.
-const CHECKS_PER_STEP: u32 = 10;
+const CHECKS_PER_INTERVAL: u32 = 10;
 
 /// Decides when to compact, and up to which revision.
 #[derive(Debug)]
 enum Schedule {
     Time {
         period: Duration,
-        /// Periodic samples of the store's revision. Once the queue is full, the first is `period`
-        /// old.
+        /// The store's revision at each recent check, oldest first. Once the member has run for
+        /// `period`, the first sample is the revision from `period` ago.
         samples: VecDeque<i64>,
         /// The time of the last compaction, or of startup if there has been none.
         last_compaction: Instant,
@@ -55,10 +55,12 @@ impl Schedule {
         }
     }
 
-    /// Returns the interval between two checks.
+    /// Returns the interval between two checks of whether a compaction is due.
     fn interval(&self) -> Duration {
         match self {
-            Self::Time { period, .. } => (*period).min(STEP_MAX) / CHECKS_PER_STEP,
+            Self::Time { period, .. } => {
+                (*period).min(COMPACTION_INTERVAL_MAX) / CHECKS_PER_INTERVAL
+            }
             Self::Revisions { .. } => REVISION_INTERVAL,
         }
     }
@@ -93,7 +95,7 @@ impl Schedule {
                 if now.duration_since(*last_compaction) < *wait || oldest == *compacted {
                     return None;
                 }
-                *wait = (*period).min(STEP_MAX);
+                *wait = (*period).min(COMPACTION_INTERVAL_MAX);
                 Some(oldest)
             }
             Self::Revisions { kept, compacted } => {
@@ -146,7 +148,8 @@ pub(crate) async fn run(retention: Retention, event_loop: EventLoop) {
 mod tests {
     use super::*;
 
-    /// The compactions of a store that gains ten revisions a minute, as (minute, revision).
+    /// Runs the schedule for `minutes` against a store that gains ten revisions a minute. Returns
+    /// each compaction as (minute, revision compacted to).
     fn compactions(retention: Retention, minutes: u64) -> Vec<(u64, i64)> {
         let start = Instant::now();
         let mut schedule = Schedule::new(retention, start).unwrap();

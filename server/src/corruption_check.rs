@@ -26,10 +26,10 @@ use crate::config::Config;
 use crate::queue::Queue;
 use crate::state::ServerState;
 
-/// A request from the node to collect the KV hashes of some members.
+/// A request from the core to fetch the KV hashes of some members for a corruption check.
 #[derive(Debug)]
 pub(crate) struct HashQuery {
-    /// The ID that matches the result to this query.
+    /// The ID of this query. The result carries the same ID.
     pub(crate) number: u64,
     /// The revision to hash. `None` means: hash the local store first, and use the revision of that
     /// hash.
@@ -38,7 +38,8 @@ pub(crate) struct HashQuery {
     pub(crate) peers: Vec<MemberId>,
 }
 
-/// Executes the node's hash queries and sends the results to its inbox, until the channel closes.
+/// Fetches the hashes that each of `queries` asks for, and sends them to the consensus thread
+/// through `inbox`. Returns when the channel closes.
 pub(crate) async fn serve_queries(
     mut queries: mpsc::UnboundedReceiver<HashQuery>,
     transport: Arc<Transport>,
@@ -125,32 +126,32 @@ async fn fetch_peer_hash(
     revision: Revision,
     request_timeout: Duration,
 ) -> Result<MemberHash, PeerHashError> {
-    let mut refusal = PeerHashError::NoAnswer("the member has no known peer URL".to_owned());
+    let mut last_error = PeerHashError::NoAnswer("the member has no known peer URL".to_owned());
     for endpoint in endpoints {
-        refusal = match timeout(request_timeout, client.hash_kv(endpoint, cluster, revision)).await
-        {
-            Ok(Ok(response)) => {
-                let newest = response.header.map_or(0, |header| header.revision);
-                let hash = quorate_core::mvcc::HashKv {
-                    hash: response.hash,
-                    compact_revision: Revision(response.compact_revision),
-                    hash_revision: Revision(response.hash_revision),
-                };
-                let newest = Revision(newest);
-                return Ok(MemberHash { hash, newest });
-            }
-            Ok(Err(error)) => classify_error(error),
-            Err(_) => PeerHashError::NoAnswer("context deadline exceeded".to_owned()),
-        };
+        last_error =
+            match timeout(request_timeout, client.hash_kv(endpoint, cluster, revision)).await {
+                Ok(Ok(response)) => {
+                    let newest = response.header.map_or(0, |header| header.revision);
+                    let hash = quorate_core::mvcc::HashKv {
+                        hash: response.hash,
+                        compact_revision: Revision(response.compact_revision),
+                        hash_revision: Revision(response.hash_revision),
+                    };
+                    let newest = Revision(newest);
+                    return Ok(MemberHash { hash, newest });
+                }
+                Ok(Err(error)) => classify_error(error),
+                Err(_) => PeerHashError::NoAnswer("context deadline exceeded".to_owned()),
+            };
     }
-    Err(refusal)
+    Err(last_error)
 }
 
 fn classify_error(error: CallError) -> PeerHashError {
     let CallError::Refused { status, text } = &error else {
         return PeerHashError::NoAnswer(error.to_string());
     };
-    let contains = |words| text.contains(words);
+    let contains = |phrase| text.contains(phrase);
     match *status {
         StatusCode::BAD_REQUEST if contains("mvcc: required revision has been compacted") => {
             PeerHashError::Compacted
@@ -172,28 +173,28 @@ fn classify_error(error: CallError) -> PeerHashError {
 /// Returns etcd's error message if the hashes differ.
 pub(crate) async fn initial_check(
     config: &Config,
-    wire: &TransportConfig,
+    transport: &TransportConfig,
     metadata: Metadata,
     recovered: &Recovered,
 ) -> Result<(), String> {
-    let own = format!("{:x}", metadata.member.0);
+    let local_id = format!("{:x}", metadata.member.0);
     let request_timeout = config.request_timeout();
     info!(
-        "local-member-id" = own,
+        "local-member-id" = local_id,
         timeout = ?request_timeout,
         "starting initial corruption check"
     );
     let view = recovered.view();
     let hashed = hash(&view, Revision(0))
-        .map_err(|error| format!("{own} failed to fetch hash ({error})"))?;
+        .map_err(|error| format!("{local_id} failed to fetch hash ({error})"))?;
     if !view.is_hash_comparable_at(hashed.hash.hash_revision) {
         info!(
-            "local-member-id" = own,
+            "local-member-id" = local_id,
             "initial corruption checking passed; no keys to compare"
         );
         return Ok(());
     }
-    let client = PeerClient::new(wire);
+    let client = PeerClient::new(transport);
     let others = recovered.members().into_iter();
     let fetches = others
         .filter(|member| member.id != metadata.member)
@@ -220,21 +221,21 @@ pub(crate) async fn initial_check(
     let findings = compare_at_start(hashed.hash, &peers);
     log_findings(metadata.member, &findings);
     if findings.iter().any(|finding| finding.kind.is_corruption()) {
-        let reason = format!("{own} found data inconsistency with peers");
+        let reason = format!("{local_id} found data inconsistency with peers");
         error!(error = reason, "checkInitialHashKV failed");
         return Err(reason);
     }
     info!(
-        "local-member-id" = own,
+        "local-member-id" = local_id,
         "initial corruption checking passed; no corruption"
     );
     Ok(())
 }
 
 /// Logs the findings of a corruption check.
-pub(crate) fn log_findings(own: MemberId, findings: &[Finding]) {
+pub(crate) fn log_findings(local_id: MemberId, findings: &[Finding]) {
     for Finding { member, kind } in findings {
-        let local = format!("{:x}", own.0);
+        let local = format!("{:x}", local_id.0);
         let remote = format!("{:x}", member.0);
         let detail = describe(kind);
         if matches!(kind, FindingKind::NoMajority) {

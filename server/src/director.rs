@@ -6,14 +6,14 @@ use std::time::Duration;
 use quorate_core::boundary::Write;
 use quorate_core::types::MemberId;
 
-/// The prefix of the panic message that signals the exit of a simulated process. The exit code
-/// follows.
+/// A simulated process exits by panicking. The panic message is this prefix followed by the exit
+/// code.
 pub const EXITED: &str = "the simulated process exits with code ";
 
 /// The simulator's hooks, shared by all simulated members.
 pub trait Director {
-    /// Returns the simulated time that the named thread, such as `consensus`, `log` or
-    /// `checkpoints`, takes to process a batch.
+    /// Returns the simulated time that the named worker thread takes to process one batch from its
+    /// queue. Thread names include `consensus`, `log` (the WAL writer) and `checkpoints`.
     fn work_time(&mut self, thread: &str) -> Duration;
 
     /// Called when a member is about to append `write` to its WAL, before any of it is synced.
@@ -29,7 +29,8 @@ pub fn direct(director: Box<dyn Director>) {
     DIRECTOR.set(Some(director));
 }
 
-/// Sleeps for the simulated time that the named thread takes to process a batch.
+/// Sleeps for the simulated time that the named worker thread takes to process one batch from its
+/// queue.
 pub(crate) async fn simulate_work_time(thread: &str) {
     let time = DIRECTOR.with_borrow_mut(|director| {
         let director = director.as_mut()?;

@@ -11,7 +11,8 @@ use crate::http::Member;
 use crate::metrics::{Counter, Gauges, Metrics};
 use crate::state::ServerState;
 
-/// Implements [`Member`] for the HTTP endpoints on top of an event loop.
+/// The local member as the HTTP endpoints see it. Implements [`Member`] with the shared state and
+/// the request path of the current thread's event loop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalMember<'a>(pub(crate) &'a EventLoop);
 
@@ -89,18 +90,19 @@ pub(crate) fn key_count(state: &ServerState) -> Option<u64> {
 /// Updates a peer's metrics from the transport's counters.
 fn copy_peer_metrics(metrics: &Metrics, link: &PeerStatus) {
     let peer = metrics.peer(link.member);
-    let catch_up =
+    let raise_to =
         |counter: &Counter, total: u64| counter.add(total.saturating_sub(counter.value()));
-    catch_up(&peer.sent_bytes, link.sent_bytes);
-    catch_up(&peer.received_bytes, link.received_bytes);
-    catch_up(&peer.sent_failures, link.sent_failures);
-    catch_up(&peer.received_failures, link.received_failures);
-    catch_up(&peer.disconnected, link.disconnects);
+    raise_to(&peer.sent_bytes, link.sent_bytes);
+    raise_to(&peer.received_bytes, link.received_bytes);
+    raise_to(&peer.sent_failures, link.sent_failures);
+    raise_to(&peer.received_failures, link.received_failures);
+    raise_to(&peer.disconnected, link.disconnects);
     peer.active.set(i64::from(link.active_since.is_some()));
     if let Some(round_trip) = link.round_trip
         && peer.round_trip.snapshot().count() < link.probes
     {
-        // Record at most one sample per scrape, because probes are about as infrequent as scrapes.
+        // Each scrape records only the latest round-trip time. That loses few samples, because the
+        // transport probes a peer about as rarely as metrics are scraped.
         peer.round_trip.observe(round_trip);
     }
 }

@@ -43,8 +43,8 @@ pub(crate) trait Worker: MaybeSend + 'static {
         None
     }
 
-    /// Returns whether the batch is cheap enough for the producer to run inline instead of waking
-    /// the worker's thread.
+    /// Returns whether the batch is so cheap that the thread that submits it may call `work`
+    /// itself, instead of waking the worker's thread.
     fn can_run_inline(&self, _batch: &[Self::Item]) -> bool {
         false
     }
@@ -79,8 +79,9 @@ mod real {
     /// can take many milliseconds under load, while a check costs less than a microsecond.
     const EVENT_INTERVAL: u32 = 8;
 
-    /// How often, in task polls, the runtime prefers a task that another thread has woken. That is
-    /// the event loop's tick task, which delivers the node's responses.
+    /// How often, in task polls, the runtime gives priority to a task that another thread has
+    /// woken. In practice that is the task that delivers the consensus thread's replies
+    /// (`EventLoop::tick_forever`).
     const GLOBAL_QUEUE_INTERVAL: u32 = 2;
 
     /// Equivalent to `Send` in a real process. Under madsim, every type implements this trait.
@@ -273,7 +274,8 @@ mod simulated {
         Ok(Thread(tokio::task::spawn_local(async move { body() })))
     }
 
-    /// A placeholder for a per-thread runtime. Under madsim, all tasks share the machine's runtime.
+    /// A placeholder for a per-thread runtime. Under madsim, all tasks of a simulated machine share
+    /// one runtime.
     pub(crate) struct Runtime;
 
     impl Runtime {

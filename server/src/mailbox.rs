@@ -1,7 +1,7 @@
-//! Delivers the node's replies and new-revision notifications to an event loop, with coalesced
-//! wakeups.
+//! Delivers replies and new-revision notifications from the consensus thread to an event loop.
 //!
-//! Any number of deliveries between two ticks of the event loop cost a single wakeup.
+//! Wakeups are coalesced: however many deliveries arrive before the event loop empties its mailbox,
+//! it is woken only once.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -10,7 +10,7 @@ use quorate_core::error::RequestError;
 use quorate_core::types::Ticket;
 use tokio::sync::Notify;
 
-/// The node's reply to one request.
+/// The Raft node's reply to one request from an event loop.
 #[derive(Debug)]
 pub struct Reply {
     /// The ID of the request.
@@ -22,15 +22,15 @@ pub struct Reply {
 /// Everything that has arrived in a mailbox since the event loop last emptied it.
 #[derive(Debug, Default)]
 pub struct Delivery {
-    /// The replies, in the order in which the node produced them.
+    /// The replies, in the order in which the Raft node produced them.
     pub replies: Vec<Reply>,
     /// Whether the store reached a new revision.
     pub store_advanced: bool,
-    /// Whether the node has stopped, so that no more replies will arrive.
+    /// Whether the Raft node has stopped, so that no more replies will arrive.
     pub stopped: bool,
 }
 
-/// The channel through which other threads deliver to one event loop.
+/// The channel through which other threads deliver replies and notifications to one event loop.
 #[derive(Debug, Default)]
 pub struct Mailbox {
     inner: Mutex<Inner>,
@@ -69,14 +69,15 @@ impl Mailbox {
         self.lock().subscribed_to_store = subscribed;
     }
 
-    /// Notifies the event loop that the node has stopped.
+    /// Notifies the event loop that the Raft node has stopped.
     pub fn stopped(&self) {
         let mut inner = self.lock();
         inner.delivery.stopped = true;
         self.wake(inner);
     }
 
-    /// Wakes the tick task of the event loop from the same thread.
+    /// Wakes the task that is blocked in [`Self::wait`], without delivering anything. The event
+    /// loop calls this on its own thread when it has requests or socket writes to flush.
     pub(crate) fn schedule(&self) {
         self.tick.notify_one();
     }
@@ -86,7 +87,7 @@ impl Mailbox {
         self.lock().woken
     }
 
-    /// Waits until a delivery arrives or a tick is scheduled.
+    /// Waits until a delivery arrives or [`Self::schedule`] is called.
     pub(crate) async fn wait(&self) {
         self.tick.notified().await;
     }

@@ -61,8 +61,9 @@ const IO_THREADS_MAX: usize = 4;
 pub struct Tuning {
     /// The preallocated size of a WAL segment.
     pub segment_bytes: u64,
-    /// The minimum WAL growth that triggers a checkpoint. The growth must also exceed the data size
-    /// at the previous checkpoint.
+    /// The minimum number of bytes that must be appended to the WAL before the next checkpoint is
+    /// written. The appended bytes must also exceed the size of the data at the previous
+    /// checkpoint.
     pub checkpoint_bytes_min: u64,
     /// The size limit of the Raft log cache. Followers that need older entries are served from the
     /// WAL.
@@ -106,10 +107,10 @@ struct Driver {
     checkpoint_queue: Arc<Queue<checkpointer::Work>>,
     snapshot_queue: Arc<Queue<snapshots::Work>>,
     compression_queue: Arc<Queue<Infallible>>,
-    /// Cancels a running checkpoint at shutdown, because a large one could exceed the shutdown
-    /// timeout.
+    /// Cancels a checkpoint that is being written at shutdown, because finishing a large one could
+    /// exceed the shutdown timeout.
     cancel_checkpoint: CancelFlag,
-    /// The threads are listed in the order in which they are joined at shutdown.
+    /// This thread and the following ones are joined at shutdown in the order of their declaration.
     consensus_thread: Thread,
     wal_thread: Thread,
     checkpoint_thread: Thread,
@@ -117,38 +118,41 @@ struct Driver {
     compression_thread: Thread,
 }
 
-/// The driver's connections to the peer thread and the backup thread, and its lease settings.
+/// The handles through which the consensus and storage threads communicate with the peer and backup
+/// threads, and the lease settings for loading a received snapshot.
 struct DriverLinks {
     transport: Arc<Transport>,
     /// The queue of the thread that stores incoming snapshots.
     snapshot_queue: Arc<Queue<snapshots::Work>>,
-    /// Carries the node's corruption check queries to the peer thread.
+    /// Carries the consensus thread's requests for KV hashes to the peer thread, which fetches them
+    /// for corruption checks.
     hash_queries: mpsc::UnboundedSender<HashQuery>,
-    /// Carries entries read from the WAL to the automatic backup.
+    /// Carries Raft entries from the WAL thread to the thread that uploads automatic backups.
     copies: mpsc::UnboundedSender<Copied>,
     lease: lease::Config,
 }
 
 /// The listeners and connection settings for peer traffic.
 pub(crate) struct PeerNetwork {
-    pub(crate) wire: TransportConfig,
+    pub(crate) transport: TransportConfig,
     /// The bound peer sockets, each with a flag that is true if it serves TLS.
     pub(crate) listeners: Vec<(Bound, bool)>,
     /// The connection limit of each listener.
     pub(crate) connections_max: usize,
 }
 
-/// Partitions the request ID space into slots, so that each thread generates tickets independently.
+/// Divides the request IDs (tickets) into interleaved sequences, called slots. Each thread draws
+/// IDs from its own slot, so the threads need no synchronization.
 struct TicketSlots {
     metadata: Metadata,
     /// The timestamp, in milliseconds, from which request IDs start.
-    begin_ms: u64,
-    /// The number of slots. A power of two, because replies are routed by the low bits of the
-    /// ticket.
+    start_ms: u64,
+    /// The number of slots. It is a power of two, so that the low bits of a request ID identify the
+    /// thread that must receive the reply.
     slots: usize,
 }
 
-/// Gives each event loop its own mailbox, ticket generator and random seed.
+/// Gives each event loop its own mailbox for replies, request ID generator and random seed.
 struct LoopPartsFactory {
     parts: LoopParts,
     tickets: TicketSlots,
@@ -162,7 +166,7 @@ impl Member {
         launch: &LaunchContext<'_>,
         tuning: Tuning,
         disk: D,
-        beginning: BootstrapState<D>,
+        bootstrapped: BootstrapState<D>,
         peer_network: PeerNetwork,
         stop_sender: &mpsc::UnboundedSender<String>,
     ) -> Result<Self, StartError> {
@@ -170,18 +174,18 @@ impl Member {
         let BootstrapState {
             recovered,
             replica,
-            request_ids_start_ms: ids_begin_ms,
-        } = beginning;
+            request_ids_start_ms: ids_start_ms,
+        } = bootstrapped;
         let metadata = replica.metadata();
         let io_count =
             std::thread::available_parallelism().map_or(1, |cpus| cpus.get().min(IO_THREADS_MAX));
-        let tickets = TicketSlots::new(metadata, ids_begin_ms, io_count);
+        let tickets = TicketSlots::new(metadata, ids_start_ms, io_count);
         let clock = Clock::start();
         let node_config = node_config(config, tuning, metadata, tickets.node_generator());
         let mut node = create_node(config, node_config, recovered, clock);
         node.set_policies(config.policies);
-        let guard = Authenticator::new(config, node.auth(), clock)?;
-        let state = Arc::new(server_state(launch, metadata, &node, guard)?);
+        let authenticator = Authenticator::new(config, node.auth(), clock)?;
+        let state = Arc::new(server_state(launch, metadata, &node, authenticator)?);
         let mut factory = LoopPartsFactory::new(tickets, clock, state);
 
         let event_loop = EventLoop::new(factory.next_parts());
@@ -238,7 +242,7 @@ impl Member {
         })
     }
 
-    /// Uploads the writes that the automatic backup lacks.
+    /// Uploads the writes that the automatic backup does not contain yet.
     #[cfg(not(madsim))]
     pub(crate) async fn flush_backup(&mut self) {
         if let Some(backup) = &mut self.backup {
@@ -261,12 +265,13 @@ impl Member {
 }
 
 impl TicketSlots {
-    /// Allocates a slot for each IO thread, the main thread, the peer thread and the node itself.
-    fn new(metadata: Metadata, begin_ms: u64, io_count: usize) -> Self {
+    /// Allocates a sequence of request IDs for each IO thread, and one each for the main thread,
+    /// the peer thread and the Raft node's own proposals.
+    fn new(metadata: Metadata, start_ms: u64, io_count: usize) -> Self {
         let slots = (io_count + 3).next_power_of_two();
         Self {
             metadata,
-            begin_ms,
+            start_ms,
             slots,
         }
     }
@@ -274,7 +279,7 @@ impl TicketSlots {
     fn generator(&self, slot: usize) -> RequestIds {
         RequestIds::new(
             self.metadata.member,
-            self.begin_ms,
+            self.start_ms,
             slot as u64,
             self.slots as u64,
         )
@@ -370,8 +375,8 @@ impl Driver {
             compression_worker,
         )?;
         let consensus = host::start_worker("consensus", Arc::clone(&inbox), consensus)?;
-        // Wake the node immediately, so that a sole voter does not wait for the first tick to elect
-        // itself.
+        // Wake the Raft node immediately, so that a sole voter elects itself without waiting for
+        // the first Raft tick.
         inbox.push(boundary::Input::Wake);
         Ok(Self {
             inbox,
@@ -422,7 +427,7 @@ fn server_state(
     launch: &LaunchContext<'_>,
     metadata: Metadata,
     node: &Node,
-    guard: Authenticator,
+    authenticator: Authenticator,
 ) -> Result<ServerState, StartError> {
     let config = launch.config;
     let metrics = Metrics::new(metrics::Identity {
@@ -435,7 +440,7 @@ fn server_state(
         metadata,
         limits(config),
         node.view(),
-        guard,
+        authenticator,
         node.status(),
         Arc::clone(&metrics),
         HttpEndpoints::new(config, metrics, launch.arguments.to_vec()),
@@ -470,7 +475,7 @@ fn start_peers(
     };
     Ok(PeerThread::start(PeerParts {
         identity,
-        wire: peers.wire,
+        transport: peers.transport,
         listeners: peers.listeners,
         connections_max: peers.connections_max,
         event_loop,

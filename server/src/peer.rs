@@ -37,8 +37,9 @@ use crate::state::ServerState;
 /// How often the leader polls the versions of its peers. etcd uses a similar interval.
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(4);
 
-/// How often the state of peer connections is polled. A membership change requires connections to
-/// have been up for five seconds, and tools wait exactly that long, so this must be much shorter.
+/// How often the state of peer connections is polled. As in etcd, a membership change requires
+/// these connections to have been up for five seconds. Tools wait exactly that long, so a new
+/// connection must be noticed much sooner.
 const ACTIVITY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The handle of the running peer thread.
@@ -54,19 +55,20 @@ pub(crate) struct PeerThread {
 #[derive(Debug)]
 pub(crate) struct PeerParts {
     pub(crate) identity: Identity,
-    pub(crate) wire: TransportConfig,
+    pub(crate) transport: TransportConfig,
     /// The bound peer sockets, each with a flag that is true if it serves TLS.
     pub(crate) listeners: Vec<(Bound, bool)>,
     /// The connection limit of each listener.
     pub(crate) connections_max: usize,
-    /// The parts of the thread's event loop, through which it sends requests to the node like an IO
-    /// thread.
+    /// The resources for the peer thread's own event loop. Like the threads that serve clients, the
+    /// peer thread submits requests to the consensus thread through an event loop.
     pub(crate) event_loop: LoopParts,
     /// Receives incoming snapshots.
     pub(crate) snapshots: SnapshotReceiver,
-    /// The node's requests for the KV hashes of peers.
+    /// The consensus thread's requests for the KV hashes of peers, for corruption checks.
     pub(crate) hash_queries: mpsc::UnboundedReceiver<HashQuery>,
-    /// Asks the main thread to stop the member when a peer reports that it has been removed.
+    /// Asks the main thread to shut down when a peer reports that this member has been removed from
+    /// the cluster.
     pub(crate) stop_sender: mpsc::UnboundedSender<String>,
 }
 
@@ -88,12 +90,12 @@ impl PeerThread {
         let listeners = PeerListeners {
             listeners: parts.listeners,
             connections_max: parts.connections_max,
-            tls: parts.wire.tls.clone(),
+            tls: parts.transport.tls.clone(),
         };
         let events = move |events| deliver(&inbox, &state, &parts.stop_sender, events);
         let transport = Arc::new(Transport::new(
             parts.identity,
-            parts.wire,
+            parts.transport,
             runtime.handle(),
             events,
         ));
@@ -126,7 +128,8 @@ impl PeerThread {
     }
 }
 
-/// Converts transport events to inputs and passes them to the node as one batch.
+/// Converts transport events to inputs for the Raft node, and adds them to the consensus thread's
+/// `inbox` as one batch.
 fn deliver(
     inbox: &Queue<Input>,
     state: &ServerState,
@@ -197,8 +200,8 @@ async fn serve(
     while tasks.join_next().await.is_some() {}
 }
 
-/// While this member is the leader, reports each peer's server version to the node, which derives
-/// the cluster version from them.
+/// While this member is the leader, reports each peer's server version to the consensus thread,
+/// which derives the cluster version from them.
 async fn poll_versions(
     transport: Arc<Transport>,
     state: Arc<ServerState>,
@@ -223,8 +226,8 @@ async fn poll_versions(
     }
 }
 
-/// Reports to the node whenever a peer connection goes up or down. The node uses this to validate
-/// membership changes.
+/// Notifies the consensus thread whenever a peer connection goes up or down. Membership changes are
+/// validated against this connectivity.
 async fn poll_activity(transport: Arc<Transport>, inbox: Arc<Queue<Input>>) {
     let mut known: BTreeMap<MemberId, Option<Instant>> = BTreeMap::new();
     loop {
@@ -258,7 +261,7 @@ async fn poll_activity(transport: Arc<Transport>, inbox: Arc<Queue<Input>>) {
 /// Serves the peer API from this member's state.
 #[derive(Debug)]
 struct LocalPeerNode {
-    /// The event loop through which requests reach the node.
+    /// The event loop through which requests from peers reach the consensus thread.
     event_loop: EventLoop,
     snapshots: SnapshotReceiver,
 }

@@ -16,7 +16,7 @@ use crate::config::{Config, texts};
 use crate::start_error::StartError;
 
 /// Returns the settings of peer connections: timeouts, local address and TLS.
-pub(crate) fn wire(config: &Config) -> Result<TransportConfig, StartError> {
+pub(crate) fn transport_config(config: &Config) -> Result<TransportConfig, StartError> {
     Ok(TransportConfig {
         dial_timeout: Duration::from_secs(1) + config.election_timeout(),
         read_timeout: config.raft_read_timeout,

@@ -1,15 +1,16 @@
-//! Thread priorities and time slices.
+//! Thread priorities and kernel scheduler time slices.
 //!
-//! ```text
-//!   Critical     consensus, WAL                 raised priority if permitted, shortest slices
-//!   Normal       client and peer connections    the process's priority
-//!   Background   checkpoints, large responses   the process's priority, shortest slices
-//! ```
+//! | Class      | Work                         | Priority            | Time slice |
+//! |------------|------------------------------|---------------------|------------|
+//! | Critical   | Consensus, WAL               | Raised if permitted | 100 µs     |
+//! | Normal     | Client and peer connections  | The process's       | 400 µs     |
+//! | Background | Checkpoints, large responses | The process's       | 100 µs     |
 //!
 //! No thread runs below the process's priority or yields its CPU. Nice values are compared across
-//! the whole host, so a lowered thread starves behind other processes, and some client waits for
-//! every kind of work, if only through the store's lock. A process that was started with a nice
-//! value other than 0 keeps it for all threads.
+//! the whole host, so a thread with a lower priority would starve behind other processes. That
+//! would delay clients, because even background work can block them, for example by holding the
+//! store's lock. A process that was started with a nice value other than 0 keeps it for all
+//! threads.
 //!
 //! Since Linux 6.12 a thread can request short time slices without any privilege. That lowers the
 //! scheduling latency of the member's threads and leaves their CPU share unchanged.
@@ -50,7 +51,8 @@ mod linux {
     /// that has run for a long slice waits correspondingly longer to be scheduled again.
     const SHORT_SLICE: Duration = Duration::from_micros(100);
 
-    /// Shorter than the kernel's default time slice on any machine.
+    /// The time slice of threads that serve connections. It is shorter than the kernel's default on
+    /// any machine.
     const NORMAL_SLICE: Duration = Duration::from_micros(400);
 
     /// The scheduler settings that a thread requests.

@@ -37,7 +37,8 @@ fn dispatch() -> ExitCode {
     if let Some(code) = proxy::run(&arguments) {
         return code;
     }
-    // Raise the limit first, because validating the configuration rejects a limit that is too low.
+    // Raise the limit on open files first, because configuration validation fails if that limit is
+    // too low.
     quorate_daemon::open_files::raise_limit();
     let environment: Vec<_> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -53,7 +54,7 @@ fn dispatch() -> ExitCode {
             print_last_message(text);
             ExitCode::from(USAGE_EXIT_CODE)
         }
-        Outcome::Refused(refusal) => report_invalid_config(&refusal, &arguments),
+        Outcome::Refused(rejection) => report_invalid_config(&rejection, &arguments),
         Outcome::Run(config) => serve(&config, &arguments),
     }
 }
@@ -70,10 +71,10 @@ fn reorder_version_for_etcd(text: String, binary: &str) -> String {
     }
 }
 
-fn report_invalid_config(refusal: &ConfigRejection, arguments: &[String]) -> ExitCode {
+fn report_invalid_config(rejection: &ConfigRejection, arguments: &[String]) -> ExitCode {
     // Ignore a failure to initialize logging, so that it does not hide the configuration error.
     let _ = log::init(&config::LogConfig::default());
-    lines::refused(refusal, arguments);
+    lines::refused(rejection, arguments);
     ExitCode::FAILURE
 }
 

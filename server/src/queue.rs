@@ -2,13 +2,14 @@
 //!
 //! A producer appends a whole batch under one lock, and wakes the consumer only if it is asleep.
 //! The consumer takes all queued items at once. The queue is unbounded because its producers are
-//! bounded: each event loop limits its open requests, the transport limits peers, and the node
+//! bounded: each event loop limits its open requests, the transport limits peers, and the Raft node
 //! limits its work in flight.
 //!
-//! Waking a thread costs more than processing a small batch. A sleeping consumer therefore parks
-//! its worker in the queue, and a producer with a cheap batch may run that worker inline. The worker
-//! is moved out of the queue while it runs, so only one thread can have it. Only event loops do
-//! this, from their tick task, where they hold no locks.
+//! Waking a thread costs more than processing a small batch. Before it sleeps, the consumer
+//! therefore leaves its *worker*, the object that processes batches, in the queue. A producer with
+//! a cheap batch may then run the worker inline, on its own thread. The worker is moved out of the
+//! queue while it runs, so only one thread can have it. Only event loops run a worker inline, at a
+//! point where they hold no locks.
 
 use std::fmt;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -55,10 +56,11 @@ struct QueueState<T> {
     asleep: bool,
     /// Whether the queue is closed. The consumer exits after processing the remaining items.
     closed: bool,
-    /// The sleeping consumer's worker. `None` while any thread is running it.
+    /// The object that processes batches, which the consumer leaves here while it sleeps so that a
+    /// producer can run it. `None` while any thread is running it.
     parked_worker: Option<Box<dyn InlineWorker<T>>>,
-    /// Whether a producer is running the worker inline. That producer wakes the consumer afterward
-    /// if necessary.
+    /// Whether a producer is running the consumer's worker on its own thread. That producer wakes
+    /// the consumer afterward if necessary.
     is_running_inline: bool,
     /// The time at which the sleeping consumer wakes up without a notification.
     wake_at: Option<Instant>,
@@ -102,17 +104,17 @@ impl<T> Queue<T> {
     }
 
     /// Like [`Queue::append`], but processes a cheap batch on the calling thread if the queue is
-    /// empty and the consumer is asleep. The caller must not hold any lock that the worker may
-    /// take.
+    /// empty and the consumer is asleep. The caller must not hold any lock that processing the
+    /// batch may take.
     pub(crate) fn append_or_run_inline(&self, batch: &mut Vec<T>) {
         if batch.is_empty() {
             return;
         }
         let mut state = self.lock();
-        let is_next = state.items.is_empty() && !state.closed;
+        let is_first = state.items.is_empty() && !state.closed;
         let Some(mut worker) = state
             .parked_worker
-            .take_if(|it| is_next && it.can_run_inline(batch))
+            .take_if(|it| is_first && it.can_run_inline(batch))
         else {
             state.items.append(batch);
             return self.wake(state);
@@ -168,9 +170,9 @@ impl<T> Queue<T> {
         true
     }
 
-    /// Like [`Queue::take`], but parks `worker` in the queue while waiting, so that producers can
-    /// run it inline. Waits no longer than the worker's deadline or `until`. Returns the worker,
-    /// and `false` if the queue is closed and drained.
+    /// Like [`Queue::take`], but leaves `worker` in the queue while waiting, so that producers can
+    /// run it on their own threads. Waits no longer than the worker's deadline or `until`. Returns
+    /// the worker, and a flag that is `false` if the queue is closed and drained.
     #[cfg(not(madsim))]
     pub(crate) fn take_or_park(
         &self,
@@ -185,7 +187,8 @@ impl<T> Queue<T> {
             let due = |it: Option<Instant>| it.map_or(until, |deadline| deadline.min(until));
             state.wake_at = state.parked_worker.as_ref().map(|it| due(it.deadline()));
             state.asleep = true;
-            // Without a time, a producer is running the worker, and wakes this thread afterward.
+            // `wake_at` is `None` while a producer is running the worker. Wait without a timeout in
+            // that case, because the producer wakes this thread afterward.
             let wake_at = state.wake_at;
             let has_work = state.closed || !state.items.is_empty();
             if wake_at.is_some_and(|wake_at| has_work || wake_at <= Instant::now()) {
@@ -354,8 +357,8 @@ mod tests {
         fn on_close(self: Box<Self>) {}
     }
 
-    /// Submits `item` to a sleeping consumer. Returns the next `batches` batches that are
-    /// processed, each with whether it ran inline.
+    /// Submits `item` to a queue whose consumer is asleep. Returns the next `batches` batches that
+    /// are processed, each with a flag that is true if it ran on the submitting thread.
     fn submit_to_parked_worker(item: u8, batches: usize) -> Vec<(Vec<u8>, bool)> {
         let queue = Arc::new(Queue::default());
         let (done, processed) = std::sync::mpsc::channel();
@@ -364,14 +367,14 @@ mod tests {
             done,
             deadline: None,
         });
-        let (own, never) = (
+        let (consumer_queue, never) = (
             Arc::clone(&queue),
             Instant::now() + Duration::from_secs(3600),
         );
         let consumer = std::thread::spawn(move || {
             let (mut batch, mut is_open) = (Vec::new(), true);
             while is_open {
-                (worker, is_open) = own.take_or_park(&mut batch, worker, never);
+                (worker, is_open) = consumer_queue.take_or_park(&mut batch, worker, never);
                 worker.work(&mut batch);
             }
         });

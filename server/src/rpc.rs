@@ -45,7 +45,9 @@ macro_rules! methods {
     };
 }
 
-// The methods for which etcd reports gRPC metrics come first, in the order of its report.
+// Columns: service, method name, streaming type, `Admission`, `Access`, and the `type` label in the
+// request duration metric. The methods for which etcd reports gRPC metrics come first, in the order
+// in which etcd lists them.
 methods! {
     Range: KV, "Range", Unary, Learners, ByRules, Some("Range");
     RangeStream: KV, "RangeStream", ServerStream, Voters, ByRules, None;

@@ -1,9 +1,9 @@
-//! Graceful shutdown, after a signal or when the node stops itself.
+//! Graceful shutdown, after a signal or when the member stops on its own.
 //!
 //! A graceful shutdown transfers leadership and writes a checkpoint, each with a timeout. As in
-//! etcd, further signals do not interrupt it, because GNU `timeout` sends two, and so do scripts
-//! that signal a process and then its group. Only a later SIGINT (Ctrl-C) forces an immediate exit.
-//! If the shutdown hangs, a watchdog exits the process.
+//! etcd, further signals do not interrupt it, because signals often arrive twice: GNU `timeout`
+//! sends two, and so do scripts that signal a process and then its group. Only a later SIGINT
+//! (Ctrl-C) forces an immediate exit. If the shutdown hangs, a watchdog exits the process.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use crate::event_loop::EventLoop;
 
-/// The time after which the watchdog exits a process that is still shutting down.
+/// The time after which a process that is still shutting down is forced to exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A SIGINT within this time of the first signal is treated as a duplicate and ignored.
@@ -88,7 +88,7 @@ mod system {
                     );
                 }
             });
-            // The watchdog is a separate thread because the runtime itself may hang.
+            // Enforce the timeout on a separate thread, because the async runtime itself may hang.
             std::thread::spawn(|| {
                 std::thread::sleep(SHUTDOWN_TIMEOUT);
                 warn!("shutdown timed out; exiting immediately");

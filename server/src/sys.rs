@@ -15,13 +15,14 @@ use memmap2::{Mmap, UncheckedAdvice};
 use mimalloc as _;
 use rustix::process::{Resource, getrlimit};
 
-/// Maps `file` read-only. Only `disk::mappings` may call this, because it keeps the file from being
-/// truncated.
+/// Maps `file` read-only. Only `disk::mappings` may call this function, because that module ensures
+/// that a mapped file is not truncated.
 pub(crate) fn map(file: &File) -> io::Result<Mmap> {
     // SAFETY: A mapping is sound as long as the file is not truncated and the bytes that are read
-    // do not change. The caller's claim keeps this process from truncating a replaced file, and the
-    // file locks keep other processes away. Checkpoints and backups are immutable. WAL segments are
-    // append-only, and their readers look only at the part that is written.
+    // do not change. The caller has registered the file as mapped (`disk::mappings::Claim`), so
+    // this process does not truncate it, and file locks keep other processes away. Checkpoints and
+    // backups are immutable. WAL segments are append-only, and their readers look only at the part
+    // that is written.
     unsafe { Mmap::map(file) }
 }
 
@@ -49,8 +50,8 @@ pub(crate) fn lock_description(file: &File) -> io::Result<()> {
     file.try_lock().map_err(io::Error::from)
 }
 
-/// Takes and releases a write lease on `file`. The kernel grants one only if no process has another
-/// descriptor or mapping of the file.
+/// Takes and releases a Linux write lease (`F_SETLEASE`) on `file`. The kernel grants one only if
+/// no process has another descriptor or mapping of the file.
 #[cfg(target_os = "linux")]
 pub(crate) fn probe_write_lease(file: &File) -> io::Result<()> {
     /// The libc crate lacks this constant on most targets. It is the same on all supported ones.
@@ -59,7 +60,8 @@ pub(crate) fn probe_write_lease(file: &File) -> io::Result<()> {
         // SAFETY: The descriptor is open, and these commands take only integers.
         check(unsafe { libc::fcntl(file.as_raw_fd(), command, value) }.into())
     };
-    // Opening the file during the lease signals this process. SIGURG is ignored by default.
+    // If anyone opens the file while the lease is held, the kernel signals this process. Choose
+    // SIGURG as that signal, because it is ignored by default.
     set(F_SETSIG, libc::SIGURG)?;
     set(libc::F_SETLEASE, libc::F_WRLCK)?;
     set(libc::F_SETLEASE, libc::F_UNLCK)
@@ -89,15 +91,16 @@ fn check(result: c_long) -> io::Result<()> {
     }
 }
 
-/// The socket to which the `SIGBUS` handler reports. It is never closed.
+/// The socket to which the `SIGBUS` handler writes the faulting address. It is never closed.
 static BUS_ERROR_SOCKET: AtomicI32 = AtomicI32::new(-1);
 
-/// How long the `SIGBUS` handler waits for the report to be logged. Logging can block, because the
-/// faulting thread may hold a lock that it needs.
+/// How long the `SIGBUS` handler waits for another thread to log the fault. That thread can block
+/// forever if it needs a lock that the faulting thread holds.
 const BUS_ERROR_TIMEOUT_MS: c_int = 5000;
 
 /// Installs a `SIGBUS` handler that writes the faulting address to `socket`, in native byte order.
-/// The signal kills the process once the other end is closed, or after a timeout.
+/// The handler then waits until the other end of `socket` is closed or a timeout expires, and lets
+/// the signal kill the process.
 pub(crate) fn report_bus_errors_to(socket: UnixStream) {
     BUS_ERROR_SOCKET.store(socket.into_raw_fd(), Ordering::Release);
     let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_bus_error;
@@ -111,8 +114,8 @@ pub(crate) fn report_bus_errors_to(socket: UnixStream) {
     }
 }
 
-/// Async-signal-safe: it neither allocates nor locks, and calls only `write`, `poll`, `signal` and
-/// `raise`.
+/// The `SIGBUS` handler. It is async-signal-safe: it neither allocates nor locks, and calls only
+/// `write`, `poll`, `signal` and `raise`.
 extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
     let mut socket = libc::pollfd {
         fd: BUS_ERROR_SOCKET.load(Ordering::Acquire),
@@ -127,7 +130,8 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_
             libc::write(socket.fd, address.as_ptr().cast(), address.len());
             libc::poll(&raw mut socket, 1, BUS_ERROR_TIMEOUT_MS);
         }
-        // The signal is delivered again when this handler returns.
+        // Restore the default action and raise the signal again. It is delivered when this handler
+        // returns, and kills the process.
         libc::signal(signal, libc::SIG_DFL);
         libc::raise(signal);
     }
@@ -150,28 +154,35 @@ pub(crate) fn on_allocator_error(handler: extern "C" fn(c_int, *mut c_void)) {
 
 /// Writes mimalloc's statistics to `buffer`, as NUL-terminated JSON.
 pub(crate) fn allocator_statistics(buffer: &mut [u8]) {
-    assert!(!buffer.is_empty(), "mimalloc would allocate a buffer");
+    assert!(
+        !buffer.is_empty(),
+        "given an empty buffer, mimalloc would allocate its own"
+    );
     // SAFETY: mimalloc writes at most `buffer.len()` bytes and does not keep the pointer.
     unsafe { mi_stats_get_json(buffer.len(), buffer.as_mut_ptr().cast()) };
 }
 
-/// Runs before `main`, because the Rust runtime's first allocation reserves the first arena.
+/// Configures the allocators before `main` runs, because mimalloc reserves its first arena as soon
+/// as the Rust runtime allocates.
 #[used]
 #[cfg_attr(target_os = "linux", unsafe(link_section = ".init_array"))]
 static BEFORE_MAIN: extern "C" fn() = adapt_allocators_to_rlimits;
 
-/// Rlimits count reserved address space, so allocators must reserve it sparingly.
+/// Makes mimalloc and glibc reserve less address space if an rlimit is set, because reserved
+/// address space counts against the rlimit even if it is unused.
 extern "C" fn adapt_allocators_to_rlimits() {
     /// `mi_option_arena_reserve`: the KiB of address space that are reserved at a time.
     const OPTION_ARENA_RESERVE: c_int = 23;
-    /// The default of 1 GiB can leave nothing for stacks and mapped files.
+    /// The arena size under an rlimit. The default of 1 GiB can leave no address space for stacks
+    /// and mapped files.
     const LIMITED_ARENA_KIB: c_long = 32 << 10;
     let is_limited = |resource| getrlimit(resource).current.is_some();
     if is_limited(Resource::Data) || is_limited(Resource::As) {
         // SAFETY: The call takes only numbers, and no other thread exists yet.
         unsafe { mi_option_set_default(OPTION_ARENA_RESERVE, LIMITED_ARENA_KIB) };
     }
-    // glibc reserves 64 MiB for each thread that calls its `malloc`.
+    // Limit glibc to one arena. It would otherwise reserve 64 MiB for each thread that calls its
+    // `malloc`.
     #[cfg(target_env = "gnu")]
     if is_limited(Resource::As) {
         // SAFETY: The call takes only numbers.

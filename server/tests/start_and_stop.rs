@@ -73,7 +73,7 @@ fn http_endpoints_are_served_on_their_configured_ports() {
     let message = |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["msg"].take();
     let log = member.log().text();
     let messages: Vec<_> = log.lines().map(message).collect();
-    let order = [
+    let expected_order = [
         "Running: ",
         "starting an etcd server",
         "serving metrics",
@@ -86,7 +86,7 @@ fn http_endpoints_are_served_on_their_configured_ports() {
         "closed etcd server",
     ];
     let mut rest = messages.iter();
-    for expected in order {
+    for expected in expected_order {
         assert!(
             rest.any(|message| *message == expected),
             "{expected:?} is missing or out of order: {messages:#?}"
@@ -108,8 +108,9 @@ fn single_member_becomes_leader_without_waiting_for_a_tick() {
 #[test]
 fn second_signal_does_not_interrupt_graceful_shutdown() {
     let mut member = start(Member::single());
-    // SIGTERM and SIGINT are both pending when the process resumes. One starts the shutdown, and
-    // the other arrives during it.
+    // Pause the process while sending SIGTERM and SIGINT, so that both are pending when it resumes.
+    // The first signal that it handles starts the shutdown, and the second arrives during the
+    // shutdown.
     for signal in [Signal::STOP, Signal::TERM, Signal::INT, Signal::CONT] {
         member.signal(signal);
     }

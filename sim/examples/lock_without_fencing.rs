@@ -33,7 +33,8 @@ fn put(key: &'static str, value: String, lease: i64) -> pb::RequestOp {
     }
 }
 
-/// Checks that the lock key was last modified at `revision`. Revision 0 means that it is free.
+/// Returns a transaction condition that holds if the lock key was last modified at `revision`. With
+/// revision 0, the condition holds if the lock is free.
 fn lock_is_at(revision: i64) -> pb::Compare {
     pb::Compare {
         result: CompareResult::Equal.into(),
@@ -62,7 +63,8 @@ async fn lock(client: &Client, lease: i64) -> Result<i64, Error> {
     }
 }
 
-/// Increments the counter while holding the lock. Returns whether the write was applied.
+/// Acquires the lock, increments the counter and releases the lock. If `fenced` is set, the write
+/// is conditional on still holding the lock. Returns whether the write was applied.
 async fn increment(client: &Client, lease: i64, fenced: bool) -> Result<bool, Error> {
     let token = lock(client, lease).await?;
     let count = client.get(COUNT).await?;

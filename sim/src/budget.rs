@@ -1,19 +1,21 @@
 //! Deterministic work budgets: counts the events simulated on behalf of each thread.
 //!
-//! Shrinking and cause analysis stop after a number of events. A time limit would make their
-//! results depend on the machine and its load.
+//! Shrinking (minimizing a failing run) and cause analysis stop after simulating a given number of
+//! events. A time limit would make their results depend on the machine and its load.
 //!
-//! Events that worker threads simulate are charged to the calling thread, but only those that a
-//! sequential search would also have simulated. The count therefore does not depend on the number
-//! of threads either.
+//! Events that worker threads simulate are added to the count of the thread that started the
+//! workers, but only the events that a sequential search would also have simulated. The count
+//! therefore does not depend on the number of threads either.
 
 pub use crate::compat::budget::*;
 use std::cell::Cell;
 use std::time::Duration;
 
-/// The approximate number of events that one CPU simulates per second while shrinking.
+/// The approximate number of events that one CPU simulates per second while minimizing a failing
+/// run.
 const EVENTS_PER_SECOND: u64 = 500_000;
-/// The fixed cost of setting up a cluster, expressed in events.
+/// The fixed cost of setting up the cluster for a run, as the equivalent number of simulated
+/// events.
 const EVENTS_PER_RUN: u64 = 100;
 
 thread_local! {
@@ -26,22 +28,23 @@ pub fn events_in(time: Duration) -> u64 {
     u64::try_from(events).unwrap_or(u64::MAX)
 }
 
-/// Returns the number of events charged to the current thread so far.
+/// Returns the number of events simulated by or on behalf of the current thread so far.
 pub fn spent() -> u64 {
     EVENTS_SPENT.get()
 }
 
-/// Charges a finished run of `events` events, plus its setup cost, to the current thread.
+/// Adds a finished run to the current thread's event count: its `events`, plus a fixed setup cost.
 pub(crate) fn on_run(events: u64) {
     add(events + EVENTS_PER_RUN);
 }
 
-/// Charges `events` to the current thread.
+/// Adds `events` to the current thread's count of simulated events.
 pub(crate) fn add(events: u64) {
     EVENTS_SPENT.set(EVENTS_SPENT.get().saturating_add(events));
 }
 
-/// Runs `work` without charging the current thread. Returns the result and its cost in events.
+/// Runs `work` and returns its result and the number of events that it simulated. Those events are
+/// not added to the current thread's count.
 pub(crate) fn measure<T>(work: impl FnOnce() -> T) -> (T, u64) {
     let before = EVENTS_SPENT.get();
     let result = work();

@@ -2,8 +2,9 @@
 //!
 //! A disk operation is a write, a sync, a truncation or a directory change. The workload comes from
 //! a fixed seed and has no other faults, so all runs are identical up to their crash point. Run `n`
-//! loses power during operation `n`, and a sweep ends with the first run that finishes before its
-//! crash point. A different subset of the unsynced data survives in each run.
+//! loses power during operation `n`. A series of such runs, called a *sweep*, ends with the first
+//! run that finishes before its crash point. A different subset of the unsynced data survives in
+//! each run.
 //!
 //! Each run then continues as usual: all members must recover, serve requests and converge to
 //! identical data, and then survive a power loss on all machines.
@@ -31,7 +32,8 @@ const POINTS_MAX: u64 = 20_000;
 /// The number of runs in the bit rot sweep.
 const BIT_ROT_RUNS: u64 = 400;
 
-/// A series of runs that inject the same fault, each at a different point.
+/// A series of simulation runs that inject the same fault, each at a different moment in the same
+/// workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Sweep {
     /// A description of the injected fault, for reports.
@@ -44,7 +46,7 @@ pub struct Sweep {
 enum SweepFault {
     /// Cuts power on one machine.
     PowerLossOne { member: u64 },
-    /// Cuts power on all machines when member 1 reaches the crash point.
+    /// Cuts power on all machines during a given disk operation of member 1.
     PowerLossAll,
     /// Corrupts sectors instead of cutting power at a crash point.
     BitRot,
@@ -100,7 +102,8 @@ impl Sweep {
         }
     }
 
-    /// Runs the sweep on `jobs` threads, testing one in `every` crash points.
+    /// Runs the sweep on `jobs` threads. `every` is the stride: 1 tests every crash point, and 10
+    /// tests every tenth.
     pub fn run(self, every: u64, jobs: u64) -> SweepResult {
         let parts = std::thread::scope(|scope| {
             let part = |job| scope.spawn(move || self.run_part(every * job, every * jobs));
@@ -143,7 +146,7 @@ impl Sweep {
             if let Some(failure) = report.failure {
                 result.failures.push((point, failure));
             } else if !was_reached && !matches!(self.fault, SweepFault::BitRot) {
-                break; // The run ended before its crash point, so none are left.
+                break; // The workload ended before this crash point, so no later one can be reached either.
             }
         }
         result
@@ -204,7 +207,7 @@ fn workload() -> Load {
 }
 
 /// Returns a fault plan that corrupts one sector on two members and then restarts all machines.
-/// `point` determines the members, the files and the time.
+/// `point` is the run's number in the sweep, and determines the members, the files and the time.
 fn bit_rot_plan(point: u64) -> Vec<Fault> {
     let rot_targets = [RotTarget::Log, RotTarget::Image, RotTarget::Anywhere];
     let at_ns = SECOND + point * 37 % 400 * SECOND / 100;
@@ -235,7 +238,8 @@ fn bit_rot_plan(point: u64) -> Vec<Fault> {
 }
 
 impl SweepResult {
-    /// Returns the headline of the first failure, if any, by rerunning that crash point.
+    /// Returns the summary that starts the report of the first failure, or `None` if no run failed.
+    /// The failed run is repeated with recording enabled to collect the details.
     pub fn headline(&self, command: &str) -> Option<Headline> {
         let (point, failure) = self.failures.first()?;
         let (_, record) = record(|| run_options(SEED, self.sweep.options(*point), false));

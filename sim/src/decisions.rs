@@ -8,8 +8,9 @@
 //! Only runs started through [`record`] are recorded. In other runs the overhead is one comparison
 //! per value.
 //!
+//! A decision log has this text format. The notes on the right are not part of it.
 //! ```text
-//! decisions 1
+//! decisions 1                              format version
 //! seed 4711
 //! stream 4 13224969916287180189 802        purpose, node, number of values
 //! edit 4 13224969916287180189 17 0         purpose, node, counter, new value
@@ -32,8 +33,9 @@ thread_local! {
     static RANDOM_SOURCES: Cell<RandomSources> = const { Cell::new(RandomSources::ALL) };
 }
 
-/// The set of enabled sources of randomness. A stream whose purpose is disabled returns a fixed
-/// midpoint value, so no event with a probability below 50% occurs.
+/// The set of enabled sources of randomness, with one bit per [`Purpose`]. A random stream whose
+/// purpose is disabled always returns the midpoint of the requested range, so no event with a
+/// probability below 50% occurs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RandomSources(u32);
 
@@ -95,11 +97,12 @@ pub(crate) fn current_random_sources() -> RandomSources {
     RANDOM_SOURCES.get()
 }
 
-/// A request to replace every random value that is sampled during a range of trace events.
+/// A request to replay a run with different random values during one part of it. The part is given
+/// as a range of events in the run's trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resample {
-    /// The range of trace event numbers. A value is replaced if the most recent event is in this
-    /// range.
+    /// The range of trace event numbers. A random value is replaced if the last event before it was
+    /// sampled is in this range.
     pub events: Range<u64>,
     /// The seed for the replacement values.
     pub salt: u64,
@@ -139,20 +142,23 @@ pub struct LogError {
 
 #[derive(Debug, Default)]
 struct Recorder {
-    /// The (purpose, node, number of values) of each stream. A stream's ID is its index plus one.
+    /// The (purpose, node, number of values sampled) of each random stream. A stream's ID is its
+    /// index in this list plus one.
     streams: Vec<(u64, u64, u64)>,
     stream_ids: BTreeMap<(u64, u64), u32>,
     edits: Edits,
-    /// The edits that took effect because the run sampled that value.
+    /// The overrides that took effect, because the run actually sampled the value that they
+    /// replace.
     applied_edits: Edits,
     resample: Option<Resample>,
     /// The number of the most recent trace event.
     event: u64,
 }
 
-/// Calls `run` with `edits` applied, and returns its result and its decision log.
+/// Calls `run`, overriding the random values in `edits`. Returns the result of `run` and the log of
+/// its random decisions.
 ///
-/// `run` must create its own streams, from `seed`.
+/// `run` must create its own random streams, from `seed`.
 pub fn record<T>(seed: u64, edits: Edits, run: impl FnOnce() -> T) -> (T, Log) {
     record_resampled(seed, edits, None, run)
 }
@@ -203,8 +209,8 @@ pub(crate) fn on_stream(purpose: u64, node: u64) -> u32 {
     })
 }
 
-/// Records a value sampled from stream `number`. Returns the value to use, which differs from
-/// `value` if an edit overrides it.
+/// Records a value sampled from a random stream. Returns the value to use, which differs from
+/// `value` if the replay overrides it.
 pub(crate) fn on_sample(number: u32, counter: u64, value: u64) -> u64 {
     RECORDER.with_borrow_mut(|recorder| {
         let Some(recorder) = recorder else {
@@ -279,7 +285,8 @@ impl Log {
             })
     }
 
-    /// Calls `run` with this log's edits plus `more`, and returns its result and the new log.
+    /// Calls `run` with the overridden values of this decision log plus those in `more`. Returns
+    /// the result of `run` and its decision log.
     pub fn replay<T>(&self, more: &Edits, run: impl FnOnce() -> T) -> (T, Log) {
         let mut edits = self.edits.clone();
         edits.extend(more);

@@ -1,9 +1,9 @@
-//! Collects the evidence for a failed run: the violated property, the observation, and the events
-//! that led to it.
+//! Collects the evidence for a failed run: the violated property, the observed behavior, and the
+//! events that led to the violation.
 //!
-//! A violation's message mentions members, entries, terms, leases, requests, keys and watchers.
-//! This module parses those identifiers and selects recorded events that involve them. The
-//! selection depends on the property.
+//! A violation's message mentions members, Raft entries, terms, leases, requests, keys and
+//! watchers. This module parses those identifiers out of the message and selects recorded events
+//! that involve them. The selection depends on the property.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,8 @@ use crate::record::path::PathSubject;
 use crate::record::{Event, EventIndex, EventKind, EventLocation, Operation, Record};
 use crate::run::{ASSERTED, Failure};
 
-/// The maximum number of events in the evidence. A longer list is too hard to read at a glance.
+/// The maximum number of events that a failure report lists as evidence. A longer list is too hard
+/// to read at a glance.
 const EVENTS_MAX: usize = 14;
 
 /// The kinds of fault that keep members from communicating or making progress while the fault is
@@ -37,7 +38,8 @@ pub struct Evidence {
     pub rule: String,
     /// The observed behavior, with member names in place of IDs.
     pub seen: String,
-    /// The relevant events in order. The violation was detected at the last one.
+    /// The indexes of the relevant recorded events, in chronological order. The violation was
+    /// detected at the last of these events.
     pub moments: Vec<EventIndex>,
     /// The members involved in the violation.
     pub members: Vec<MemberId>,
@@ -84,8 +86,8 @@ impl Mentions {
     }
 }
 
-fn numbers_after(text: &str, word: &str) -> impl Iterator<Item = u64> {
-    text.split(word).skip(1).filter_map(|rest| {
+fn numbers_after(text: &str, prefix: &str) -> impl Iterator<Item = u64> {
+    text.split(prefix).skip(1).filter_map(|rest| {
         let end = rest.find(|character: char| !character.is_ascii_digit());
         rest[..end.unwrap_or(rest.len())].parse().ok()
     })
@@ -100,7 +102,8 @@ impl Record {
         let rule = rule(failure).to_owned();
         let last = self.events.len().saturating_sub(1);
         let mut mentions = Mentions::parse(&failure.message);
-        // Checkers refer to members by name, such as `m3`; panics use `MemberId`.
+        // `Mentions::parse` finds members written as `MemberId(12)`, as in panic messages. Property
+        // checkers use names such as `m3` instead, so look for those too.
         let words = failure.message.split(|it: char| !it.is_alphanumeric());
         let words: BTreeSet<_> = words.collect();
         for (id, name) in &self.members {
@@ -109,8 +112,8 @@ impl Record {
             }
         }
         if failure.message.contains("cannot start") {
-            // The indexes in a startup error only say where the WAL and checkpoint end. The entries
-            // at those indexes are irrelevant.
+            // A startup error mentions Raft indexes only to say where the WAL and the checkpoint
+            // end. The Raft entries at those indexes are irrelevant.
             mentions.entries.clear();
         }
         if let Some(EventLocation::Member(member)) = self.events.last().map(|event| event.place)
@@ -131,11 +134,12 @@ impl Record {
         }
     }
 
-    /// Returns the evidence for a failed assertion in a user's test. The assertion presumably
-    /// concerns the last completed operation, so this selects the operations on the same keys, and
-    /// the faults.
+    /// Returns the evidence for a failed assertion in a test that a user of this crate wrote. The
+    /// assertion presumably concerns the last completed client operation, so this selects the
+    /// operations that share a key with that operation, and the injected faults.
     fn evidence_of_assertion(&self, message: &str) -> Evidence {
-        // The first line is `panicked at tests/lock.rs:1:2:`, and the panic message follows.
+        // The first line of `message` looks like `panicked at tests/lock.rs:1:2:`, and the
+        // assertion's text follows.
         let (location, text) = message.split_once('\n').unwrap_or(("", message));
         let text = match text.split_once("` failed: ") {
             Some((_, custom)) if text.starts_with("assertion `") => custom,
@@ -148,9 +152,12 @@ impl Record {
         let seen: Vec<_> = seen.filter(|part| !part.is_empty()).collect();
 
         let last = self.events.len().saturating_sub(1);
-        let operation = |moment: &EventIndex| self.operation_at(*moment);
-        let end = |event: &Event| matches!(event.what, EventKind::Ends(_));
-        let keys = self.last_where(1, end).first().and_then(operation);
+        let operation = |event_index: &EventIndex| self.operation_at(*event_index);
+        let is_completion = |event: &Event| matches!(event.what, EventKind::Ends(_));
+        let keys = self
+            .last_where(1, is_completion)
+            .first()
+            .and_then(operation);
         let keys = keys.map_or(&[][..], |it| &self.operations[it].keys);
         let shares_keys = |operation: &Operation| {
             let mut others = operation.keys.iter();
@@ -164,7 +171,7 @@ impl Record {
             EventKind::FaultBegins(..) | EventKind::Remarks(_) => true,
             _ => false,
         });
-        moments.retain(|moment| *moment != last);
+        moments.retain(|event_index| *event_index != last);
         moments.truncate(EVENTS_MAX - 1);
         moments.reverse();
         moments.extend((!self.events.is_empty()).then_some(last));
@@ -189,8 +196,9 @@ impl Record {
                     .extend(self.lifecycle_events(&mentions.members, relevant.first().copied()));
             }
             (_, "raft.promise") => {
-                // The member's last messages show which vote or entries it had not yet made
-                // durable.
+                // This property is violated when a member acknowledges a vote or Raft entries
+                // before they are durable. Show the member's unfinished WAL writes and its last
+                // events, which include the premature message.
                 for member in &mentions.members {
                     relevant.extend(self.unsynced(*member));
                     relevant.extend(self.last_at(*member, 4));
@@ -235,8 +243,9 @@ impl Record {
                 relevant.extend(self.lifecycle_events(&mentions.members, None));
             }
             ("state" | "snapshot" | "converge", _) => {
-                // Members usually diverge where data is deleted without a client's delete request:
-                // in lease revocation and compaction.
+                // Members' states usually diverge when data is deleted without a client's delete
+                // request, so show the last lease revocation and the last compaction. Also show the
+                // last checkpoints and snapshot installs.
                 relevant.extend(self.last_entry("revoke lease "));
                 relevant.extend(self.last_request("compact "));
                 relevant.extend(self.last_checkpoint_events(&mentions.members));
@@ -262,7 +271,7 @@ impl Record {
         for request in &mentions.requests {
             if let Some(position) = self.by_ticket(*request) {
                 let path = self.path(&PathSubject::Operation(position)).into_iter();
-                relevant.extend(path.filter(|moment| !self.is_message(*moment)));
+                relevant.extend(path.filter(|event_index| !self.is_message(*event_index)));
             }
         }
         if matches!(group, "durable" | "raft" | "state" | "snapshot") {
@@ -277,12 +286,13 @@ impl Record {
         relevant
     }
 
-    fn is_message(&self, moment: EventIndex) -> bool {
-        let detail = &self.events[moment].what;
+    fn is_message(&self, event_index: EventIndex) -> bool {
+        let detail = &self.events[event_index].what;
         matches!(detail, EventKind::Sends(_) | EventKind::Hears(_))
     }
 
-    /// Returns the last `count` events on `member`, excluding the violation itself.
+    /// Returns the last `count` events on `member`, excluding the event that records the property
+    /// violation.
     fn last_at(&self, member: MemberId, count: usize) -> Vec<EventIndex> {
         self.last_where(count, |event| {
             event.place == EventLocation::Member(member)
@@ -290,22 +300,23 @@ impl Record {
         })
     }
 
-    /// Returns the start of the last client request whose description begins with `prefix`.
+    /// Returns the event that started the last client request whose description begins with
+    /// `prefix`.
     fn last_request(&self, prefix: &str) -> Vec<EventIndex> {
         self.last_where(1, |event| {
             matches!(event.what, EventKind::Begins(index) if self.operations[index].text.starts_with(prefix))
         })
     }
 
-    /// Returns the origin of the last Raft entry whose description begins with `prefix`.
+    /// Returns the event that created the last Raft entry whose description begins with `prefix`.
     fn last_entry(&self, prefix: &str) -> Option<EventIndex> {
         let mut entries = self.entries.iter().rev();
         let ((index, _), _) = entries.find(|(_, entry)| entry.text.starts_with(prefix))?;
         self.entry_origin(*index)
     }
 
-    /// Returns the event that created the entry at `index`: the client's request, or the entry's
-    /// first WAL write if no client proposed it.
+    /// Returns the event that created the Raft entry at `index`: the client's request, or the
+    /// entry's first WAL write if no client proposed it.
     fn entry_origin(&self, index: u64) -> Option<EventIndex> {
         let term = self.terms_of(index).last().copied();
         let entry = term.map(|term| &self.entries[&(index, term)]);
@@ -327,23 +338,24 @@ impl Record {
         })
     }
 
-    /// Returns the request and completion of the last durable WAL write of `member`, and its last
-    /// creation of a WAL segment.
+    /// Returns up to three events of `member`: the completion of its last durable WAL write, the
+    /// request for that write, and its last creation of a WAL segment.
     fn last_synced(&self, member: MemberId) -> Vec<EventIndex> {
-        let at = |event: &Event| event.place == EventLocation::Member(member);
+        let is_on_member = |event: &Event| event.place == EventLocation::Member(member);
         let mut relevant = self.last_where(1, |event| {
-            at(event) && matches!(event.what, EventKind::Written(_))
+            is_on_member(event) && matches!(event.what, EventKind::Written(_))
         });
-        if let Some(EventKind::Written(number)) =
-            relevant.first().map(|moment| &self.events[*moment].what)
+        if let Some(EventKind::Written(number)) = relevant
+            .first()
+            .map(|event_index| &self.events[*event_index].what)
         {
             relevant.extend(self.last_where(1, |event| {
-                at(event)
+                is_on_member(event)
                     && matches!(&event.what, EventKind::Wants(write) if write.number == *number)
             }));
         }
         relevant.extend(self.last_where(1, |event| {
-            at(event) && matches!(event.what, EventKind::Happens("makes a segment", _))
+            is_on_member(event) && matches!(event.what, EventKind::Happens("makes a segment", _))
         }));
         relevant
     }
@@ -351,7 +363,10 @@ impl Record {
     fn last_where(&self, count: usize, predicate: impl Fn(&Event) -> bool) -> Vec<EventIndex> {
         let events = self.events.iter().enumerate().rev();
         let found = events.filter(|(_, event)| predicate(event));
-        found.map(|(moment, _)| moment).take(count).collect()
+        found
+            .map(|(event_index, _)| event_index)
+            .take(count)
+            .collect()
     }
 
     /// Returns the events in which `members` requested or granted a vote in `term`.
@@ -365,8 +380,8 @@ impl Record {
             let message = &self.messages[position];
             let is_vote = message.kind == MessageType::MsgVote
                 || message.kind == MessageType::MsgVoteResp && !message.rejects;
-            // A vote request counts as the candidate's vote for itself, regardless of the
-            // recipient.
+            // Keep one event per voter and candidate. A vote request is the candidate's vote for
+            // itself, so its copies to different recipients count once.
             let candidate = match message.kind {
                 MessageType::MsgVote => message.from,
                 _ => message.to,
@@ -376,7 +391,7 @@ impl Record {
                 && members.contains(&message.from)
                 && seen.insert((message.from, candidate))
         });
-        votes.map(|(moment, _)| moment).collect()
+        votes.map(|(event_index, _)| event_index).collect()
     }
 
     /// Returns the events in which a member became leader in `term`.
@@ -389,11 +404,11 @@ impl Record {
             }
             _ => false,
         });
-        leads.map(|(moment, _)| moment).collect()
+        leads.map(|(event_index, _)| event_index).collect()
     }
 
-    /// Returns the events in which the leaders of the last `count` terms with a leader were
-    /// elected.
+    /// Returns the events in which the last `count` leaders were elected. Terms without a leader
+    /// are skipped.
     fn newest_leaders(&self, count: usize) -> Vec<EventIndex> {
         let terms: BTreeSet<_> = (self.events.iter())
             .filter_map(|event| match event.what {
@@ -405,35 +420,36 @@ impl Record {
         newest.flat_map(|term| self.elections_won(term)).collect()
     }
 
-    /// Returns the last crash, restart, pause and snapshot install of each member, omitting events
-    /// before `since`.
+    /// Returns the events of the last crash, restart, pause and snapshot install of each of
+    /// `members`, omitting events before `since`.
     fn lifecycle_events(&self, members: &[MemberId], since: Option<EventIndex>) -> Vec<EventIndex> {
         let since = since.unwrap_or(0);
         let mut found = Vec::new();
         for member in members {
-            let of = |kinds: &[&str]| {
+            let last_of = |kinds: &[&str]| {
                 self.last_where(1, |event| {
                     event.place == EventLocation::Member(*member)
                         && matches!(event.what, EventKind::Happens(kind, _) if kinds.contains(&kind))
                 })
             };
             let stops = ["crashes", "loses power", "stops: its disk has failed"];
-            found.extend(of(&stops));
+            found.extend(last_of(&stops));
             for kind in ["restarts", "is paused", "installs a snapshot"] {
-                found.extend(of(&[kind]));
+                found.extend(last_of(&[kind]));
             }
         }
-        found.retain(|moment| *moment >= since);
+        found.retain(|event_index| *event_index >= since);
         found
     }
 
-    /// Returns the start events of the last two `BLOCKING_FAULTS` that are still active.
+    /// Returns the events that started the last two faults that are still active and whose kind is
+    /// in `BLOCKING_FAULTS`.
     fn active_faults(&self) -> Vec<EventIndex> {
         let mut faults = BTreeMap::new();
-        for (moment, event) in self.events.iter().enumerate() {
+        for (event_index, event) in self.events.iter().enumerate() {
             match event.what {
                 EventKind::FaultBegins(number, kind) if BLOCKING_FAULTS.contains(&kind) => {
-                    faults.insert(number, moment);
+                    faults.insert(number, event_index);
                 }
                 EventKind::FaultEnds(number) => {
                     faults.remove(&number);
@@ -444,38 +460,40 @@ impl Record {
         faults.into_values().rev().take(2).collect()
     }
 
-    /// Returns the last two WAL writes that `member` has requested but that have not completed.
+    /// Returns the events in which `member` requested its last two WAL writes that have not
+    /// completed.
     fn unsynced(&self, member: MemberId) -> Vec<EventIndex> {
-        let is_own = |event: &Event| event.place == EventLocation::Member(member);
-        let mut own = self.events.iter().rev().filter(|event| is_own(event));
-        let written = own.find_map(|event| match event.what {
+        let is_on_member = |event: &Event| event.place == EventLocation::Member(member);
+        let mut member_events = self.events.iter().rev().filter(|event| is_on_member(event));
+        let written = member_events.find_map(|event| match event.what {
             EventKind::Written(number) => Some(number),
             _ => None,
         });
         let written = written.unwrap_or(0);
         self.last_where(2, |event| {
-            let waits = matches!(&event.what, EventKind::Wants(write) if write.number > written);
-            is_own(event) && waits
+            let is_pending =
+                matches!(&event.what, EventKind::Wants(write) if write.number > written);
+            is_on_member(event) && is_pending
         })
     }
 
-    /// Returns the events of the entry at `index`: its first WAL write on each member, its first
-    /// commit, and the client's request and response.
+    /// Returns the events that concern the Raft entry at `index`: its first WAL write on each
+    /// member, its first commit, and the client's request and response.
     fn events_of_index(&self, index: u64) -> BTreeSet<EventIndex> {
         let mut relevant = BTreeSet::new();
         let mut written = BTreeSet::new();
         let mut committed = 0;
-        for (moment, event) in self.events.iter().enumerate() {
+        for (event_index, event) in self.events.iter().enumerate() {
             match &event.what {
                 EventKind::Wants(write) => {
                     let term = write.entries.term(index);
                     if term.is_some_and(|term| written.insert((event.place, term))) {
-                        relevant.insert(moment);
+                        relevant.insert(event_index);
                     }
                 }
                 EventKind::Moves(position) if position.committed > committed => {
                     if committed < index && index <= position.committed {
-                        relevant.insert(moment);
+                        relevant.insert(event_index);
                     }
                     committed = position.committed;
                 }
@@ -484,8 +502,8 @@ impl Record {
         }
         for term in self.terms_of(index) {
             let id = self.entries[&(index, term)].id;
-            if let Some(slot) = self.by_ticket(id) {
-                let operation = &self.operations[slot];
+            if let Some(operation_index) = self.by_ticket(id) {
+                let operation = &self.operations[operation_index];
                 relevant.insert(operation.began);
                 relevant.extend(operation.answered);
             }
@@ -502,10 +520,10 @@ impl Record {
         let mut states = history
             .flat_map(|history| history.changes().rev())
             .peekable();
-        while let Some((moment, state)) = states.next() {
+        while let Some((event_index, state)) = states.next() {
             let before = states.peek().and_then(|(_, state)| *state);
             if state.map(|it| it.member) != before.map(|it| it.member) {
-                relevant.push(moment);
+                relevant.push(event_index);
                 break;
             }
         }
@@ -525,12 +543,12 @@ impl Record {
             EventKind::Answers(position) => mentions_lease(&self.operations[*position].text),
             _ => false,
         });
-        // The leader revokes an expired lease without a client request, so search the Raft entries
-        // too.
+        // The leader revokes an expired lease without a client request, so also search the Raft
+        // entries for revocations.
         let entries = self.entries.iter();
         let entries = entries.filter(|(_, entry)| mentions_lease(&entry.text));
-        let ends = entries.filter(|(_, entry)| entry.text.starts_with("revoke"));
-        relevant.extend(ends.filter_map(|((index, _), _)| self.entry_origin(*index)));
+        let revocations = entries.filter(|(_, entry)| entry.text.starts_with("revoke"));
+        relevant.extend(revocations.filter_map(|((index, _), _)| self.entry_origin(*index)));
         relevant
     }
 
@@ -541,8 +559,10 @@ impl Record {
             matches!(event.what, EventKind::Answers(_) | EventKind::Asked(_))
         });
         let mut relevant = last.clone();
-        for moment in last {
-            if let EventKind::Answers(index) | EventKind::Asked(index) = self.events[moment].what {
+        for event_index in last {
+            if let EventKind::Answers(index) | EventKind::Asked(index) =
+                self.events[event_index].what
+            {
                 relevant.push(self.operations[index].began);
             }
         }
@@ -553,7 +573,7 @@ impl Record {
     fn last_changes(&self, key: &[u8]) -> Vec<EventIndex> {
         let members = self.members.iter();
         let last = members.filter_map(|(id, _)| self.changes_of_key(*id, key).next_back());
-        last.map(|(moment, _)| moment).collect()
+        last.map(|(event_index, _)| event_index).collect()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Display names for the kinds of fault. Scenario files and JSON output use the kind's ID instead.
 
-/// For each kind of fault: its ID, its display name, and the preposition that precedes its target.
+/// For each kind of fault: its ID, its display name, and the preposition that reports put before
+/// the affected member, as in "crash of m1".
 const LABELS: &[(&str, &str, &str)] = &[
     ("crash", "crash", "of"),
     ("power-loss", "power loss", "on"),
@@ -32,8 +33,9 @@ const LABELS: &[(&str, &str, &str)] = &[
     ("update-urls", "peer URL change", "on"),
 ];
 
-/// Returns the display name of a kind of fault, and the preposition that precedes its target.
-pub(crate) fn row(kind: &str) -> (&str, &'static str) {
+/// Returns the display name of a kind of fault, and the preposition that reports put before the
+/// affected member, as in "crash of m1".
+pub(crate) fn label_and_preposition(kind: &str) -> (&str, &'static str) {
     let row = LABELS.iter().find(|(known, ..)| *known == kind);
     row.map_or((kind, "on"), |(_, label, word)| (*label, *word))
 }
@@ -41,7 +43,7 @@ pub(crate) fn row(kind: &str) -> (&str, &'static str) {
 /// Returns the display name of a kind of fault, such as "bit rot" for `rot`. Any other string is
 /// returned unchanged.
 pub fn fault_label(kind: &str) -> &str {
-    row(kind).0
+    label_and_preposition(kind).0
 }
 
 /// Returns whether `kind` is the ID of a kind of fault.

@@ -20,8 +20,8 @@ const BULK_PPM: u32 = 15_000;
 pub struct Load {
     /// The client groups. Clients are numbered in this order.
     pub groups: Vec<Group>,
-    /// The size in bytes at which a watch response is fragmented, for watchers that enable
-    /// fragmentation. The server uses `--max-request-bytes` plus 512 KiB.
+    /// The size in bytes above which a watch response is split into fragments, for watchers that
+    /// enable fragmentation. In a real server, this size is `--max-request-bytes` plus 512 KiB.
     pub watch_response_bytes_max: usize,
 }
 
@@ -36,17 +36,18 @@ pub struct Group {
     pub keys: u64,
     /// The maximum size of a written value, in bytes.
     pub value_bytes_max: u64,
-    /// A client's mean think time between operations, in nanoseconds. For a watcher, the maximum
-    /// time between reads.
+    /// The mean time that a client waits between operations, in nanoseconds. For a watcher, this is
+    /// the maximum time between two reads from its watch stream.
     pub think_ns: u64,
     /// The members to which the clients send requests.
     pub target: Target,
 }
 
-/// The maximum number of keys per group.
+/// The maximum number of distinct keys that one group of clients uses.
 pub const KEYS_MAX: u64 = 20;
 
-/// The number of subkeys that [`Work::Bulk`] uses under each key of its group.
+/// The number of keys that [`Work::Bulk`] creates from each of its group's keys, by using that key
+/// as a prefix.
 pub const BULK_KEYS: u64 = 600;
 
 /// The policy by which a client chooses a member.
@@ -96,8 +97,9 @@ pub enum Work {
     /// Compare-and-swap chains: the client reads a key, then updates it on the condition that it is
     /// unchanged.
     Swap,
-    /// Puts, gets, compare-and-swaps and deletes on keys that no other workload uses. The black-box
-    /// linearizability checker also checks this history.
+    /// Puts, gets, compare-and-swaps and deletes on keys that no other workload uses. These
+    /// operations are also checked for linearizability from the clients' requests and responses
+    /// alone, without the Raft log.
     Register,
     /// Leases with attached keys. The client keeps each lease alive until it revokes or abandons
     /// it.
@@ -110,23 +112,25 @@ pub enum Work {
     Watch(WatchWork),
     /// Compaction requests.
     Compaction {
-        /// The maximum number of revisions that a compaction retains.
+        /// The maximum distance between the current revision and the revision that the client
+        /// compacts to.
         behind_max: u64,
     },
-    /// Requests for an immediate checkpoint.
+    /// Requests that make a member write a checkpoint of its store to disk immediately.
     Checkpoint,
     /// Snapshot backups, which the client downloads slowly.
     Backup,
-    /// Changes to users and roles, enabling and disabling authentication, and both permitted and
-    /// forbidden requests. The clients of all other groups then act as root.
+    /// Authentication requests: changing users and roles, and enabling and disabling
+    /// authentication. The clients also send requests that their user may or may not be permitted
+    /// to make. In a run with this workload, the clients of all other groups act as the root user.
     Auth,
     /// The operations of [`Work::Auth`], plus logins by users with and without passwords, and user
     /// and role queries.
     Login,
     /// Range reads with revision filters and any sort order, both linearizable and serializable.
     Selection,
-    /// Transactions, reads and deletes that cover up to 100 keys. Each key of the group has
-    /// [`BULK_KEYS`] subkeys.
+    /// Transactions, reads and deletes that cover up to 100 keys at once. To have enough keys, the
+    /// clients use each of the group's keys as a prefix for [`BULK_KEYS`] keys.
     Bulk,
 }
 
@@ -135,10 +139,11 @@ pub enum Work {
 pub struct SessionWork {
     /// The maximum TTL that a client requests, in seconds.
     pub ttl_max: u64,
-    /// The approximate time for which a client holds a lock or stays elected, in nanoseconds.
+    /// The approximate time for which a client holds a lock or remains the winner of an election,
+    /// in nanoseconds.
     pub hold_ns: u64,
     /// The probability that a client abandons its lease instead of revoking it, in parts per
-    /// million. An abandoned lease must expire.
+    /// million. The cluster must then expire the lease.
     pub silent_ppm: u32,
 }
 
@@ -149,8 +154,8 @@ pub struct WatchWork {
     pub start: Option<WatchStart>,
     /// The maximum number of watches per stream.
     pub watches_max: u64,
-    /// The probability that a watcher requests a progress notification or switches members after a
-    /// read, in parts per million.
+    /// The probability that a watcher, after reading from its stream, requests a progress
+    /// notification or reconnects to another member, in parts per million.
     pub restless_ppm: u32,
 }
 
@@ -247,8 +252,8 @@ impl Load {
         self.groups.iter().any(|group| group.work.has_users())
     }
 
-    /// Scales the think times so that all clients together, except watchers, perform about
-    /// `per_second` operations per second.
+    /// Scales the waits between operations (`think_ns`) so that all clients together, except
+    /// watchers, perform about `per_second` operations per second.
     pub fn set_rate(&mut self, per_second: u64) {
         let sends_requests = |group: &&mut Group| !matches!(group.work, Work::Watch(_));
         // The current rate, in operations per 1,000 seconds.
@@ -262,7 +267,8 @@ impl Load {
         }
     }
 
-    /// Creates a workload from `groups`, with the default watch fragment size.
+    /// Creates a workload from `groups`, in which watch responses are fragmented at the default
+    /// size of 2 MiB.
     pub fn of(groups: Vec<Group>) -> Self {
         Self {
             groups,
@@ -383,7 +389,8 @@ impl WatchStart {
 }
 
 impl Work {
-    /// Returns every kind of work with its name in scenario files and its default settings.
+    /// Returns every variant of `Work`, with default settings, paired with its name in scenario
+    /// files.
     pub fn kinds() -> impl Iterator<Item = (&'static str, Self)> {
         Self::all().into_iter().chain([
             ("txn-read", Self::ReadTxn),
@@ -398,8 +405,9 @@ impl Work {
         matches!(self, Self::Auth | Self::Login)
     }
 
-    /// Returns a fixed subset of 18 kinds of work, with their names. Use [`Work::kinds`] to get
-    /// every kind.
+    /// Returns the kinds of work with their names in scenario files, except for four kinds that
+    /// only [`Work::kinds`] returns. The array's length is part of the public API, so it cannot
+    /// grow.
     pub fn all() -> [(&'static str, Self); 18] {
         let session = SessionWork::DEFAULT;
         let mixed = Self::Mixed {

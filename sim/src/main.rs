@@ -3,7 +3,8 @@
 
 mod cli;
 
-/// A run allocates for every message and entry. mimalloc reduces its run time by about 10%.
+/// The simulator allocates for every Raft message and entry, so using mimalloc reduces its run time
+/// by about 10%.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,8 +1,8 @@
 //! The configuration of a run, generated deterministically from its seed.
 //!
-//! Generation uses swarm testing: each run omits whole classes of faults, so that they do not mask
-//! rare interactions among the others. Every setting is randomized, with a bias toward small
-//! values, because most bugs in distributed systems show up at small sizes.
+//! Generation uses swarm testing: each run omits whole classes of faults, so that those faults
+//! cannot mask rare interactions among the remaining classes. Every setting is randomized, with a
+//! bias toward small values, because most bugs in distributed systems show up at small sizes.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::random::{Purpose, Stream};
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
-/// The fraction of runs in which wall clocks reset at each process start, in parts per million.
+/// The fraction of runs in which a member's wall clock is reset each time its process starts, in
+/// parts per million.
 const CLOCK_RESET_PPM: u32 = 100_000;
 
 /// The fraction of runs in which the leader is partitioned from the other members, in parts per
@@ -31,8 +32,8 @@ const CORRUPTION_PPM: u32 = 120_000;
 /// The fraction of runs with a storage quota small enough to be reached, in parts per million.
 const QUOTA_PPM: u32 = 140_000;
 
-/// The target operations per second in the standard configuration. Faults reduce the achieved rate
-/// to about 20.
+/// The operations per second that clients attempt in the configuration for benchmarking the
+/// simulator (`--standard`). Faults reduce the achieved throughput to about 20.
 const STANDARD_RATE: u64 = 30;
 
 /// A test case: all the inputs that determine a run.
@@ -40,10 +41,11 @@ const STANDARD_RATE: u64 = 30;
 pub struct Case {
     /// The seed of the run's random streams.
     pub seed: u64,
-    /// The random streams that are enabled during the run. The others return fixed values.
+    /// The parts of the simulation, such as the network or the disks, that behave randomly during
+    /// the run. A part that is not in this set gets a fixed value instead of random numbers.
     pub chance: RandomSources,
-    /// The automatic membership and leadership policies. They are off unless a scenario enables
-    /// them.
+    /// The policies by which the cluster changes its membership and transfers leadership
+    /// automatically. They are off unless a scenario enables them.
     pub policies: Policies,
     /// The cluster settings, workload and fault schedule.
     pub options: Options,
@@ -62,8 +64,8 @@ pub struct Options {
     pub pre_vote: bool,
     /// The server-side timeout of a client request.
     pub request_timeout: Duration,
-    /// The duration of the phase with workload and faults, in nanoseconds. The cluster is healed
-    /// afterward.
+    /// The duration of the run's first phase, in which clients send requests while faults are
+    /// injected, in nanoseconds. All faults are undone afterward.
     pub safety_ns: u64,
     /// Whether all members lose power at the end of the run, to test durability.
     pub final_power_loss: bool,
@@ -79,18 +81,19 @@ pub struct Options {
     pub clocks: ClockOptions,
     /// The fault schedule.
     pub plan: Vec<Fault>,
-    /// The approximate downtime of a member that went down without a scheduled restart, in
-    /// nanoseconds.
+    /// The approximate time after which a member is restarted if it went down and no fault
+    /// schedules its restart, in nanoseconds.
     pub restart_ns: u64,
     /// The storage quota, in bytes above the size of an empty database. `None` means that the run
     /// does not test the quota.
     pub quota_room_bytes: Option<u64>,
     /// The corruption checks that compare the members' hashes.
     pub comparisons: ComparisonOptions,
-    /// Whether only a quorum is healed at first. That quorum must make progress while the other
-    /// members stay faulty.
+    /// Whether faults are at first undone for only a quorum of members when the fault phase ends.
+    /// That quorum must make progress while the other members stay faulty.
     pub core_first: bool,
-    /// The disk operation at which the power is cut, for crash-point enumeration.
+    /// The disk operation during which a member loses power. The `crash-points` subcommand sets
+    /// this to each operation in turn.
     pub crash_point: Option<CrashPoint>,
 }
 
@@ -108,12 +111,14 @@ pub struct CrashPoint {
 /// The schedule of the corruption checks, which compare the members' hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ComparisonOptions {
-    /// Whether a member that starts with existing data compares it with its peers (feature gate
-    /// `InitialCorruptCheck`).
+    /// Whether a member that starts with existing data compares its hash of that data with its
+    /// peers' hashes (etcd's feature gate `InitialCorruptCheck`).
     pub at_start: bool,
-    /// The interval of the leader's full corruption check. Zero disables the check.
+    /// The interval at which the leader compares the members' hashes of the whole key-value store.
+    /// Zero disables the check.
     pub everything: Duration,
-    /// The interval at which the leader compares compaction hashes. `None` disables the check.
+    /// The interval at which the leader compares the hashes that the members computed during
+    /// compaction. `None` disables the check.
     pub compactions: Option<Duration>,
 }
 
@@ -140,8 +145,8 @@ pub struct StorageOptions {
     pub segment_bytes: u64,
     /// Whether WAL segments are preallocated.
     pub prepares_segments: bool,
-    /// The maximum delay before a member processes an input, in nanoseconds. Inputs that arrive in
-    /// the meantime join the same batch.
+    /// The maximum delay before a member processes an input, such as a message or a client request,
+    /// in nanoseconds. Inputs that arrive in the meantime are processed in the same batch.
     pub turn_ns: u64,
 }
 
@@ -154,13 +159,14 @@ pub struct DiskOptions {
     pub sync_ns: u64,
     /// The probability that an fsync stalls for 100 times its usual latency, in parts per million.
     pub stall_ppm: u32,
-    /// The probability that a sector lost in a power loss is torn (partly written), in parts per
-    /// million.
+    /// The probability that an unsynced disk sector that a power loss discards is left torn (partly
+    /// written), in parts per million.
     pub torn_ppm: u32,
 }
 
 impl Case {
-    /// Creates a case with all random streams enabled and the default policies.
+    /// Creates a case in which all sources of randomness are enabled, and automatic membership and
+    /// leadership changes are off.
     pub fn new(seed: u64, options: Options) -> Self {
         Self {
             seed,
@@ -219,8 +225,8 @@ impl Options {
             election_ticks,
             pre_vote: !stream.chance(150_000),
             request_timeout: Duration::from_nanos(2 * SECOND + 2 * election_ns),
-            // Cap the duration at 40 election timeouts. A longer run mostly adds heartbeats, which
-            // dominate the cost.
+            // Keep the duration between 6 and 40 election timeouts. A longer run would mostly add
+            // heartbeats, which dominate the cost of the simulation.
             safety_ns: (*stream.pick(&[2, 3, 4, 6, 12]) * SECOND)
                 .clamp(6 * election_ns, 40 * election_ns),
             final_power_loss: stream.chance(300_000),
@@ -252,8 +258,8 @@ impl Options {
             .extend(swarm.plan(stream, self.members, self.safety_ns));
     }
 
-    /// In some runs, isolates the leader until the other members can elect a new one, while clients
-    /// keep sending it requests.
+    /// In some runs, schedules a partition that isolates the leader for long enough that the other
+    /// members can elect a new leader. Clients keep sending requests to the isolated leader.
     fn plan_leader_isolation(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Plan, 1);
         if self.members < 3 || !stream.chance(LEADER_ISOLATION_PPM) {
@@ -279,8 +285,8 @@ impl Options {
         }
         self.quota_room_bytes = Some(*stream.pick(&[10_000, 16_000, 30_000]));
         for group in &mut self.load.groups {
-            // Keep values small, so that keys that only their own client deletes cannot fill the
-            // quota.
+            // Some keys are deleted only by the client that wrote them. Keep values small, so that
+            // such keys alone cannot fill the quota.
             group.value_bytes_max = group.value_bytes_max.min(700);
         }
     }
@@ -302,11 +308,12 @@ impl Options {
             from: Trigger::At(from_ns),
             until: Trigger::At(0),
         });
-        // The corruption is injected into a checkpoint, so trigger one early.
+        // The fault corrupts the member's checkpoint file, so lower the threshold to make sure that
+        // a checkpoint is written early.
         self.storage.checkpoint_bytes_min = *stream.pick(&[500, 2_000]);
         let interval = Duration::from_millis(*stream.pick(&[300, 2000]));
-        // Enable only one kind of check: a member that fails the startup check does not start, and
-        // so raises no alarm.
+        // Rely on either the startup check or a periodic check, never both: a member that fails the
+        // startup check does not start, so a periodic check could not raise an alarm for it.
         let detection = stream.below(4);
         self.comparisons.at_start = detection == 3;
         match detection {
@@ -336,10 +343,11 @@ impl Options {
 
 impl StorageOptions {
     fn sample(seed: u64, stream: &mut Stream) -> Self {
-        let appends = &mut Stream::new(seed, Purpose::Options, 1);
+        let append_stream = &mut Stream::new(seed, Purpose::Options, 1);
         Self {
-            // A small limit sends entries one at a time, so that each is acknowledged separately.
-            append_bytes_max: *appends.pick(&[APPEND_BYTES_MAX, APPEND_BYTES_MAX, 0, 300]),
+            // With a small limit, the leader sends Raft entries one at a time, so that followers
+            // acknowledge each entry separately.
+            append_bytes_max: *append_stream.pick(&[APPEND_BYTES_MAX, APPEND_BYTES_MAX, 0, 300]),
             checkpoint_bytes_min: *stream.pick(&[500, 2_000, 20_000, 1 << 40]),
             log_bytes_in_memory_max: *stream.pick(&[0, 1_000, 10_000, 1 << 30]),
             segment_bytes: *stream.pick(&[4_096, 8_192, 65_536]),

@@ -1,5 +1,5 @@
-//! Coverage points ("sometimes" assertions): situations that some runs must reach, or the runs
-//! prove nothing about them.
+//! Coverage points ("sometimes" assertions): situations, such as a leader change, that at least one
+//! run must reach. Passing runs prove nothing about a situation that never occurred.
 //!
 //! Each point is the public name of one simulator counter. A scenario lists the points that at
 //! least one of its seeds must reach.
@@ -13,7 +13,7 @@ pub struct Point {
     pub name: &'static str,
     /// A description of the situation, for reports.
     pub meaning: &'static str,
-    /// The key of the simulator counter that tracks this point.
+    /// The name under which the simulator counts this situation in a run's counters.
     pub count: &'static str,
 }
 

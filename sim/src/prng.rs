@@ -1,7 +1,7 @@
-//! A counter-based pseudorandom number generator: each value is a pure function of seed, purpose,
-//! node and counter.
+//! A counter-based pseudorandom number generator. Each value is a pure function of the run's seed,
+//! a [`Purpose`], the number of the node (such as a member or client) that uses it, and a counter.
 
-/// The part of the simulation that a random stream drives.
+/// The use of a stream of random numbers. Each purpose has its own independent streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
 pub enum Purpose {
@@ -20,25 +20,26 @@ pub enum Purpose {
     Client,
     /// A clock's drift and offset.
     Clock,
-    /// Seeding a Raft node.
+    /// Seeding the random number generator of a member's Raft state machine.
     Node,
-    /// Scheduling the expensive checks that run only occasionally.
+    /// Choosing when to run the property checks that are too expensive to run after every event.
     Audit,
     /// Generating the run's workload.
     Load,
-    /// Generating the fault plan, before the run starts.
+    /// Generating the fault schedule, before the run starts.
     Plan,
     /// A machine's downtime before it restarts.
     Restart,
-    /// Choosing which members heal first.
+    /// Choosing the members whose faults are undone first when the fault phase ends.
     Heal,
     /// Choosing the values that a scenario leaves unspecified.
     Scenario,
-    /// Corruption check settings, and the delay and loss of their hash requests.
+    /// Choosing the settings of the corruption checks, and the delay and loss of the hash requests
+    /// that those checks send.
     Compare,
-    /// The simulated operator's handling of alarms.
+    /// Decisions of the simulated administrator who responds to alarms such as NOSPACE.
     Operator,
-    /// Choosing the first request ID of a process.
+    /// Choosing the first request ID that a member uses after its process starts.
     RequestIds,
     /// The time that a client takes to download a backup.
     Backup,
@@ -48,10 +49,10 @@ pub enum Purpose {
 
 /// Mixes 64 bits with Stafford's Mix13, a bijection in which every input bit affects every output
 /// bit.
-pub fn mix(mut word: u64) -> u64 {
-    word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    word ^ (word >> 31)
+pub fn mix(mut bits: u64) -> u64 {
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ (bits >> 31)
 }
 
 const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -66,7 +67,8 @@ pub(crate) fn sample(stream_key: u64, counter: u64) -> u64 {
     mix(stream_key.wrapping_add(counter.wrapping_mul(GOLDEN_GAMMA)))
 }
 
-/// Returns the value at the 1-based position `counter` in the stream for `purpose` and `node`.
+/// Returns the `counter`-th random value (counting from 1) of the stream that `seed`, `purpose` and
+/// `node` identify.
 pub(crate) fn sample_at(seed: u64, purpose: u64, node: u64, counter: u64) -> u64 {
     sample(stream_key(seed, purpose, node), counter)
 }

@@ -8,9 +8,9 @@ use std::collections::BinaryHeap;
 /// A priority queue of timed events.
 #[derive(Debug)]
 pub(crate) struct EventQueue<E> {
-    /// A min-heap of (time, sequence number, slot index).
+    /// A min-heap of (time, sequence number, index into `slots`).
     heap: BinaryHeap<Reverse<(u64, u64, u32)>>,
-    /// The slab of events. `free` lists the empty slots.
+    /// The storage for the queued events. `free` lists the indexes of the elements that are `None`.
     slots: Vec<Option<E>>,
     free: Vec<u32>,
     /// The sequence number of the most recently pushed event.

@@ -14,14 +14,16 @@ use crate::prng::{sample, stream_key};
 pub struct Stream {
     key: u64,
     counter: u64,
-    /// The stream's ID in the decision recorder, or 0 if the run is not being recorded.
+    /// The ID under which [`decisions`] records this stream's values for replay, or 0 if the run is
+    /// not being recorded.
     recorder_id: u32,
     /// Whether randomness is disabled for this stream, so that it always yields `FIXED_VALUE`.
     is_fixed: bool,
 }
 
-/// The value that a stream yields when its randomness is disabled. It selects the midpoint of a
-/// range, fails every probability below 50% and avoids the long tail of delays.
+/// The value that a stream yields when its randomness is disabled. With this value, `between`
+/// returns the midpoint of its range, `chance` returns `false` for any probability below 50%, and
+/// `with_tail` never returns a value from the long tail.
 const FIXED_VALUE: u64 = 1 << 63;
 
 impl Stream {

@@ -1,5 +1,5 @@
-//! Runs one seed in a new simulated world and reports the result. A panic is caught and reported as
-//! a failure of that seed.
+//! Runs one seed on a new simulated cluster and reports the result. A panic is caught and reported
+//! as a failure of that seed.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -17,7 +17,8 @@ use crate::scenario::Scenario;
 use crate::trace::TraceHash;
 use crate::world::World;
 
-/// The number of words from a failure's message that form its signature.
+/// The number of words that [`Failure::signature`] takes from a failure's message, to recognize the
+/// same failure in another run.
 const SIGNATURE_WORDS: usize = 5;
 /// The value of [`Failure::checker`] for a panic.
 pub const PANICKED: &str = "panic";
@@ -32,7 +33,8 @@ thread_local! {
 #[derive(Default)]
 struct PanicCapture {
     text: String,
-    /// Whether to skip the previous panic hook, which would print the message.
+    /// Whether to keep the panic message off stderr, by not calling the panic hook that was
+    /// installed before [`catch_panics`].
     is_quiet: bool,
 }
 
@@ -49,13 +51,13 @@ pub(crate) struct Panic {
 pub struct SeedReport {
     /// The seed of the run.
     pub seed: u64,
-    /// The trace hash, or `None` if the run panicked.
+    /// The hash of all events in the run, or `None` if the run panicked.
     pub hash: Option<TraceHash>,
     /// The number of simulated events.
     pub events: u64,
     /// The simulated duration of the run, in nanoseconds.
     pub simulated_ns: u64,
-    /// The number of checks made per property.
+    /// The number of times that each property was checked.
     pub facts: Facts,
     /// Counters of injected faults and other notable events, by name.
     pub counts: BTreeMap<&'static str, u64>,
@@ -66,7 +68,8 @@ pub struct SeedReport {
 /// The reason why a seed failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The ID of the violated property, [`PANICKED`] or [`ASSERTED`].
+    /// The ID of the violated property. If the run failed in another way, this is [`PANICKED`] or
+    /// [`ASSERTED`].
     pub checker: String,
     /// A description of the observed violation.
     pub message: String,
@@ -116,7 +119,8 @@ impl Failure {
         words.take(SIGNATURE_WORDS).collect::<Vec<_>>().join(" ")
     }
 
-    /// Returns whether both failures have the same property and the same signature.
+    /// Returns whether `self` and `other` violate the same property and have the same
+    /// [`signature`](Self::signature).
     pub fn is_equivalent(&self, other: &Self) -> bool {
         self.checker == other.checker && self.signature() == other.signature()
     }
@@ -134,15 +138,15 @@ pub fn catch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let previous_hook = panic::take_hook();
-        panic::set_hook(Box::new(move |information| {
+        panic::set_hook(Box::new(move |info| {
             let is_quiet = PANIC.with_borrow_mut(|capture| {
                 capture.as_mut().is_some_and(|capture| {
-                    capture.text = information.to_string();
+                    capture.text = info.to_string();
                     capture.is_quiet
                 })
             });
             if !is_quiet {
-                previous_hook(information);
+                previous_hook(info);
             }
         }));
     });

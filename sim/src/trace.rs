@@ -1,8 +1,8 @@
 //! The trace of a run: a rolling 128-bit hash of all events and, optionally, a human-readable line
 //! per event.
 //!
-//! Two runs of the same seed must have the same hash. If they do not, the lines show the first
-//! differing event.
+//! Two runs of the same seed must have the same hash. If the hashes differ, comparing the printed
+//! lines shows the first event that differs.
 
 use std::fmt;
 use std::io::Write as _;
@@ -34,7 +34,8 @@ pub struct Trace {
     events: u64,
     /// Whether each event is printed to stdout.
     verbose: bool,
-    /// Whether each event's line is added to the recording of the run.
+    /// Whether each event's line is also saved in the run's [`record::Record`], the in-memory event
+    /// log from which reports are built.
     recorded: bool,
 }
 
@@ -59,18 +60,19 @@ impl Trace {
         }
     }
 
-    /// Adds an event. The hash covers `time_ns`, `words` and `bytes`, which must describe the event
-    /// completely. `line` is called only if the trace is printed or recorded.
+    /// Adds an event to the trace. The hash covers `time_ns`, `fields` and `bytes`, which together
+    /// must describe the event completely. `line` formats the event, and is called only if the
+    /// trace is printed or saved for a report.
     pub fn event<L: fmt::Display>(
         &mut self,
         time_ns: u64,
-        words: &[u64],
+        fields: &[u64],
         bytes: &[u8],
         line: impl FnOnce() -> L,
     ) {
         self.events += 1;
         self.absorb(time_ns);
-        for &word in words {
+        for &word in fields {
             self.absorb(word);
         }
         self.absorb_bytes(bytes);
@@ -115,7 +117,8 @@ impl Trace {
         self.verbose
     }
 
-    /// Returns whether each event's line is added to the recording of the run.
+    /// Returns whether each event's line is also saved in the run's [`record::Record`], the
+    /// in-memory event log from which reports are built.
     pub(crate) fn is_recorded(&self) -> bool {
         self.recorded
     }

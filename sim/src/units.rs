@@ -28,7 +28,8 @@ const SIZES: &[(&str, i64)] = &[
 pub(crate) enum Unit {
     /// An integer in the inclusive range `(min, max)`.
     Count(i64, i64),
-    /// A duration such as `"250ms"`, stored in nanoseconds. The field is the minimum.
+    /// A duration such as `"250ms"`, stored in nanoseconds. The field is the smallest allowed
+    /// value.
     Duration(i64),
     /// A duration that may be negative, such as `"-1h"`, stored in nanoseconds.
     SignedDuration,
@@ -44,7 +45,7 @@ pub(crate) enum Unit {
     Rate,
 }
 
-/// A scenario value that is either fixed or chosen from the seed.
+/// A numeric setting in a scenario file, which is either fixed or chosen at random for each seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Number {
     /// A constant.
@@ -145,10 +146,11 @@ impl Unit {
     /// Formats `value` in scenario syntax. Parsing the result yields the same value.
     pub(crate) fn format(self, value: i64) -> String {
         let scaled = |units: &[(&str, i64)]| {
-            let whole = units.iter().rev().filter(|(_, scale)| value % scale == 0);
+            let dividing_units = units.iter().rev().filter(|(_, scale)| value % scale == 0);
             // Use the largest unit that divides the value evenly.
-            let mut short = whole.filter(|(_, scale)| value / scale != 0 || value == 0);
-            short
+            let mut largest_first =
+                dividing_units.filter(|(_, scale)| value / scale != 0 || value == 0);
+            largest_first
                 .next()
                 .map(|(unit, scale)| format!("\"{}{unit}\"", value / scale))
         };

@@ -1,5 +1,5 @@
-//! Tests a sample of the crash points, the disk operations at which power can fail.
-//! `quorate-sim crash-points` tests all of them.
+//! Cuts the power at a sample of a run's disk operations (crash points), and checks that no data is
+//! lost. The command `quorate-sim crash-points` tests every crash point.
 
 use quorate_sim::crash_points::{OPERATIONS, SWEEPS};
 use quorate_sim::run::catch_panics;

@@ -1,4 +1,5 @@
-//! Integration tests of the embedded cluster's public API and failure reports.
+//! Integration tests of `quorate_sim::embedded`, which runs a simulated cluster inside a test. They
+//! cover its public API and its failure reports.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -168,7 +169,7 @@ fn same_seed_produces_the_same_run() {
 }
 
 /// Retries a membership change until it succeeds. An error listed in `already_done` counts as
-/// success, because an earlier attempt with an unknown outcome took effect.
+/// success: it shows that an earlier attempt took effect although its response was lost.
 async fn retry_until_done<F>(client: &Client, already_done: &[RequestError], change: impl Fn() -> F)
 where
     F: Future<Output = Result<(), Error>>,
@@ -182,16 +183,16 @@ where
     }
 }
 
-/// Increments a counter with compare-and-swap until `stop` is set. `totals` counts the
-/// (acknowledged, unknown) increments.
+/// Increments a counter with compare-and-swap until `stop` is set. `totals` counts the increments
+/// as (acknowledged, outcome unknown).
 async fn run_counter(client: Client, totals: Rc<Cell<(u64, u64)>>, stop: Rc<Cell<bool>>) {
     while !stop.get() {
         let current = client.get("count").await;
         let Ok(current) = current else { continue };
         let number = current.as_ref().map_or(0, counter_value);
         let revision = current.map_or(0, |kv| kv.mod_revision);
-        // The padding write below grows the WAL, so that old segments are purged and new members
-        // need snapshots.
+        // Follow each increment with a large write to `padding`. It grows the WAL, so that old
+        // segments are purged and new members have to catch up from a snapshot.
         let next = (number + 1).to_string();
         let added = client.put_if_unchanged("count", next, revision).await;
         let _ = client.put("padding", vec![b'p'; 20_000]).await;
@@ -242,8 +243,8 @@ fn replacing_every_member_under_load_and_crashes_loses_no_write() {
         for old in 0..3 {
             let new = cluster.add_machine();
             let is_learner = (seed + old as u64).is_multiple_of(2);
-            // In one of three replacements, the old member's disk is lost before the member is
-            // removed.
+            // In one out of every three replacements, the old member is lost for good before it is
+            // removed from the cluster. Otherwise, it is shut down only afterward.
             if (seed + old as u64).is_multiple_of(3) {
                 cluster.retire(old);
             }
@@ -327,7 +328,8 @@ async fn read_counter(client: &Client) -> u64 {
     kv.as_ref().map_or(0, counter_value)
 }
 
-/// Fails on purpose with a cluster that is created outside of `embedded::check`.
+/// Fails on purpose, with a cluster that is created without `embedded::check`. Another test runs
+/// this one in a subprocess and checks its output.
 #[test]
 #[ignore = "fails on purpose"]
 fn a_lone_cluster_fails() {
@@ -350,8 +352,8 @@ fn run_failing_test(test: &str, case: Option<&str>) -> Vec<String> {
     let output = binary.output().unwrap();
     assert!(!output.status.success(), "{test} passed unexpectedly");
     let text = String::from_utf8(output.stdout).unwrap();
-    let (own, _) = text.split_once("\n\n\nfailures:").unwrap();
-    own.lines().map(str::to_owned).collect()
+    let (test_output, _) = text.split_once("\n\n\nfailures:").unwrap();
+    test_output.lines().map(str::to_owned).collect()
 }
 
 /// Returns the text that follows `marker` on the first line that contains it.
@@ -371,7 +373,8 @@ fn failing_check_reports_a_minimized_reproducible_case() {
     let rest = last.strip_prefix("QUORATE_CASE='").unwrap();
     let (case, command) = rest.split_once("' ").unwrap();
     assert_eq!(command, "cargo test -p quorate-sim an_addition_is_lost");
-    // The minimized case needs no crash, and only one round per task.
+    // Two unsynchronized increments are enough to lose an update. The shrinker must therefore
+    // remove all faults and all network and disk randomness, and leave one round per task.
     let (_, overrides) = case.split_once(',').unwrap();
     assert_eq!(
         overrides, "faults=none,plain=network+disks,rounds=1",

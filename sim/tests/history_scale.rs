@@ -18,7 +18,8 @@ fn history(seed: u64, keys: u64) -> History {
     let mut last_seen = vec![0; keys as usize];
     let (mut revision, mut operations) = (1, Vec::new());
     for number in 0..OPERATIONS as u64 {
-        // The operation's linearization point, which lies between its start and its end.
+        // `at_ns` is the operation's linearization point. Its start and end are chosen randomly on
+        // either side of that time, so that operations overlap.
         let at_ns = number * 1000;
         let start_ns = at_ns.saturating_sub(stream.below(CLIENTS * 1000));
         let end_ns = at_ns + stream.below(CLIENTS * 1000);
@@ -88,8 +89,8 @@ fn peak_memory_kib() -> u64 {
     number.and_then(|it| it.parse().ok()).unwrap_or(0)
 }
 
-/// Asserts on the number of search steps. Timings are only printed, and are meaningful only in a
-/// release build.
+/// Measures the checker's cost by the number of steps in its search for a linearization. Wall-clock
+/// times are printed but not asserted, and are meaningful only in a release build.
 #[test]
 fn checker_scales_to_a_hundred_thousand_operations() {
     for keys in [1, 10, 100, 1000] {

@@ -1,4 +1,5 @@
-//! Tests that recording does not change a run, and that the record is internally consistent.
+//! Tests that recording a simulated run's events does not change the run, and that the recording is
+//! internally consistent.
 
 use quorate_sim::options::Options;
 use quorate_sim::record::path::PathSubject;

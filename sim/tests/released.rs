@@ -104,7 +104,8 @@ fn embedded_cluster_is_linearizable() {
     let (read, _) = history::read_lines(lines.join("\n").as_bytes()).unwrap();
     assert_eq!(read, recorded);
 
-    // The checker must reject a stale read that returns an earlier revision.
+    // Append a stale read, which starts after all writes but returns revision 1 and no key. The
+    // linearizability checker must reject it.
     let last_ns = cluster.now().as_nanos() as u64;
     let stale = Operation::get(9, last_ns, "k").answered(last_ns + 1, 1, vec![Found::Got(vec![])]);
     recorded.0.push(stale);

@@ -1,5 +1,6 @@
-//! Checks that every file in `scenarios/` parses, describes its purpose and passes with seed 0.
-//! Coverage requirements span all seeds, so only `quorate-sim run scenarios/` checks them.
+//! Checks that every file in `scenarios/` parses, describes its purpose and passes with seed 0. The
+//! coverage requirements in a scenario's `[expect]` table take many seeds to meet, so they are
+//! checked by `quorate-sim run scenarios/` and not here.
 
 use std::path::Path;
 

@@ -1,5 +1,6 @@
-//! Runs 200 random seeds and checks that they pass, cover every property and are deterministic.
-//! Also tests the output of `quorate-sim run`.
+//! Runs the simulator with 200 seeds. Checks that the runs pass, that they are deterministic, and
+//! that together they exercise every correctness property. Also tests the output of
+//! `quorate-sim run`.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -75,8 +76,8 @@ fn run_command(arguments: &[&str]) -> (Option<i32>, String) {
     (output.status.code(), text)
 }
 
-/// Writes a short scenario whose coverage requirement cannot be met because it injects no faults.
-/// Returns the file's path.
+/// Writes a short scenario that requires a disk to fill up, but injects no faults, so that the
+/// requirement is never met. Returns the file's path.
 fn scenario_with_a_coverage_gap(name: &str) -> String {
     let path = format!("{}/{name}.toml", env!("CARGO_TARGET_TMPDIR"));
     let text = format!(

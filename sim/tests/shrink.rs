@@ -30,7 +30,8 @@ fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
         simulated_ns: trial.simulated_ns,
     };
     let (failure, before) = (failing.failure.clone(), failing.events);
-    // Use one job, because the injected bug is thread-local and worker threads would not have it.
+    // Shrink on this thread only (`jobs: 1`). The bug is enabled through a thread-local variable,
+    // so runs on worker threads would not have it.
     let mut shrinker = Shrinker {
         run: &run_case,
         jobs: 1,
@@ -92,16 +93,17 @@ fn failure_analysis_matches_the_injected_bug() {
 #[test]
 fn failures_are_grouped_by_bug() {
     catch_panics();
-    // Two of these bugs violate `raft.promise` and two lose synced data, so their symptoms overlap.
+    // These four injected bugs are hard to tell apart by their symptoms: two of them violate the
+    // property `raft.promise`, and two lose fsynced data. Collect five failures of each.
     let searches = bug_searches(&["B08", "B09", "B10", "B17"]);
-    let sorted = Grouping::find(&searches, 5, SEARCH_SEED_STRIDE, 200, 2, |_| {});
-    assert_eq!(sorted.bugs.len(), 20);
-    let groups: Vec<_> = (0..sorted.groups.len())
-        .map(|it| sorted.bugs_of(it))
+    let grouping = Grouping::find(&searches, 5, SEARCH_SEED_STRIDE, 200, 2, |_| {});
+    assert_eq!(grouping.bugs.len(), 20);
+    let groups: Vec<_> = (0..grouping.groups.len())
+        .map(|it| grouping.bugs_of(it))
         .collect();
     assert!(groups.iter().all(|bugs| bugs.len() == 1), "{groups:?}");
     // Allow one of the 20 failures to end up in a group of its own.
-    assert!(sorted.correct_count() >= 19, "{groups:?}");
+    assert!(grouping.correct_count() >= 19, "{groups:?}");
 }
 
 #[test]
@@ -140,7 +142,8 @@ fn inspections_detect_damage_in_wal_rows_indexes_and_watches() {
         let search = bug_searches(&[bug]).remove(0);
         let origins =
             (0..500).filter_map(|seed| search.with_bug(|| Origin::find(&search.case(seed))));
-        // A bug may also cause other kinds of damage, so search the first five failures.
+        // An injected bug can corrupt the state in more than one way, so the expected message only
+        // has to appear in one of the first five failures.
         let is_expected = |it: &Origin| it.is_latent && it.damage.message.contains(damage);
         let origin = origins.take(5).find(is_expected).expect(bug);
         assert_eq!(origin.occasion, step_kind, "{bug}");
@@ -180,7 +183,8 @@ fn simulate(arguments: &str, out: &str) -> (Option<i32>, String) {
     (output.status.code(), text)
 }
 
-/// Checks that a report starts with the five lines and a blank line, and returns their texts.
+/// Checks that a failure report starts with one line for each of `LABELS`, followed by a blank
+/// line. Returns the text after each label.
 fn headline(report: &str) -> [&str; 5] {
     let mut lines = report.lines();
     let texts = LABELS.map(|label| {
@@ -196,13 +200,14 @@ fn headline(report: &str) -> [&str; 5] {
     texts
 }
 
-/// Returns the text that follows `label` in the details of a report.
+/// Returns the rest of the first line in `report` that starts with `label`.
 fn detail<'r>(report: &'r str, label: &str) -> &'r str {
     let text = report.lines().find_map(|line| line.strip_prefix(label));
     text.expect(report).trim()
 }
 
-/// Runs a printed command in a shell, with the test binary in place of `cargo run`.
+/// Runs the reproduction command from a failure report through `sh`, with the already built
+/// `quorate-sim` binary in place of `cargo run`. Checks that the run fails, and returns its stdout.
 fn reproduce(command: &str) -> String {
     let cargo = "cargo run --release -p quorate-sim --features museum -- ";
     let arguments = command.strip_prefix(cargo).expect(command);
@@ -218,7 +223,8 @@ fn reproduce(command: &str) -> String {
 
 #[test]
 fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
-    // The space checks that the command quotes its path.
+    // The directory name contains a space, to test that the printed reproduction command quotes its
+    // paths.
     let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/analyzed failures");
     for (bug, seed, property, fault) in [
         ("B06", "0", "raft.committed-on-quorum", ""),
@@ -263,7 +269,8 @@ fn many_unanalyzed_failures_share_one_report_that_says_so() {
     assert_eq!(text.matches(anomaly).count(), 1, "{text}");
     assert_eq!(headline(&reproduce(command))[..2], [anomaly, evidence]);
 
-    // The CI summary takes the same lines from the JSON output.
+    // The JSON output, from which CI builds its summary, must contain the same five opening lines
+    // as the text report.
     let (_, json) = simulate(&format!("{run} --json"), out);
     let mut lines = json
         .lines()

@@ -21,7 +21,8 @@ impl Cluster {
         Self::from_members((0..size).map(Member::temporary))
     }
 
-    /// Makes `members` the initial members of a new cluster, with their current peer URLs.
+    /// Makes `members` the initial members of a new cluster: sets each member's `--initial-cluster`
+    /// to the names and current peer URLs of all of them.
     pub fn from_members(members: impl IntoIterator<Item = Member>) -> Self {
         let mut members: Vec<_> = members.into_iter().collect();
         let all = initial_cluster(&members);
@@ -75,7 +76,8 @@ impl Cluster {
 
     /// Returns the index of the leader, as reported by the first member.
     pub async fn leader(&self) -> usize {
-        // The linearizable read comes first, because it waits until there is a leader.
+        // List the members first: `member_list` is linearizable, so it waits until there is a
+        // leader for `status` to report.
         let listed = self[0].member_list().await;
         let id = self[0].status().await.leader;
         let leader = listed.iter().find(|member| member.id == id).unwrap();

@@ -16,7 +16,7 @@
 //! ```
 //! use quorate_testkit::{Cluster, Signal};
 //!
-//! // Tests call `Cluster::temporary(3).started()`. Here, a shell script stands in for the server.
+//! // Tests call `Cluster::temporary(3).started()`. Here, a shell script replaces the server.
 //! let directory = tempfile::tempdir().unwrap();
 //! let mut cluster = Cluster::new("server", directory.path(), 3).with_args(&["--log-level=debug"]);
 //! let member = &mut cluster[1];

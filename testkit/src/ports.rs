@@ -4,8 +4,8 @@ use std::net::TcpListener;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Ports below the kernel's ephemeral range, so that no outgoing connection or bind to port 0 takes
-/// one by chance.
+/// The ports to allocate from. They are below the kernel's ephemeral range, so the kernel never
+/// assigns them to an outgoing connection or to a bind to port 0.
 const PORTS: Range<u32> = 10_000..32_000;
 
 /// The loopback addresses that tests listen on.

@@ -52,7 +52,8 @@ impl Process {
         self.child.id()
     }
 
-    /// Returns the output of this process, without that of earlier processes in the same file.
+    /// Returns the output of this process. It excludes anything that earlier processes wrote to the
+    /// same log file.
     pub fn log(&self) -> &Log {
         &self.log
     }
@@ -86,7 +87,8 @@ impl Process {
     #[track_caller]
     pub fn wait_for_log(&self, text: &str) {
         let found = poll(|| {
-            // Check for an exit first, because the log is complete only afterward.
+            // Check for an exit before reading the log. In the opposite order, the process could
+            // log `text` and exit between the two checks, and the wait would fail.
             let has_exited = self.has_exited();
             let is_logged = self.log.contains(text);
             (is_logged || has_exited).then_some(is_logged)
@@ -126,11 +128,12 @@ fn poll<T>(mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
     }
 }
 
-/// The output of a process, which is read from its log file on every call.
+/// The stdout and stderr of a process, stored in a file. Methods read the file again on every call.
 #[derive(Clone, Debug)]
 pub struct Log {
     path: PathBuf,
-    /// The file offset at which this output starts.
+    /// The file offset at which this process's output starts. Earlier bytes are from previous
+    /// processes.
     start: usize,
 }
 

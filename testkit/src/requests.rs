@@ -39,7 +39,7 @@ pub fn with_token<T>(token: &str, message: T) -> Request<T> {
     }
 }
 
-/// Writes one key.
+/// Builds a request that writes one key.
 pub fn put(key: &str, value: impl AsRef<[u8]>) -> pb::PutRequest {
     pb::PutRequest {
         key: bytes(key),
@@ -48,12 +48,12 @@ pub fn put(key: &str, value: impl AsRef<[u8]>) -> pb::PutRequest {
     }
 }
 
-/// Reads one key.
+/// Builds a request that reads one key.
 pub fn get(key: &str) -> pb::RangeRequest {
     range(key, "")
 }
 
-/// Reads the keys in `[key, range_end)`.
+/// Builds a request that reads the keys in `[key, range_end)`.
 pub fn range(key: &str, range_end: &str) -> pb::RangeRequest {
     pb::RangeRequest {
         key: bytes(key),
@@ -62,7 +62,8 @@ pub fn range(key: &str, range_end: &str) -> pb::RangeRequest {
     }
 }
 
-/// Deletes the keys in `[key, range_end)`, or only `key` if `range_end` is empty.
+/// Builds a request that deletes the keys in `[key, range_end)`, or only `key` if `range_end` is
+/// empty.
 pub fn delete(key: &str, range_end: &str) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest {
         key: bytes(key),
@@ -77,7 +78,7 @@ pub fn operation(request: Operation) -> pb::RequestOp {
     pb::RequestOp { request }
 }
 
-/// Runs `requests` in a transaction without conditions.
+/// Builds a transaction that runs `requests` unconditionally.
 pub fn txn(requests: impl IntoIterator<Item = Operation>) -> pb::TxnRequest {
     pb::TxnRequest {
         success: requests.into_iter().map(operation).collect(),
@@ -85,18 +86,20 @@ pub fn txn(requests: impl IntoIterator<Item = Operation>) -> pb::TxnRequest {
     }
 }
 
-/// Compacts up to `revision`, and responds only after the old revisions are removed.
+/// Builds a request that compacts up to `revision`. The server responds only after the old
+/// revisions are removed.
 pub fn physical_compaction(revision: i64) -> pb::CompactionRequest {
     let physical = true;
     pb::CompactionRequest { revision, physical }
 }
 
-/// Grants a lease for ten minutes.
+/// Builds a request that grants a lease with a TTL of ten minutes.
 pub fn lease_grant(id: i64) -> pb::LeaseGrantRequest {
     pb::LeaseGrantRequest { ttl: 600, id }
 }
 
-/// Creates a watch on `[key, range_end)`. A `start_revision` of 0 means the next revision.
+/// Builds a request that creates a watch on `[key, range_end)`. A `start_revision` of 0 means the
+/// next revision.
 pub fn watch(key: &str, range_end: &str, start_revision: i64) -> pb::WatchRequest {
     let create = pb::WatchCreateRequest {
         key: bytes(key),
@@ -139,7 +142,7 @@ pub fn password(user: &str) -> String {
     format!("password of {user}")
 }
 
-/// Adds a user with its [`password`].
+/// Builds a request that adds a user, with the password that [`password`] returns for `name`.
 pub fn user_add(name: &str) -> pb::AuthUserAddRequest {
     pb::AuthUserAddRequest {
         name: name.into(),
@@ -148,7 +151,8 @@ pub fn user_add(name: &str) -> pb::AuthUserAddRequest {
     }
 }
 
-/// Sets a user's password to its [`password`], which invalidates the user's tokens.
+/// Builds a request that sets a user's password to the value of [`password`]. Even if the password
+/// is unchanged, the request invalidates the user's tokens.
 pub fn password_reset(name: &str) -> pb::AuthUserChangePasswordRequest {
     pb::AuthUserChangePasswordRequest {
         name: name.into(),
@@ -157,24 +161,24 @@ pub fn password_reset(name: &str) -> pb::AuthUserChangePasswordRequest {
     }
 }
 
-/// Logs in.
+/// Builds a login request.
 pub fn authenticate(name: &str, password: &str) -> pb::AuthenticateRequest {
     let (name, password) = (name.into(), password.into());
     pb::AuthenticateRequest { name, password }
 }
 
-/// Grants `role` to `user`.
+/// Builds a request that grants `role` to `user`.
 pub fn user_grant(user: &str, role: &str) -> pb::AuthUserGrantRoleRequest {
     let (user, role) = (user.into(), role.into());
     pb::AuthUserGrantRoleRequest { user, role }
 }
 
-/// Adds a role.
+/// Builds a request that adds a role.
 pub fn role_add(name: &str) -> pb::AuthRoleAddRequest {
     pb::AuthRoleAddRequest { name: name.into() }
 }
 
-/// Grants `role` the permission `kind` on `[key, range_end)`.
+/// Builds a request that grants `role` the permission `kind` on `[key, range_end)`.
 pub fn role_grant(
     role: &str,
     kind: Type,

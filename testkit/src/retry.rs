@@ -15,9 +15,10 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// Transient error of a membership change, until the peer connections are five seconds old.
+/// The error that a membership change returns until the peer connections have been up for five
+/// seconds.
 pub const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
-/// Transient error of a promotion, until the learner has caught up with the leader.
+/// The error that promoting a learner returns until the learner has caught up with the leader.
 pub const NOT_IN_SYNC: &str =
     "etcdserver: can only promote a learner member which is in sync with leader";
 

@@ -37,7 +37,7 @@ pub fn append(disk: impl Disk, payloads: &[Bytes]) -> u64 {
     first
 }
 
-/// Returns the payload of an entry that writes `key`.
+/// Returns the payload of a Raft entry that puts `key`.
 pub fn put_payload(key: &str) -> Bytes {
     let request = pb::InternalRaftRequest {
         put: Some(requests::put(key, "v")),

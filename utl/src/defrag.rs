@@ -1,4 +1,4 @@
-//! `defrag`: rewrites a data directory's checkpoint without its free pages.
+//! `defrag`: rewrites a data directory's database file (`member/snap/db`) without its free pages.
 
 use quorate_core::offline;
 use quorate_etcd_cli::cobra::{Arguments, Flag};

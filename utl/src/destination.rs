@@ -14,8 +14,8 @@ use quorate_etcd_cli::cobra::Arguments;
 use crate::failure::Failure;
 use crate::{files, log};
 
-/// The segment size of a restored WAL, which holds only a few records. The member extends the
-/// segment when it starts.
+/// The size of the WAL segment that a restore writes. It is small because it holds only a few
+/// records. The member extends the segment when it starts.
 const SEGMENT_BYTES: u64 = 64 << 10;
 
 /// `mkfs` creates this directory at the root of a volume.
@@ -26,7 +26,8 @@ pub(crate) struct Destination {
     pub(crate) data: PathBuf,
     wal: PathBuf,
     options: wal::Options,
-    /// The directories that the restore has to create, with their missing parents.
+    /// The directories that did not exist before the restore, including parent directories. They
+    /// are removed again if the restore fails.
     missing: Vec<PathBuf>,
 }
 
@@ -65,7 +66,8 @@ impl Destination {
         self.options.clone()
     }
 
-    /// Returns the path fields that etcdutl logs for a restore of `file`.
+    /// Returns the paths that etcdutl logs when it restores the snapshot `file`, as fields of a log
+    /// line.
     pub(crate) fn log_fields(&self, file: &str) -> Vec<(&'static str, String)> {
         let path = |path: &Path| log::json_string(path.display().to_string());
         vec![
@@ -91,7 +93,8 @@ impl Destination {
     }
 }
 
-/// Adapts `options` for the WAL of a restored or recovered member.
+/// Returns `options` with the small segment size that is used for the WAL of a restored or
+/// recovered member.
 pub(crate) fn for_new_wal(options: wal::Options) -> wal::Options {
     wal::Options {
         segment_bytes: SEGMENT_BYTES,
@@ -99,8 +102,9 @@ pub(crate) fn for_new_wal(options: wal::Options) -> wal::Options {
     }
 }
 
-/// Returns whether `directory` is missing, or contains only `lost+found` and otherwise empty
-/// directories that lead to a path in `expected`.
+/// Returns whether a restore may use `directory`: it is missing or holds no data. The only entries
+/// allowed are `lost+found`, and subdirectories that are a path in `expected` or an ancestor of
+/// one. The same rule applies to the contents of those subdirectories.
 fn is_vacant(directory: &Path, expected: &[&Path]) -> bool {
     if directory.symlink_metadata().is_err() {
         return true;

@@ -48,14 +48,14 @@ pub(crate) fn map_database(
         Err(TryLockError::Error(error)) => Some(Err(failed(error))),
     })
     .unwrap_or_else(|| Err(timed_out(path)))?;
-    // The map needs no lock after `file` is closed: a snapshot has no writer, and a member replaces
-    // its checkpoint instead of modifying it.
+    // Closing `file` releases the lock, but the memory map stays safe to read: nothing writes to a
+    // saved snapshot, and a member replaces its database file instead of modifying it.
     let mapped = Mapped::new(&file).map_err(failed)?;
     Ok((file, mapped))
 }
 
-/// Locks a data directory, waiting for other processes to release it. Fails if it has no
-/// checkpoint.
+/// Locks a data directory, waiting for other processes to release it. Fails if the directory has no
+/// `member/snap/db`.
 pub(crate) fn lock_data_dir(
     directory: &str,
     timeout: Option<Duration>,

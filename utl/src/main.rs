@@ -1,13 +1,11 @@
 //! `quorateutl`: offline tools for data directories, snapshots and backups. Its arguments, output
 //! and exit codes match etcdutl 3.7.4.
 //!
-//! ```text
-//!   arguments ─► PROGRAM ─► status, hashkv, restore, defrag, … ─► core::offline ─► MmapDisk
-//!                             └─► output: simple, fields, json, table
-//! ```
+//! [`CLI`] defines the subcommands, most of which have their own module. They read and write data
+//! directories through `quorate_core::offline`, and print their results through [`output`].
 //!
-//! Unlike etcdutl, it never modifies a file that it only inspects, and a rejected command leaves no
-//! files behind. Log lines go to stderr in etcdutl's format.
+//! Unlike etcdutl, `quorateutl` never modifies a file that it only inspects, and a rejected command
+//! leaves no files behind. Log lines go to stderr in etcdutl's format.
 #![forbid(unsafe_code)]
 
 mod backup;
@@ -45,7 +43,7 @@ const NAME: &str = "quorateutl";
 /// The function that implements a subcommand.
 type Handler = fn(&Arguments) -> Result<(), Failure>;
 
-static PROGRAM: CliSpec<Handler> = CliSpec {
+static CLI: CliSpec<Handler> = CliSpec {
     root: Command::group(
         NAME,
         "",
@@ -178,7 +176,7 @@ static PROGRAM: CliSpec<Handler> = CliSpec {
 
 /// Prints the completion script for the given shell.
 fn completion(arguments: &Arguments) -> Result<(), Failure> {
-    output::write(&PROGRAM.completion(&arguments.positional[0]));
+    output::write(&CLI.completion(&arguments.positional[0]));
     Ok(())
 }
 
@@ -195,7 +193,7 @@ fn main() -> ExitCode {
         .skip(1)
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
-    match PROGRAM.parse(&raw_arguments) {
+    match CLI.parse(&raw_arguments) {
         Parsed::Help { usage, .. } => {
             output::write(&usage);
             ExitCode::SUCCESS

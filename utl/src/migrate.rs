@@ -45,8 +45,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         log::line("info", "storage version up-to-date", &fields);
         return Ok(());
     }
-    // From 3.6 on the members bucket is the source of truth, so it must be right before the
-    // upgrade.
+    // etcd 3.6 and later take the membership from the database's `members` bucket, so correct that
+    // bucket before an upgrade.
     if current < target && check_migration(current, target, None).is_ok() {
         match reconcile_membership(&mut disk) {
             Err(error) if arguments.is_set("force") => {
@@ -188,7 +188,8 @@ fn version_required_by_wal(
             continue;
         }
         let content = entry.data.clone().unwrap_or_default();
-        // An entry that is not a v3 request is a v2 request, which needs no newer version.
+        // An entry that does not decode as a v3 request is a v2 request, which every supported etcd
+        // version can read.
         let request = entry::read(content).ok().flatten();
         let test = request.and_then(|request| request.downgrade_version_test);
         let needed = test.and_then(|test| {
@@ -212,8 +213,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the version required by a WAL with one committed entry, optionally followed by a
-    /// snapshot record.
+    /// Writes a WAL with one committed entry that contains `content`, and returns the etcd version
+    /// that this WAL requires. With `has_snapshot`, a snapshot record follows the entry.
     fn required_version(content: Vec<u8>, has_snapshot: bool) -> Option<Version> {
         let directory = tempfile::tempdir().unwrap();
         let disk = MmapDisk::open(directory.path()).unwrap();

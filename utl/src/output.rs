@@ -30,8 +30,8 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    /// Creates a cell from its labels in the `table`, `fields` and `json` formats, and its value,
-    /// which must display as JSON.
+    /// Creates a cell from its labels in the `table`, `fields` and `json` formats, and its value.
+    /// `value.to_string()` must be valid JSON, so the caller must quote a string.
     pub(crate) fn new([column, field, json]: [&'static str; 3], value: impl ToString) -> Self {
         let value = value.to_string();
         Self {

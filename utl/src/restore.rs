@@ -1,8 +1,8 @@
 //! `snapshot restore`: creates the data directory of a member of a new cluster from a snapshot.
 //!
 //! The snapshot is streamed, not held in memory: one thread copies it while another verifies its
-//! SHA-256 digest. The directory becomes startable only after both have finished. If the snapshot
-//! is corrupt or a write fails, the partial output is removed.
+//! SHA-256 digest. A member cannot start on the directory until both threads have finished. If the
+//! snapshot is corrupt or a write fails, the partial output is removed.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -29,14 +29,15 @@ use crate::{files, log};
 /// The length of the SHA-256 digest at the end of a snapshot.
 pub(crate) const DIGEST_BYTES: usize = 32;
 
-/// A database's length is a multiple of this size, so a remainder of 32 bytes indicates an appended
-/// digest.
+/// The length of a database file is a multiple of this size. A file that is 32 bytes longer than
+/// such a multiple therefore ends with a SHA-256 digest.
 const SECTOR_BYTES: usize = 512;
 
 /// The size of each read while computing the digest.
 const DIGEST_CHUNK_BYTES: usize = 256 << 10;
 
-/// The snapshot's mapped pages are released after this many bytes are read, to bound memory use.
+/// To bound memory use, the pages of the memory-mapped snapshot are released each time this many
+/// bytes have been read.
 const RELEASE_BYTES: usize = 16 << 20;
 
 pub(crate) const BUMP_REVISION: Flag = Flag::new(
@@ -127,7 +128,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (members, identity) = initial_members(arguments).map_err(Failure::general)?;
     let destination = Destination::from_arguments(arguments)?;
     let mut fields = destination.log_fields(file);
-    // This flag is only logged. bbolt reserves a map of this size, but Quorate maps just the file.
+    // `--initial-memory-map-size` is logged but has no other effect. bbolt reserves a memory map of
+    // that size, whereas Quorate maps only as much as the file holds.
     let map_size = arguments.uint("initial-memory-map-size").to_string();
     fields.push(("initial-memory-map-size", map_size));
     log::line("info", "restoring snapshot", &fields);
@@ -143,7 +145,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             members,
             identity,
         );
-        // Report a digest mismatch first, because it is the root cause of any other error.
+        // If the digest does not match, report the mismatch instead of any restore error, because a
+        // corrupt snapshot is the root cause.
         let restored = monitor.wait_for_digest().and(restored);
         if restored.is_err() {
             destination.clean_up();
@@ -155,8 +158,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Requires `--bump-revision` and `--mark-compacted` to be used together, so that clients cannot
-/// resume from a skipped revision.
+/// Requires `--bump-revision` and `--mark-compacted` to be used together. Marking the new revision
+/// as compacted prevents clients from resuming at a revision that the bump skipped.
 pub(crate) fn check_bump(arguments: &Arguments) -> Result<(), Failure> {
     if (arguments.uint("bump-revision") > 0) != arguments.is_set("mark-compacted") {
         return Err(Failure::arguments(
@@ -166,7 +169,8 @@ pub(crate) fn check_bump(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes the data directory. Returns the revision of the restored data, before any bump.
+/// Writes the data directory. Returns the revision of the restored data, before `--bump-revision`
+/// is added.
 fn restore(
     source: &SnapshotFile,
     monitor: &mut ReadMonitor<'_, '_>,
@@ -190,8 +194,8 @@ fn restore(
     };
     match &replayed {
         Some(replayed) => derive_ids_from_state(&mut plan, replayed.state.fingerprint()),
-        // Keep etcdutl's member IDs for a saved snapshot: it is immutable, so every member restores
-        // the same state.
+        // A file with a digest comes from `snapshot save` and never changes, so every member
+        // restores the same state from it. Keep the member IDs that etcdutl would assign.
         None if source.has_digest() => {}
         None => derive_ids_from_state(&mut plan, backup.fingerprint(revision)),
     }
@@ -207,8 +211,9 @@ fn restore(
     Ok(revision)
 }
 
-/// Replays the WAL on top of a database copied from a data directory, or warns that the database
-/// may be stale. A saved snapshot, which has a digest, is restored as is by default.
+/// Replays the WAL on top of a database that was copied from a data directory. If no usable WAL is
+/// found, warns that the database may lack recent writes. A file from `snapshot save`, which ends
+/// with a digest, is left as it is unless `--source-wal-dir` is given.
 fn replay_wal(
     source: &SnapshotFile,
     backup: &Backup,
@@ -251,19 +256,21 @@ fn replay_wal(
     }
 }
 
-/// Derives the member IDs of a multi-member cluster from the restored state's fingerprint.
+/// Mixes `fingerprint`, a hash of the restored state, into the member IDs of a multi-member
+/// cluster.
 ///
 /// Members restored from different states would hold different data at the same Raft index and
-/// never converge. With different IDs, they reject each other's messages instead.
+/// never converge. Because such members compute different IDs, they reject each other's messages
+/// instead.
 pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
     if plan.members.len() == 1 {
         return;
     }
-    let bind = |id: MemberId| member_id(&[], &format!("{:x}-{fingerprint:x}", id.0), None);
+    let derive_id = |id: MemberId| member_id(&[], &format!("{:x}-{fingerprint:x}", id.0), None);
     for member in &mut plan.members {
-        member.id = bind(member.id);
+        member.id = derive_id(member.id);
     }
-    plan.own.member = bind(plan.own.member);
+    plan.own.member = derive_id(plan.own.member);
     log::line(
         "info",
         "restore every member from the same data; a member with a different fingerprint cannot \
@@ -300,8 +307,8 @@ pub(crate) fn bumped_revision(
     Ok(Some(Revision(revision)))
 }
 
-/// Returns the new cluster's members and the restored member's IDs. The flags are validated as they
-/// are at server startup.
+/// Returns the new cluster's members, and the member ID and cluster ID of the member that is being
+/// restored. The flags are validated as they are at server startup.
 pub(crate) fn initial_members(
     arguments: &Arguments,
 ) -> Result<(Vec<MemberRecord>, Metadata), String> {
@@ -364,7 +371,8 @@ impl SnapshotFile {
         self.database_bytes < self.mapped.bytes().len()
     }
 
-    /// Starts verifying the digest on a background thread, and returns the monitor for the restore.
+    /// Starts verifying the digest on a background thread. The returned monitor lets the restore
+    /// finish only if the digest matches.
     fn start_reading<'scope, 'env>(
         &'env self,
         scope: &'scope Scope<'scope, 'env>,
@@ -379,8 +387,8 @@ impl SnapshotFile {
         }
     }
 
-    /// Verifies the SHA-256 digest. Reads the file instead of the map, to avoid adding to resident
-    /// memory.
+    /// Verifies the SHA-256 digest. Uses `read` calls instead of the memory map, so that hashing
+    /// does not add to resident memory.
     fn check_digest(&self, expected: &[u8]) -> Result<(), Failure> {
         let mut hasher = Sha256::new();
         let mut chunk = vec![0; DIGEST_CHUNK_BYTES];

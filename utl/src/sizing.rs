@@ -29,19 +29,20 @@ const LOG_CACHE_BYTES: u64 = 16 << 20;
 /// Memory headroom for requests, responses, backups and watchers.
 const HEADROOM_BYTES: u64 = 512 << 20;
 
-/// The size of a WAL segment. The estimate allows for [`EXTRA_SEGMENTS`] of them beyond the WAL
-/// written since the last checkpoint.
+/// The size of a WAL segment. The disk estimate includes [`EXTRA_SEGMENTS`] segments in addition to
+/// the WAL that was written since the last checkpoint.
 const SEGMENT_BYTES: u64 = 64_000_000;
 const EXTRA_SEGMENTS: u64 = 3;
 
-/// A member writes a checkpoint when the WAL has grown by the size of the data, or by this minimum
-/// if that is larger.
+/// The minimum WAL growth between two checkpoints. A member writes a checkpoint when its WAL has
+/// grown by the size of the data, or by this amount if the data is smaller.
 const CHECKPOINT_BYTES_MIN: u64 = 64 << 20;
 
 /// The default of `--quota-backend-bytes`, and the smallest quota that this command recommends.
 const QUOTA_MIN: u64 = 2 << 30;
 
-/// The number of Kubernetes nodes whose objects are generated before scaling.
+/// The number of Kubernetes nodes for which sample objects are generated. The measured size is then
+/// scaled to `--nodes`.
 const SAMPLE_NODES: u64 = 100;
 
 const GIB: u64 = 1 << 30;
@@ -76,7 +77,7 @@ pub(crate) const FLAGS: &[Flag] = &[
 struct DataSize {
     /// Bytes in memory, after compression.
     memory: u64,
-    /// Bytes in a checkpoint, which is the size that counts against the quota.
+    /// Bytes in the checkpoint file (`member/snap/db`). This size counts against the quota.
     checkpoint: u64,
 }
 
@@ -134,7 +135,8 @@ impl Requirements {
         let memory_used = BASE_MEMORY_BYTES + data_size.memory;
         // Allow the data to grow by 50% before the operator resizes the member.
         let grown = data_size.checkpoint / 2 * 3;
-        // After a burst of writes, up to this many bytes are waiting to be compressed.
+        // Values are compressed in the background, so after a burst of writes up to this many bytes
+        // are in memory uncompressed.
         let uncompressed = grown.min(COMPRESSION_BACKLOG_BYTES_MAX as u64);
         Self {
             memory_used,
@@ -143,7 +145,8 @@ impl Requirements {
                 + data_size.memory / 2
                 + uncompressed
                 + HEADROOM_BYTES,
-            // The current checkpoint, the next one while it is written, and the WAL.
+            // The disk must hold two checkpoints, because the current one is kept while the next is
+            // written, and the WAL.
             disk: 2 * grown + grown.max(CHECKPOINT_BYTES_MIN) + EXTRA_SEGMENTS * SEGMENT_BYTES,
             quota: (2 * data_size.checkpoint)
                 .div_ceil(GIB)
@@ -177,7 +180,7 @@ fn measure_snapshot(path: &str) -> Result<DataSize, Failure> {
     let replay = Replay::begin(Some(checkpoint), lease::Config::default(), usize::MAX);
     let replay = replay.map_err(crate::status::integrity_error)?;
     Ok(DataSize {
-        memory: compressed_bytes(&replay.view()),
+        memory: compress_and_measure(&replay.view()),
         checkpoint: replay.size_bytes(),
     })
 }
@@ -195,7 +198,7 @@ fn measure_kubernetes(nodes: u64, pods: u64, pod_bytes: u64) -> DataSize {
     let scaled =
         |bytes: u64| (u128::from(bytes) * u128::from(nodes) / u128::from(SAMPLE_NODES)) as u64;
     DataSize {
-        memory: scaled(compressed_bytes(&store.view())),
+        memory: scaled(compress_and_measure(&store.view())),
         checkpoint: empty + scaled(store.size_bytes() - empty),
     }
 }
@@ -255,8 +258,8 @@ fn sample_object(key: &str, bytes: usize, revision: u64) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// Compresses the store's values and returns its memory use.
-fn compressed_bytes(view: &View) -> u64 {
+/// Compresses the store's values, and returns the store's memory use in bytes.
+fn compress_and_measure(view: &View) -> u64 {
     let mut compressor = view.compressor();
     while compressor.step() {}
     view.memory_bytes() as u64

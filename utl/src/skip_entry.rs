@@ -38,8 +38,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             "the WAL has no entry at index {index} that remains to be applied; nothing was changed"
         ))
     })?;
-    // Copy the payload: the WAL's files stay locked while the WAL is open or any part of them is
-    // mapped.
+    // Copy the payload out of the memory-mapped WAL. A reference into the map would keep the WAL's
+    // files locked after `recovered` is dropped, and they must be reopened to replace the entry.
     let content = Bytes::copy_from_slice(&found.payload());
     found.data = found.data.map(|_| content.clone());
     drop(recovered);

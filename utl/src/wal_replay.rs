@@ -26,10 +26,12 @@ pub(crate) struct Replayed {
     pub(crate) entries: usize,
 }
 
-/// Finds the WAL directory for a checkpoint that is still named `db`: either `../wal`, as in a data
-/// directory, or `wal` in the same directory.
+/// Finds the WAL directory that belongs to the file `checkpoint`, provided that the file is named
+/// `db`. The candidates are `../wal` if the file is in a `snap` directory, as in a data directory,
+/// and `wal` next to the file.
 pub(crate) fn find(checkpoint: &str) -> Option<PathBuf> {
-    // Try the unresolved path first, because `snap` may be a symbolic link to another volume.
+    // First try the path without resolving symbolic links. `member/snap` may be a link to another
+    // volume, while the WAL is still in `member/wal`.
     let paths = [
         std::path::absolute(checkpoint).ok(),
         files::resolve(checkpoint).ok(),
@@ -50,11 +52,11 @@ fn find_adjacent_wal(checkpoint: &Path) -> Option<PathBuf> {
     candidates.find(|wal| files::segments(wal).is_ok_and(|segments| !segments.is_empty()))
 }
 
-/// Applies the entries that follow `checkpoint`, whose last entry has `index` and `term`. Returns
-/// `None` if there are none.
+/// Loads `checkpoint`, whose last applied Raft entry has `index` and `term`, and applies the later
+/// entries from the WAL in `directory`. Returns `None` if there are no later entries.
 ///
-/// Entries past the recorded commit index are applied too: that index reaches the disk late, so
-/// they may hold acknowledged writes.
+/// Entries past the commit index in the WAL are applied too. The commit index is persisted with a
+/// delay, so those entries may hold acknowledged writes.
 pub(crate) fn replay(
     checkpoint: Bytes,
     (index, term): (Index, Term),
@@ -70,7 +72,8 @@ pub(crate) fn replay(
     let mut found = wal::recover(DryRun::new(ReadOnlySegments), options)?;
     let at_checkpoint = found.wal.read_entries(index, index, u64::MAX)?;
     let mut terms = at_checkpoint.iter().map(|entry| Term(entry.term));
-    // etcd 3.4 does not record the term in its database.
+    // Check that the WAL and the database agree on the term of entry `index`. Term 0 means unknown,
+    // because etcd 3.4 does not record the term in its database.
     if term != Term(0) && terms.any(|found| found != term) {
         return Err(format!(
             "entry {} has different terms in the WAL and in the database",

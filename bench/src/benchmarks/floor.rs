@@ -23,9 +23,11 @@ use crate::usage::thread_cpu_seconds;
 
 /// The size of a Kubernetes node heartbeat.
 const REQUEST_BYTES: usize = 300;
-/// Matches the number of API servers in the `kubernetes` benchmark.
+/// The number of connections that receive a copy of each put. It matches the number of API servers
+/// in the `kubernetes` benchmark.
 const WATCHERS: usize = 3;
-/// The size of the file. Writes wrap around when they reach this offset.
+/// The size of the file that emulates a WAL. Writes wrap around to the start when they reach this
+/// offset.
 const WAL_BYTES: u64 = 4 << 20;
 
 const LABELS: [&str; 7] = [
@@ -71,8 +73,8 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
 }
 
 fn round(wal: &mut Wal, time: Duration) -> io::Result<[f64; LABELS.len()]> {
-    let syncs = repeat(time, None, || wal.append(&[1; REQUEST_BYTES]))?;
-    let sync = quantile_ms(syncs, 0.5);
+    let fsyncs = repeat(time, None, || wal.append(&[1; REQUEST_BYTES]))?;
+    let fsync_ms = quantile_ms(fsyncs, 0.5);
     let (puts, _) = put(wal, time, None, 0)?;
     let put_ms = quantile_ms(puts, 0.5);
     let (paced, _) = put(wal, time, Some(500), WATCHERS)?;
@@ -80,9 +82,9 @@ fn round(wal: &mut Wal, time: Duration) -> io::Result<[f64; LABELS.len()]> {
     let started = Instant::now();
     let stalls = stalls_under_cpu_load(time);
     Ok([
-        sync,
+        fsync_ms,
         put_ms,
-        put_ms / sync,
+        put_ms / fsync_ms,
         quantile_ms(paced, 0.99),
         cores,
         100.0
@@ -102,8 +104,8 @@ struct Wal {
 impl Wal {
     fn create(directory: &Path) -> io::Result<Self> {
         let mut file = tempfile::tempfile_in(directory)?;
-        // Write one block at a time. Larger writes create large folios in the page cache, and a
-        // sync writes back a whole folio.
+        // Write 4 KiB at a time. Larger writes create large folios (groups of pages) in the page
+        // cache, and each later fsync would write back a whole folio instead of one page.
         for _ in 0..=WAL_BYTES / 4096 {
             file.write_all(&[0; 4096])?;
         }
@@ -138,7 +140,8 @@ fn repeat(
     Ok(times)
 }
 
-/// Sends puts to the minimal server. Returns their latencies and the server's CPU usage in cores.
+/// Starts a thread that acts as a minimal server, and sends puts to it for `time`. Returns the put
+/// latencies and that thread's CPU usage in cores.
 fn put(
     wal: &mut Wal,
     time: Duration,

@@ -1,6 +1,7 @@
 //! Benchmarks, which measure throughput, latency and resource use with etcd as the baseline.
 //!
-//! Only [`kubernetes`] has numeric targets. [`floor`] measures the machine instead of a server.
+//! Only [`kubernetes`] checks its results against numeric targets. [`floor`] measures the machine
+//! instead of a server.
 
 pub(crate) mod compare;
 pub(crate) mod floor;

@@ -7,8 +7,8 @@ use crate::error::Context as _;
 
 pub(super) type ChartResult = Result<(), Box<dyn Error>>;
 
-/// Prints `table`, and writes it to `<name>.md` and `rows` to `<name>.json`. `chart`, if given,
-/// draws `<name>.svg`.
+/// Prints `table` and writes the report files: `table` goes to `<name>.md`, and `rows` to
+/// `<name>.json`. If a `chart` function is given, it is called to draw `<name>.svg`.
 pub(super) fn write_report<Row: serde::Serialize>(
     output: &Path,
     name: &str,

@@ -1,10 +1,12 @@
-//! Keeps the `what` field of the JSON results as version 0.1.0 wrote it.
+//! Translates the row labels of the result tables to the labels in the JSON results.
 //!
-//! Scripts find a row by that field, so it stays the same when a table's label is reworded.
+//! Scripts find a JSON row by its label, which is in the `what` field. That field therefore keeps
+//! the wording of version 0.1.0, even where the table's label is worded differently.
 
 use serde::Serializer;
 
-/// Substrings of the row labels of `compare` and `upkeep`, as (table text, JSON text).
+/// Substring replacements for the row labels of the `compare` and `upkeep` benchmarks, as (text in
+/// the table, text in the JSON output).
 const COMPARE: &[(&str, &str)] = &[
     ("time to load", "load of"),
     ("after loading", "after the load"),
@@ -22,7 +24,7 @@ const COMPARE: &[(&str, &str)] = &[
     ("during backups", "while backups are taken"),
 ];
 
-/// Row labels of the `kubernetes` benchmark, as (table text, JSON text).
+/// Row labels of the `kubernetes` benchmark, as (label in the table, label in the JSON output).
 const KUBERNETES: &[(&str, &str)] = &[
     (
         "drop in write throughput during compaction",

@@ -1,7 +1,8 @@
 //! Detects system-wide stalls, such as a hypervisor throttling a virtual machine.
 //!
 //! A real-time thread on each core wakes every millisecond. A server cannot delay these threads, so
-//! an interval in which none of them woke is not the server's fault.
+//! if none of them wakes during an interval, the whole machine was stalled and the server is not to
+//! blame.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,7 @@ use crate::scheduling::{pin_to_core, set_realtime_priority};
 
 const INTERVAL: Duration = Duration::from_millis(1);
 
-/// A wakeup that is later than this counts as a stall.
+/// A thread that wakes up late by more than this duration records a stall.
 const STALL_THRESHOLD: Duration = Duration::from_millis(3);
 
 /// Sorted, non-overlapping intervals during which the machine was stalled.
@@ -31,9 +32,10 @@ impl Stalls {
             let threads =
                 cores.map(|core| scope.spawn(move || Self::record_on_core(core, is_done)));
             let threads: Vec<_> = threads.collect();
-            let per_core = threads
-                .into_iter()
-                .map(|it| it.join().expect("the probe thread does not panic"));
+            let per_core = threads.into_iter().map(|it| {
+                it.join()
+                    .expect("the thread that records stalls does not panic")
+            });
             per_core.reduce(Self::intersect).unwrap_or_default()
         })
     }

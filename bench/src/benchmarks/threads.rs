@@ -28,8 +28,10 @@ pub(super) fn concurrently<A: Send, B>(
     })
 }
 
-/// Runs `task` and `load` concurrently. `load` must stop when its argument returns `false`, which
-/// it does once `task` has finished.
+/// Runs `task` and `load` concurrently, and returns both results.
+///
+/// `load` receives a function that returns `true` while `task` is running. `load` must poll that
+/// function, and return once it yields `false`.
 pub(super) fn under_load<A: Send, B>(
     task: impl FnOnce() -> Result<A, String> + Send,
     load: impl FnOnce(&dyn Fn() -> bool) -> Result<B, String>,

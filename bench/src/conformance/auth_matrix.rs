@@ -1,8 +1,8 @@
 //! Authorization conformance test: calls every RPC as every kind of user on two servers, and
 //! compares the results.
 //!
-//! The calls come from the test kit. The server's own test checks them against a table that this
-//! subcommand generated from etcd.
+//! The calls are defined in `quorate_testkit::auth_matrix`. A test in the server crate makes the
+//! same calls, and expects the results that this subcommand recorded from etcd.
 
 use std::path::PathBuf;
 
@@ -21,8 +21,8 @@ pub(crate) struct Options {
     beside: Option<PathBuf>,
 }
 
-/// Runs the matrix. Returns `true` if both servers give the same responses, or if there is no
-/// baseline.
+/// Calls every RPC as every kind of user. Returns `true` if both servers give the same responses,
+/// or if no second server was given with `--beside`.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let table = auth_matrix::run(&options.server).await?;
     let Some(baseline) = &options.beside else {

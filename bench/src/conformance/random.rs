@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom;
 pub(super) trait Sampler {
     fn random(&mut self) -> &mut SmallRng;
 
-    /// Returns `true` with a probability of `percent`.
+    /// Returns `true` in `percent` percent of calls.
     fn chance(&mut self, percent: u32) -> bool {
         self.random().random_ratio(percent, 100)
     }
@@ -17,7 +17,8 @@ pub(super) trait Sampler {
         *from.choose(self.random()).expect("there are choices")
     }
 
-    /// Calls `sample` with a probability of `percent`, and otherwise returns the default value.
+    /// Returns the result of `sample` in `percent` percent of calls, and the default value
+    /// otherwise.
     fn sometimes<T: Default>(&mut self, percent: u32, sample: impl FnOnce(&mut Self) -> T) -> T {
         match self.chance(percent) {
             true => sample(self),
@@ -25,7 +26,8 @@ pub(super) trait Sampler {
         }
     }
 
-    /// Returns the default value with a probability of `percent`, and otherwise calls `sample`.
+    /// Returns the default value in `percent` percent of calls, and the result of `sample`
+    /// otherwise.
     fn default_or<T: Default>(&mut self, percent: u32, sample: impl FnOnce(&mut Self) -> T) -> T {
         match self.chance(percent) {
             true => T::default(),

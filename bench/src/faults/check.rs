@@ -18,17 +18,18 @@ use crate::error::Context as _;
 
 /// Runs all checks, and returns a summary or the first violation. All clients must have stopped.
 ///
-/// Each member's write history is compared with `write_log`. Without a `write_log`, the first
-/// member's history is the reference, so the store must not have been compacted. The client history
-/// is saved to `file`, if given.
+/// `write_log` holds the writes that a watch observed during the run, and each member must report
+/// the same writes. Without a `write_log`, the writes are read from the first member instead, so
+/// the store must not have been compacted. The clients' requests and responses are saved to `file`,
+/// if given.
 pub(super) async fn check(
     urls: &[String],
     recorder: &HistoryRecorder,
     write_log: Option<&mut WriteLog>,
     file: Option<&Path>,
 ) -> Result<String, String> {
-    // Add a final write, and a read of all keys from each member, to the history. Members are
-    // compared at the revision of that write.
+    // Add two final steps to the client history: one write, and then a read of all checked keys
+    // from each member. The members' hashes are compared at the revision of that write.
     let record = async |url: &str, request| match send(
         recorder,
         u64::MAX,
@@ -47,13 +48,13 @@ pub(super) async fn check(
     }
     let agreed = check_hashes_agree(urls, revision).await?;
     let first_kept = agreed.compacted.max(0) + 1;
-    let log = match write_log {
+    let writes = match write_log {
         Some(write_log) => write_log.writes_until(revision).await?,
         None => read_writes(&urls[0], first_kept, revision).await?,
     };
     for url in urls {
         let actual = read_writes(url, first_kept, revision).await?;
-        let expected = log.iter().filter(|(at, ..)| *at > agreed.compacted);
+        let expected = writes.iter().filter(|(at, ..)| *at > agreed.compacted);
         if !actual.iter().eq(expected) {
             return Err(format!(
                 "Diverged members: {url} has a different write history than the other members"
@@ -65,7 +66,7 @@ pub(super) async fn check(
         let lines: String = history.0.iter().map(|it| write_line(it) + "\n").collect();
         std::fs::write(file, lines).context(file.display())?;
     }
-    check_write_history(&history.0, &log)?;
+    check_write_history(&history.0, &writes)?;
     let verdict = check_linearizability(&history)?;
     Ok(format!(
         "{verdict}; {} members agree at revision {revision}, HashKV {:08x}",
@@ -139,14 +140,16 @@ pub(super) async fn check_hashes_agree(urls: &[String], revision: i64) -> Result
     Ok(all[0])
 }
 
-/// Checks the client history against the write history, which the linearizability checker does not
-/// see. Each value must be written at most once, and every put with a response must appear at the
-/// reported revision, or not at all if its comparison failed.
-fn check_write_history(history: &[Operation], log: &WriteHistory) -> Result<(), String> {
-    let puts = log.iter().filter(|(_, _, value)| !value.is_empty());
-    let mut at: BTreeMap<&str, i64> = BTreeMap::new();
+/// Checks the clients' operations against `writes`, the committed writes that a watch reported. The
+/// linearizability checker does not see those.
+///
+/// Each value must be written at most once. A put that got a response must appear at the revision
+/// in that response, or not at all if it was conditional and its comparison failed.
+fn check_write_history(history: &[Operation], writes: &WriteHistory) -> Result<(), String> {
+    let puts = writes.iter().filter(|(_, _, value)| !value.is_empty());
+    let mut revisions: BTreeMap<&str, i64> = BTreeMap::new();
     for (revision, _, value) in puts {
-        if let Some(first) = at.insert(value, *revision) {
+        if let Some(first) = revisions.insert(value, *revision) {
             return Err(format!(
                 "Duplicate write: {value} was written at revision {first} and again at {revision}"
             ));
@@ -158,7 +161,7 @@ fn check_write_history(history: &[Operation], log: &WriteHistory) -> Result<(), 
             continue;
         };
         let expected = response.succeeded.then_some(response.revision);
-        let found = at.get(value.as_str()).copied();
+        let found = revisions.get(value.as_str()).copied();
         if found != expected {
             let watched = match found {
                 Some(revision) => format!("it at revision {revision}"),

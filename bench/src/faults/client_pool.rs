@@ -18,7 +18,7 @@ pub(super) struct ClientPool {
     pub(super) recorder: Arc<HistoryRecorder>,
     clients_per_group: usize,
     think_time: Duration,
-    /// The flag that stops each group, by the group's endpoints.
+    /// Maps the URLs that a group of clients uses to the flag that stops that group.
     stop_flags: BTreeMap<Vec<String>, Arc<AtomicBool>>,
     tasks: JoinSet<()>,
 }
@@ -38,7 +38,8 @@ impl ClientPool {
     pub(super) fn attach(&mut self, urls: Vec<String>) {
         let stop = Arc::new(AtomicBool::new(false));
         for _ in 0..self.clients_per_group {
-            // Finished tasks stay in the set until `stop`, so numbers are never reused.
+            // The task count is a unique client number, because finished tasks stay in `tasks`
+            // until the whole pool is stopped.
             let number = self.tasks.len() as u64;
             let (recorder, stop) = (Arc::clone(&self.recorder), Arc::clone(&stop));
             let client =
@@ -46,7 +47,10 @@ impl ClientPool {
             self.tasks.spawn(client);
         }
         let earlier = self.stop_flags.insert(urls, stop);
-        assert!(earlier.is_none(), "the members already have clients");
+        assert!(
+            earlier.is_none(),
+            "a group of clients already uses these URLs"
+        );
     }
 
     /// Signals the group that uses `urls` to stop after its current requests.
@@ -56,7 +60,7 @@ impl ClientPool {
         }
     }
 
-    /// Stops all clients and waits until their last requests are in the history.
+    /// Stops all clients and waits until their last requests have been recorded.
     pub(super) async fn stop(&mut self) {
         self.recorder.stop();
         std::mem::take(&mut self.tasks).join_all().await;
@@ -73,16 +77,16 @@ impl ClientPool {
     }
 }
 
-/// Returns the write downtime between `since_ns` and `now_ns`: the longest interval without an
-/// acknowledged put. An interval that began before `since_ns` counts from its start.
+/// Returns the write downtime between `since_ns` and `now_ns`, which is the longest gap between
+/// acknowledged puts. A gap that began before `since_ns` and ended after it counts in full.
 pub(super) fn write_downtime(put_times: &[u64], since_ns: u64, now_ns: u64) -> Duration {
     let times = [&[0], put_times, &[now_ns]].concat();
     let gaps = times.windows(2).filter(|gap| gap[1] > since_ns);
     Duration::from_nanos(gaps.map(|gap| gap[1] - gap[0]).max().unwrap_or(0))
 }
 
-/// Counts the failed calls, as (rejected by a server, all others). The others, such as timeouts,
-/// got no verdict from a server.
+/// Counts the failed calls. Returns the number that a server explicitly rejected, and the number
+/// that failed for another reason, such as a timeout or a lost connection.
 pub(super) fn count_failures(calls: &[Call]) -> (usize, usize) {
     let is_rejected = calls.iter().filter_map(|call| match &call.outcome {
         Outcome::Answered(_) => None,

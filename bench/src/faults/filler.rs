@@ -1,5 +1,5 @@
-//! Writes large values to grow the WAL or exhaust the quota, under a key that the history checker
-//! ignores.
+//! Writes large values to grow the WAL or exhaust the quota. They go to a key outside the range
+//! that the consistency checks cover.
 
 use super::write_log::WriteLog;
 use crate::fleet::Fleet;
@@ -10,7 +10,7 @@ use quorate_testkit::retry::until;
 const VALUE_BYTES: usize = 1 << 20;
 /// Compacting after this many values keeps the store far below its quota.
 const VALUES_PER_COMPACTION: usize = 24;
-/// The limit on large values per call, about 2 GiB.
+/// The functions below give up after writing this many values, which is about 2 GiB.
 const VALUES_MAX: usize = 2000;
 const KEY: &str = "filler";
 
@@ -31,7 +31,9 @@ pub(super) async fn fill_until(
         let put = async || api::put(&urls[written % urls.len()], KEY, &value).await;
         let revision = until("writing a large value", put).await?;
         if (written + 1) % VALUES_PER_COMPACTION == 0 {
-            // The write log must pass this revision before it is compacted.
+            // Before compacting, wait until the watch that records all writes has reached this
+            // revision. Otherwise the compaction could discard events that the watch has not
+            // received.
             write_log.writes_until(revision).await?;
             api::compact(&urls, revision).await?;
         }

@@ -1,10 +1,11 @@
 //! Fault tests. [`kill`], [`lifecycle`] and [`migrate`] check client histories across crashes and
 //! membership changes, and [`hostile`] sends abusive traffic.
 //!
-//! ```text
-//!   client_pool: clients ───operations──► client history ─┐
-//!   write_log:   one watch ──events─────► write history ──┴─► check, with members' final state
-//! ```
+//! The first three tests are built from these modules:
+//!
+//! - `client_pool` runs the clients, and records their requests and responses: the client history.
+//! - `write_log` uses a watch to record the writes that the cluster committed: the write history.
+//! - `check` verifies both histories against each other and against the members' final state.
 
 mod check;
 mod client_pool;

@@ -1,5 +1,6 @@
-//! Runs a sequence of operator steps on a cluster under load. After each step, it checks that the
-//! members agree, and reports the step's duration and write downtime.
+//! Runs a sequence of steps, such as adding or restarting a member, on a cluster under load. After
+//! each step, it checks that the members have the same data, and reports the step's duration and
+//! the longest time without a successful write.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -38,7 +39,7 @@ pub(super) struct LoadOptions {
     history: Option<PathBuf>,
 }
 
-/// The measurements of one step.
+/// The result of one test step, such as adding or restarting a member.
 #[derive(Clone, Debug)]
 pub(super) struct StepResult {
     pub(super) step: String,
@@ -54,14 +55,16 @@ impl StepResult {
 
 /// A cluster under load, and the results of the steps that it has run.
 ///
-/// Each member has its own clients. Some write therefore succeeds whenever any member can commit
-/// one, and an unreachable member never hides the availability of the others.
+/// Each member has its own clients, which connect only to that member. A client that is stuck on an
+/// unreachable member therefore does not stop the writes to the other members, and the measured
+/// downtime covers only periods in which no member could commit a write.
 pub(super) struct StepRunner {
     pub(super) fleet: Fleet,
     pub(super) write_log: WriteLog,
     pub(super) rows: Vec<StepResult>,
     clients: ClientPool,
-    /// The start of the interval in which the next step's write downtime is measured.
+    /// The time at which the last measurement of write downtime ended. The next step is charged for
+    /// the downtime after this time.
     measured_since_ns: u64,
     directory: PathBuf,
     is_temporary: bool,
@@ -113,14 +116,16 @@ impl StepRunner {
         Ok(runner)
     }
 
-    /// Adds a member that runs `server`, and starts its clients.
+    /// Adds a member that runs `server`, and starts workload clients that connect to the new
+    /// member.
     pub(super) async fn join(&mut self, server: &Server) -> Result<(), String> {
         let url = self.fleet.join(server).await?;
         self.clients.attach(vec![url]);
         Ok(())
     }
 
-    /// Stops a member's clients and removes it from the cluster.
+    /// Stops the workload clients that connect to the named member, and removes that member from
+    /// the cluster.
     pub(super) async fn remove(&mut self, name: &str) -> Result<(), String> {
         let url = &self.fleet.member(name).process.client_url;
         self.clients.detach(std::slice::from_ref(url));
@@ -162,7 +167,7 @@ impl StepRunner {
         Ok(())
     }
 
-    /// Returns the write downtime since the previous call.
+    /// Returns the longest interval without a successful write since this method was last called.
     fn take_downtime(&mut self) -> Duration {
         let now_ns = self.clients.recorder.now_ns();
         let since_ns = std::mem::replace(&mut self.measured_since_ns, now_ns);
@@ -228,7 +233,8 @@ pub(super) fn with_log_location(error: &str, directory: &Path) -> String {
     format!("{error}\ndata and logs are in {}", directory.display())
 }
 
-/// Formats a table that compares the write downtime of two runs, with `theirs` as the baseline.
+/// Formats a table that compares the write downtime of each step between two servers. `theirs`
+/// holds the results of the baseline server.
 pub(super) fn table(ours: &[StepResult], theirs: &[StepResult], names: [&str; 2]) -> String {
     let mut text = format!(
         "  {:<44} {:>14} {:>14} {:>7}\n",
@@ -263,7 +269,7 @@ mod tests {
         let table = table(&ours, &theirs, ["quorate", "etcd"]);
         let lines: Vec<_> = table.lines().collect();
         assert_eq!(lines.len(), 2);
-        let words: Vec<_> = lines[1].split_whitespace().collect();
-        assert_eq!(words, ["grow", "30", "ms", "60", "ms", "0.50"]);
+        let columns: Vec<_> = lines[1].split_whitespace().collect();
+        assert_eq!(columns, ["grow", "30", "ms", "60", "ms", "0.50"]);
     }
 }

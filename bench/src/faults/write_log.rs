@@ -1,9 +1,9 @@
-//! Records every write to the checked keys through a live watch, so the write history survives
-//! compactions.
+//! Records every write to the keys that the test's clients use. A watch records the writes as they
+//! happen, so they can still be checked after the store has been compacted.
 //!
-//! The watch fails over to the next member when its member stops responding. It requests progress
-//! notifications continually, because the test may compact only revisions that the watch has
-//! passed.
+//! The watch fails over to the next member when its member stops responding. The test may compact
+//! only revisions that the watch has passed. The watch therefore requests progress notifications
+//! continually, which advance it even when only other keys are written.
 
 use std::time::Duration;
 
@@ -17,19 +17,21 @@ use tonic::Streaming;
 
 use crate::error::Context as _;
 
-/// The range of keys that the clients use and the checks cover.
+/// The range of keys that the test's clients use, as (start, exclusive end). Only these keys are
+/// checked.
 pub(super) const CHECKED_KEYS: (&str, &str) = ("k", "l");
 
 /// The interval between progress requests, and between connection attempts.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
-/// The watch fails over if its member sends nothing for this long.
+/// The watch moves to the next member if the current member sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The writes to the checked keys as a watch reports them, in order: (revision, key, value). A
+/// The writes to [`CHECKED_KEYS`] as a watch reports them, in order: (revision, key, value). A
 /// deletion has an empty value.
 pub(super) type WriteHistory = Vec<(i64, String, String)>;
 
-/// A log of all writes to the checked keys, fed by a watch that fails over between members.
+/// Records all writes to [`CHECKED_KEYS`] in memory, using a background watch that fails over
+/// between members.
 pub(super) struct WriteLog {
     members: watch::Receiver<Vec<String>>,
     recorded: watch::Receiver<Recorded>,
@@ -85,8 +87,9 @@ impl Recorded {
         if response.events.is_empty() && !response.created {
             self.revision = covered.max(response.header.unwrap_or_default().revision);
         }
-        // Drop events that a progress notification already covered. Such events violate the watch
-        // guarantees, and the checker reports them as missing.
+        // Drop events at or below `covered`, the revision that the watch had already reached.
+        // Sending such an event violates the watch guarantees. Dropping it makes the final check
+        // report the write as missing.
         for write in writes_from_events(response.events).filter(|(at, ..)| *at > covered) {
             self.revision = self.revision.max(write.0);
             self.writes.push(write);
@@ -98,14 +101,16 @@ async fn follow(members: watch::Receiver<Vec<String>>, recorded: watch::Sender<R
     for attempt in 0.. {
         let urls = members.borrow().clone();
         if let Some(url) = urls.get(attempt % urls.len().max(1)) {
-            // Ignore errors, because the next member's watch resumes after the last revision seen.
+            // Ignore errors. The next attempt watches another member, and resumes after the last
+            // recorded revision.
             let _ = follow_member(url, &members, &recorded).await;
         }
         tokio::time::sleep(PROGRESS_INTERVAL).await;
     }
 }
 
-/// Records writes from one member until it fails, times out or leaves the member list.
+/// Records writes from the member at `url` until the watch fails or times out, or until `url` is
+/// removed from `members`.
 async fn follow_member(
     url: &String,
     members: &watch::Receiver<Vec<String>>,
@@ -133,8 +138,8 @@ async fn follow_member(
     Ok(())
 }
 
-/// Watches one member to read its writes from revision `from` through `until`. There must be a
-/// write at `until`, or the watch times out.
+/// Reads the writes from revision `from` through `until` by opening a watch on one member. One of
+/// the [`CHECKED_KEYS`] must have been written at `until`, or the call times out.
 pub(super) async fn read_writes(url: &str, from: i64, until: i64) -> Result<WriteHistory, String> {
     let (_requests, mut responses) = open_watch(url, from, WAIT_TIMEOUT).await?;
     let mut writes = WriteHistory::new();
@@ -147,7 +152,8 @@ pub(super) async fn read_writes(url: &str, from: i64, until: i64) -> Result<Writ
     Ok(writes)
 }
 
-/// Opens a stream that watches the checked keys on one member.
+/// Opens a stream that watches [`CHECKED_KEYS`] on one member. `limit` is the timeout for opening
+/// it.
 async fn open_watch(
     url: &str,
     start_revision: i64,

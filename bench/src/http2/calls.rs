@@ -9,8 +9,9 @@ use prost::Message;
 use super::{Connection, EventKind};
 use crate::error::Context as _;
 
-/// The limit on concurrent calls in an open loop, below any server's stream limit. Time spent
-/// waiting for a free slot counts as latency.
+/// The limit on concurrent calls when sending at a fixed rate. It is below any server's limit on
+/// concurrent streams. If a call must wait because of this limit, the wait counts toward its
+/// latency.
 const IN_FLIGHT_MAX: usize = 10_000;
 
 /// The schedule for sending requests.
@@ -52,7 +53,8 @@ impl Connection {
     }
 
     /// Waits for the end of `stream`, and returns its last message. The connection must have no
-    /// other calls in flight. A `deadline` replaces the connection's read timeout.
+    /// other calls in flight. Fails once `deadline` passes or, if there is no deadline, when a read
+    /// from the socket times out.
     pub(crate) fn wait_for(
         &mut self,
         stream: u32,
@@ -73,8 +75,9 @@ impl Connection {
 
     /// Sends calls at the given pace, and passes each completed call to `on_done`.
     ///
-    /// `send` receives the number of calls so far and the scheduled time. It queues one call and
-    /// returns its stream ID, or returns `None` to stop. Calls in flight are then awaited.
+    /// `send` receives the number of calls so far and the next call's scheduled time. It must queue
+    /// one call and return its stream ID, or return `None` to stop. After `send` returns `None`,
+    /// this method waits for the calls that are still in flight.
     pub(crate) fn drive(
         &mut self,
         pace: Pace,
@@ -82,18 +85,19 @@ impl Connection {
         mut on_done: impl FnMut(Call),
     ) -> Result<(), String> {
         let started = Instant::now();
-        // Sorted by stream ID, because IDs only grow.
-        let mut open: VecDeque<(u32, Call)> = VecDeque::new();
+        // The calls in flight, by stream ID. Stream IDs only grow, so appending keeps the queue
+        // sorted for binary search.
+        let mut in_flight: VecDeque<(u32, Call)> = VecDeque::new();
         let (mut events, mut count, mut is_stopped) = (Vec::new(), 0, false);
         loop {
             let now = Instant::now();
             let next_due = loop {
                 let due = match pace {
                     _ if is_stopped => break None,
-                    Pace::PerSecond(rate) if open.len() < IN_FLIGHT_MAX => {
+                    Pace::PerSecond(rate) if in_flight.len() < IN_FLIGHT_MAX => {
                         started + Duration::from_secs(count) / rate
                     }
-                    Pace::InFlight(limit) if open.len() < limit && self.has_capacity() => now,
+                    Pace::InFlight(limit) if in_flight.len() < limit && self.has_capacity() => now,
                     _ => break None,
                 };
                 if due > now {
@@ -106,24 +110,24 @@ impl Connection {
                     response: None,
                 };
                 match send(self, count, due) {
-                    Some(stream) => open.push_back((stream, call)),
+                    Some(stream) => in_flight.push_back((stream, call)),
                     None => is_stopped = true,
                 }
                 count += 1;
             };
-            if is_stopped && open.is_empty() {
+            if is_stopped && in_flight.is_empty() {
                 return Ok(());
             }
             self.exchange(next_due, &mut events)?;
             let completed = Instant::now();
             for event in events.drain(..) {
-                let Ok(index) = open.binary_search_by_key(&event.stream, |(id, _)| *id) else {
+                let Ok(index) = in_flight.binary_search_by_key(&event.stream, |(id, _)| *id) else {
                     continue;
                 };
                 match event.kind {
-                    EventKind::Message(message) => open[index].1.response = Some(message),
+                    EventKind::Message(message) => in_flight[index].1.response = Some(message),
                     EventKind::End => {
-                        let (_, call) = open.remove(index).expect("the call is open");
+                        let (_, call) = in_flight.remove(index).expect("the call is in flight");
                         on_done(Call { completed, ..call });
                     }
                 }

@@ -1,9 +1,10 @@
 //! A minimal, blocking HTTP/2 gRPC client for load generation with very low CPU overhead.
 //!
-//! One thread drives one connection, with one write per read. The client implements only the parts
-//! of HTTP/2 that servers require: preface, settings, flow control and pings. It does not use the
-//! HPACK dynamic table and does not decode response headers. Callers recognize a gRPC error as a
-//! stream that ends without a message.
+//! One thread drives one connection. It alternates between writing all queued frames to the socket
+//! and reading from the socket once. The client implements only the parts of HTTP/2 that servers
+//! require: preface, settings, flow control and pings. It does not use the HPACK dynamic table and
+//! does not decode response headers. Callers recognize a gRPC error as a stream that ends without a
+//! message.
 
 mod calls;
 pub(crate) mod frame;
@@ -30,8 +31,8 @@ const MESSAGE_HEADER_BYTES: usize = 5;
 /// The `RST_STREAM` error code with which a client cancels a call.
 const CANCEL: u32 = 8;
 /// The largest flow control window that HTTP/2 allows, and the initial receive window of every
-/// stream. A stream's window is replenished only if its data arrives without other streams in
-/// between.
+/// stream. The client replenishes a stream's window only after receiving [`WINDOW_STEP`] bytes on
+/// that stream with no data for other streams in between.
 const WINDOW_MAX: u32 = (1 << 31) - 1;
 /// The size of a connection's flow control window before any `WINDOW_UPDATE`.
 const DEFAULT_WINDOW: u32 = 65_535;
@@ -52,8 +53,8 @@ pub(crate) struct Event {
 }
 
 pub(crate) enum EventKind {
-    /// A response message. If the connection discards messages, the payload is empty and the event
-    /// occurs once per DATA frame.
+    /// A response message. If the connection was opened with `keeps_messages` set to false, the
+    /// payload is empty, and the event occurs once per DATA frame instead of once per message.
     Message(Bytes),
     End,
 }
@@ -73,7 +74,8 @@ pub(crate) struct Connection {
     blocked: VecDeque<(u32, Vec<u8>, bool)>,
     /// Bytes received since the connection's last `WINDOW_UPDATE`.
     received: u32,
-    /// The stream that last received data, and how many consecutive bytes it has received.
+    /// The ID of the stream that last received data, and the bytes that it has received since
+    /// another stream last did or since its own last `WINDOW_UPDATE`.
     last_stream: (u32, u32),
     /// Partially received messages, by stream ID.
     partial: HashMap<u32, Vec<u8>>,
@@ -175,9 +177,11 @@ impl Connection {
         self.blocked.is_empty() && self.send_window > 1 << 14
     }
 
-    /// Writes all queued frames, then reads once and appends the received events to `events`.
+    /// Writes all queued frames, then reads from the socket once and appends the received events to
+    /// `events`.
     ///
-    /// The read waits until `until`. Without that deadline, it fails after [`READ_TIMEOUT`].
+    /// If `until` is set and no data arrives by then, the call returns successfully without events.
+    /// If `until` is `None`, the call fails after [`READ_TIMEOUT`] without data.
     pub(crate) fn exchange(
         &mut self,
         until: Option<Instant>,
@@ -221,7 +225,9 @@ impl Connection {
     }
 
     fn send_preface(&mut self) {
-        // No HPACK table, no server push, and the largest stream window.
+        // The settings are `HEADER_TABLE_SIZE` (1), `ENABLE_PUSH` (2) and `INITIAL_WINDOW_SIZE`
+        // (4). They disable the HPACK dynamic table and server push, and give each stream the
+        // largest window.
         self.out
             .extend(frame::preface(&[(1, 0), (2, 0), (4, WINDOW_MAX)]));
         let more = WINDOW_MAX - DEFAULT_WINDOW;
@@ -434,7 +440,8 @@ mod tests {
             .on_frame(WINDOW_UPDATE, 0, 0, &step, &mut events)
             .unwrap();
         assert!(connection.blocked.is_empty());
-        // The output holds two DATA frames for stream 7, and the second ends the stream.
+        // The fourth message, on stream 7, has now been sent. It is split into two DATA frames, and
+        // only the second frame ends the stream.
         assert_eq!(connection.out[3..9], [DATA, 0, 0, 0, 0, 7]);
         let second = FRAME_HEADER_BYTES + (1 << 14);
         assert_eq!(

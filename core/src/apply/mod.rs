@@ -48,10 +48,11 @@ pub struct State {
     pub(crate) lessor: Lessor,
     /// The cluster's members.
     pub(crate) membership: Membership,
-    /// Set while `membership` comes from a file of etcd and has not been reconciled.
+    /// Set while `membership` comes from a `db` file that etcd wrote and has not yet been checked
+    /// against the Raft log.
     pub(crate) unverified: Option<Box<reconcile::UnverifiedMembership>>,
-    /// The index of the last entry that `membership` reflects. Set only while it lags behind
-    /// `index`.
+    /// The index of the last entry that `membership` reflects, if that is lower than `index`. This
+    /// happens when etcd's `db` file is ahead of the commit index in its WAL.
     pub(crate) membership_index: Option<Index>,
     /// Active alarms as (member ID, alarm type), as in etcd's `alarm` bucket.
     pub(crate) alarms: BTreeSet<(u64, i32)>,
@@ -231,8 +232,8 @@ impl State {
         } else if request.range.is_none() && request.downgrade_version_test.is_none() {
             return None;
         }
-        // A logged range request and `downgrade_version_test`, which only etcd's tests write, are
-        // no-ops, as in etcd.
+        // The remaining cases are a range request that went through the Raft log, and
+        // `downgrade_version_test`, which only etcd's tests propose. Both are no-ops, as in etcd.
         Some(Ok(Response::Done))
     }
 

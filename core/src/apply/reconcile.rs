@@ -1,17 +1,19 @@
-//! Membership reconciliation for a `db` file that etcd wrote.
+//! Rebuilds the cluster membership when Quorate starts from a `db` file that etcd wrote.
 //!
 //! etcd 3.5 and older never read the `members` bucket. They rebuild the membership at every start
-//! from the last Raft snapshot and the conf changes after it, so errors in the bucket went
-//! unnoticed (see `docs/guides/migrate.md`) and survive upgrades. The `confState` key is no
-//! better: a restore leaves that of the old cluster in place, and 3.4 does not write it.
+//! from the last Raft snapshot and the conf changes after it, so errors in the bucket go unnoticed
+//! (see `docs/guides/migrate.md`) and survive upgrades. The `confState` key is also unreliable: a
+//! snapshot restore leaves the old cluster's value in place, and 3.4 does not write the key.
 //!
-//! These versions also leave conf changes in the WAL that they rejected after logging them, no term
-//! in the `db` file, and a consistent index that is behind the applied entries, or ahead of the
-//! commit index or the WAL.
+//! The data directory of such a version can have other irregularities:
+//!
+//! - The WAL contains conf changes that etcd rejected when it applied them.
+//! - The `db` file records no term.
+//! - The consistent index is behind the applied entries, or ahead of the commit index or the WAL.
 //!
 //! [`reconcile`] rebuilds the membership the way those versions do. Its inputs are replicated, so
-//! every member gets the same result. It never guesses who votes: without evidence it returns an
-//! error.
+//! every member gets the same result. If the files do not prove which members are voters, it
+//! returns an error instead of guessing.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,7 +29,8 @@ use crate::member::Membership;
 use crate::member::version::major_minor;
 use crate::types::{Index, MemberId, Term};
 
-/// The membership records of a `db` file that cannot be trusted.
+/// The `members` bucket and `confState` key of a `db` file, which may be wrong because etcd wrote
+/// them.
 #[derive(Clone, Debug)]
 pub(crate) struct UnverifiedMembership {
     bucket: Membership,
@@ -39,7 +42,7 @@ pub(crate) struct UnverifiedMembership {
     is_legacy: bool,
 }
 
-/// The Raft snapshot that the log continues from.
+/// The Raft snapshot from which the entries in the WAL continue.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BaseSnapshot {
     index: Index,
@@ -61,7 +64,8 @@ pub(crate) struct Reconciled {
     pub(crate) report: Reconciliation,
 }
 
-/// How the membership in a `db` file of etcd differed from the Raft configuration.
+/// The differences between the membership recorded in etcd's `db` file and the actual Raft
+/// configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reconciliation {
@@ -70,7 +74,8 @@ pub struct Reconciliation {
     /// Top-level keys and directories of the v2 API in the Raft snapshot. Quorate does not keep
     /// them.
     pub dropped_v2_keys: Vec<String>,
-    /// Whether the file should be replaced by a checkpoint.
+    /// Whether the `db` file's membership is wrong, so that a new checkpoint should replace the
+    /// file.
     pub(crate) is_file_stale: bool,
 }
 
@@ -94,8 +99,9 @@ pub enum Correction {
     Attributes(MemberId),
 }
 
-/// Rebuilds the membership of `stored` by replaying `entries` on top of the snapshot `base`.
-/// Entries up to `commit` are known to be committed.
+/// Rebuilds the membership by replaying `entries` on top of the snapshot `base`, and compares the
+/// result with `stored`, the membership in the `db` file. Entries up to `commit` are known to be
+/// committed.
 pub(crate) fn reconcile(
     stored: &UnverifiedMembership,
     base: &BaseSnapshot,
@@ -123,14 +129,16 @@ pub(crate) fn reconcile(
     applied.iter().for_each(|entry| replay.apply(entry));
     let membership = replay.membership.clone();
     let is_complete = index == stored.index;
-    // etcd 3.6 generates its v2 store from the `members` bucket, so only the v2 store of an older
-    // version is independent evidence.
+    // The replay is trusted without confirmation only if it starts from the beginning of the Raft
+    // log, or from the v2 store of etcd 3.5 or older. etcd 3.6 generates its v2 store from the
+    // `members` bucket, so that store repeats the bucket's errors.
     let is_exact = stored.is_legacy && (base.store.is_some() || base.index == Index(0));
     let needs_confirmation = if is_complete {
         !is_exact && applied.iter().any(|entry| conf_change(entry).is_some())
     } else {
-        // The WAL ends before the `db` file. A follower would catch up from its leader, but a sole
-        // voter would become leader with a possibly outdated membership.
+        // The replay stopped short of the `db` file's index. If the WAL lacks the remaining
+        // entries, a follower gets them from its leader, but a sole voter would elect itself with a
+        // possibly outdated membership.
         let last = entries.last().map_or(base.index.0, |entry| entry.index);
         last < stored.index.0 && membership.voters().count() == 1
     };
@@ -144,8 +152,8 @@ pub(crate) fn reconcile(
         )));
     }
 
-    // etcd 3.4 updates the `members` bucket ahead of its consistent index, so a difference that
-    // later entries explain is not an error.
+    // etcd 3.4 writes the `members` bucket before it advances its consistent index, so the bucket
+    // may already reflect later entries. A difference that those entries explain is not an error.
     let mut corrections = corrections(&stored.bucket, &membership);
     let is_file_stale = membership != stored.bucket || membership.conf_state() != stored.conf_state;
     if !corrections.is_empty() {
@@ -176,8 +184,8 @@ impl UnverifiedMembership {
     /// `confState`.
     pub(crate) fn from_contents(contents: &Contents) -> Option<Self> {
         let removed = contents.members_removed.clone();
-        // An older etcd that starts from a Quorate checkpoint keeps its storage version, so the
-        // cluster version is checked as well.
+        // If etcd 3.5 or older ran on a Quorate checkpoint, the file still has Quorate's storage
+        // version, so the cluster version is checked as well.
         let cluster_version = contents.cluster_version.as_deref().and_then(major_minor);
         let stored = Self {
             bucket: Membership::restore(contents.members.clone(), removed),
@@ -198,10 +206,11 @@ impl UnverifiedMembership {
         self.index
     }
 
-    /// Reconciles from the `db` file alone, when no Raft history is available.
+    /// Determines the membership from the `db` file alone, when there is no Raft snapshot or log to
+    /// replay.
     ///
-    /// The only safe correction is then a learner's promotion. Promotions cannot be undone, so a
-    /// voter in `confState` is still a voter even if `confState` is outdated.
+    /// The only safe correction is then to promote a learner that `confState` lists as a voter.
+    /// Promotions cannot be undone, so that member is a voter even if `confState` is outdated.
     fn without_history(&self) -> Result<Reconciled, RecoverError> {
         let mut members: Vec<_> = self.bucket.members().cloned().collect();
         for member in &mut members {
@@ -229,7 +238,8 @@ impl UnverifiedMembership {
         })
     }
 
-    /// Requires the bucket or `confState` to agree with `membership` on voters and learners.
+    /// Fails unless the `members` bucket or `confState` has the same voters and learners as
+    /// `membership`.
     fn confirm(&self, membership: &Membership) -> Result<(), RecoverError> {
         let derived = membership.conf_state();
         if derived == self.conf_state || derived == self.bucket.conf_state() {
@@ -252,7 +262,7 @@ impl UnverifiedMembership {
 }
 
 impl BaseSnapshot {
-    /// Creates a base from a snapshot record in the WAL, which has no v2 store.
+    /// Creates a base snapshot from a snapshot record in the WAL. Such a record has no v2 store.
     pub(crate) fn new(index: Index, term: Term, conf_state: &ConfState) -> Self {
         Self {
             index,
@@ -262,7 +272,7 @@ impl BaseSnapshot {
         }
     }
 
-    /// Creates a base from the snapshot in a `.snap` file or in a leader's message.
+    /// Creates a base snapshot from a `.snap` file or a leader's snapshot message.
     pub(crate) fn from_snapshot(snapshot: &Snapshot) -> Self {
         let metadata = &snapshot.metadata;
         let (index, term) = (Index(metadata.index), Term(metadata.term));
@@ -273,12 +283,12 @@ impl BaseSnapshot {
     }
 }
 
-/// Applies entries to a membership with the outcome that they had in etcd.
+/// Replays Raft entries on a membership, accepting and rejecting the same conf changes as etcd did.
 struct MembershipReplay<'a> {
     stored: &'a UnverifiedMembership,
     membership: Membership,
-    /// Learners that etcd lists as voters, because `member update` clears the flag. Raft still
-    /// counts them as learners, and etcd rejects their promotion.
+    /// Learners that etcd lists as voters, because its `member update` clears `is_learner`. Raft
+    /// still counts them as learners, and etcd rejects their promotion.
     unpromotable: BTreeSet<MemberId>,
 }
 
@@ -303,8 +313,8 @@ impl<'a> MembershipReplay<'a> {
             Some(store) => store.removed.clone(),
             None if base.index == Index(0) => Vec::new(),
             None => {
-                // The `members_removed` bucket also reflects entries that are not replayed yet, so
-                // skip the members that those entries change.
+                // The `members_removed` bucket may include removals that the replay has yet to
+                // reach, so leave out every member that a conf change in `entries` refers to.
                 let changes = entries.iter().filter_map(conf_change);
                 let changed: BTreeSet<_> = changes.map(|change| change.node_id).collect();
                 let removed = stored.bucket.removed();
@@ -331,8 +341,9 @@ impl<'a> MembershipReplay<'a> {
         if is_promotion && self.unpromotable.contains(&id) && !was_promoted {
             return;
         }
-        // etcd's learner limit is a flag that no file records, so infer it: a learner that the `db`
-        // file knows was accepted, and the limit is always at least one.
+        // No file records etcd's `--max-learners` flag, so infer whether etcd accepted a new
+        // learner. If the `db` file mentions the member, it was accepted. Otherwise assume the
+        // lowest possible limit, which is one.
         let learners_max = match self.stored.has_seen(id) {
             true => usize::MAX,
             false => 1,
@@ -370,8 +381,9 @@ impl State {
         self.membership_index.unwrap_or(self.index)
     }
 
-    /// Advances the membership past a committed entry that the store already reflects. Applies any
-    /// member attributes in `data`; the caller applies conf changes.
+    /// Records that the membership now reflects the committed entry at `index`, which etcd had
+    /// already applied to the key-value store. If the entry's `data` publishes a member's name and
+    /// client URLs, they are applied here. The caller applies conf changes.
     pub(crate) fn catch_up_membership(&mut self, index: Index, term: Term, data: Option<&Bytes>) {
         if let Some(data) = data {
             v2::apply_publication(&mut self.membership, data);

@@ -39,7 +39,8 @@ pub enum RecoverError {
 pub struct ReceivedSnapshot {
     pub(crate) state: State,
     pub(crate) install: Install,
-    /// Whether reconciliation changed the membership, so that a checkpoint should replace the file.
+    /// Whether [`Self::reconcile`] corrected the membership, so that a new checkpoint should
+    /// replace the received file.
     pub(crate) is_stale: bool,
     path: String,
 }
@@ -63,13 +64,15 @@ impl ReceivedSnapshot {
         })
     }
 
-    /// Corrects the membership in a snapshot from etcd with the Raft configuration and the v2 store
-    /// in its `message`. Returns `None` if the snapshot needs no reconciliation, or has had it.
+    /// Corrects the membership in a snapshot from an etcd leader, using the Raft configuration and
+    /// the v2 store in the leader's snapshot `message`. Returns `None` if the snapshot needs no
+    /// correction or was already corrected.
     ///
-    /// The node calls this itself. A driver calls it first to log the result.
+    /// The node calls this method before it installs the snapshot. A driver that wants to log the
+    /// corrections can call it earlier.
     ///
     /// # Errors
-    /// If the membership cannot be determined. The node then discards the snapshot.
+    /// Fails if the membership cannot be determined. The node then discards the snapshot.
     pub fn reconcile(
         &mut self,
         message: &raftpb::Message,
@@ -83,7 +86,9 @@ impl ReceivedSnapshot {
         };
         let report = state.reconcile(&BaseSnapshot::from_snapshot(snapshot), &[], state.index)?;
         self.is_stale = report.as_ref().is_some_and(|report| report.is_file_stale);
-        // The file is installed unchanged, so a restart reconciles it again from this `.snap` file.
+        // The received `db` file is installed with its errors. `Install` writes the corrected
+        // membership to the accompanying `.snap` file, from which a restart corrects the `db` file
+        // again.
         let contents = Contents {
             consistent_index: state.index,
             term: state.term,

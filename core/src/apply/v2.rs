@@ -42,8 +42,8 @@ struct V3Publication {
 }
 
 impl State {
-    /// Applies a v2 entry, which [`super::entry::read`] skips. Returns the member's ID if the entry
-    /// publishes member attributes.
+    /// Applies a Raft entry that holds a v2 request, for which [`super::entry::read`] returns
+    /// `None`. Returns the member's ID if the request publishes a member's name and client URLs.
     pub(crate) fn apply_v2(&mut self, entry: &Bytes) -> Option<MemberId> {
         let request = decode_put(entry)?;
         if request.path == "/0/version" && major_minor(&request.value).is_some() {
@@ -54,7 +54,8 @@ impl State {
     }
 }
 
-/// Applies a normal entry if it publishes a member's attributes, in the v2 or v3 format.
+/// Updates `membership` if the Raft entry publishes a member's name and client URLs, in the v2 or
+/// v3 format. Ignores all other entries.
 pub(crate) fn apply_publication(membership: &mut Membership, entry: &Bytes) {
     if let Some(request) = decode_put(entry) {
         set_attributes(membership, &request);

@@ -20,7 +20,8 @@ use crate::error::RequestError;
 use crate::response::Response;
 use crate::types::Index;
 
-/// etcd's error text, which it also returns for a password hash that is not valid base64.
+/// etcd's error text for a login as a user without a password. etcd returns the same text for a
+/// password hash that is not valid base64.
 const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
 
@@ -101,10 +102,10 @@ impl Auth {
         None
     }
 
-    /// Issues a token. The proposer has already verified the password.
+    /// Issues a token. The member that proposed the request has already verified the password.
     ///
-    /// The token ends with the index that a member must have applied before it validates the token.
-    /// As in etcd, this is the index of the preceding entry.
+    /// The token ends with a Raft index, which a member must have applied before it validates the
+    /// token. As in etcd, this is the index of the entry before this request.
     fn authenticate(
         &mut self,
         index: Index,
@@ -118,8 +119,8 @@ impl Auth {
             return Err(RequestError::AuthFailed);
         }
         let token = format!("{}.{}", request.simple_token, index.0.saturating_sub(1));
-        // Members that issue signed tokens (JWT) send no random part. Do not register the token
-        // then, because the index alone could be guessed.
+        // `simple_token`, the token's random prefix, is empty if the proposing member issues JWTs.
+        // Do not register the token then, because it is only a Raft index and could be guessed.
         if !request.simple_token.is_empty() {
             self.token_changes.push(TokenChange::Assigned {
                 token: token.clone(),
@@ -154,8 +155,8 @@ enum Changed {
 }
 
 impl Rules {
-    /// Applies a change to these rules. After an error or [`Changed::No`], the caller discards
-    /// them.
+    /// Applies the change in `request`, or returns `None` if it is not an auth change. The caller
+    /// passes a copy of the rules, and discards it after an error or [`Changed::No`].
     fn change(&mut self, request: &pb::InternalRaftRequest) -> Option<ChangeResult> {
         if request.auth_enable.is_some() {
             return Some(self.enable());
@@ -312,7 +313,8 @@ impl Rules {
         if self.roles.contains_key(name.as_bytes()) {
             return Err(RequestError::RoleAlreadyExist);
         }
-        // A user may already hold this role (`root`), but the new role has no key permissions yet.
+        // Users can hold the `root` role before it exists. Their key ranges do not change here,
+        // because a new role has no permissions.
         self.put_role(Role {
             name: Bytes::copy_from_slice(name.as_bytes()),
             key_permission: Vec::new(),
@@ -344,8 +346,8 @@ impl Rules {
         }
         let mut role = self.existing_role(&grant.name)?;
         let permissions = &mut role.key_permission;
-        // Like etcd, update only the first permission with this key. If that one has a different
-        // range end, add a new permission even if it duplicates a later one.
+        // Like etcd, consider only the first permission with this key for an update. If its range
+        // end differs, add a new permission, even if a later permission has the requested range.
         let first = permissions.partition_point(|existing| existing.key < requested.key);
         match permissions.get_mut(first) {
             Some(existing)
@@ -355,7 +357,8 @@ impl Rules {
             }
             _ => {
                 let after = permissions.partition_point(|existing| existing.key <= requested.key);
-                // A slice of a replayed entry would keep its whole WAL segment mapped forever.
+                // Copy the keys. During WAL replay they are slices of a memory-mapped WAL segment,
+                // which they would otherwise keep mapped forever.
                 let permission = Permission {
                     perm_type: requested.perm_type,
                     key: Bytes::copy_from_slice(&requested.key),

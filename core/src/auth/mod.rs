@@ -1,20 +1,20 @@
 //! Authentication and role-based access control: users, roles and key permissions.
 //!
-//! [`Auth`] is the only writer, and is a deterministic function of the applied entries. Entries
-//! carry password hashes and the random part of tokens, so this module never hashes, generates or
-//! expires anything. Other threads read the rules through [`AuthView`].
+//! [`Auth`] is the only writer, and is a deterministic function of the applied Raft entries.
+//! Entries carry password hashes and the random part of tokens, so this module never hashes,
+//! generates or expires anything. Applying an entry can have two effects:
 //!
-//! ```text
-//!   entry ─► Auth::apply ─► new Rules ──► AuthView (reads, watches, logins: checked up front)
-//!                │              └───────► permit (entries: checked when they are applied)
-//!                └─► TokenChange ──► Output::Token ──► the server's tokens
-//! ```
+//! - It publishes new [`Rules`], the immutable set of users and roles. Requests in the Raft log are
+//!   checked against the rules when they are applied. Reads, watches and logins are checked up
+//!   front on other threads, through an [`AuthView`].
+//! - It emits a [`TokenChange`], with which the server updates its table of valid tokens.
 //!
 //! Each user's key ranges are merged from its roles when a role changes and when a checkpoint is
 //! loaded. The merged ranges are a cache that is never persisted; [`Rules::check`] verifies them.
 //!
 //! Invariant: new rules are published before the next entry is applied. A read is therefore
-//! authorized if the auth revision after reading the store equals the one that it was checked at.
+//! authorized if the auth revision did not change between its permission check and the end of the
+//! read.
 
 mod change;
 mod permit;
@@ -58,7 +58,7 @@ pub enum TokenChange {
 /// The auth store of a member.
 #[derive(Debug)]
 pub struct Auth {
-    /// The current rules. `shared` holds the same `Arc` for readers.
+    /// The current users and roles. `shared` holds the same `Arc` for readers on other threads.
     rules: Arc<Rules>,
     shared: Arc<Shared>,
     /// Token changes that [`Self::take_token_changes`] has not returned yet.
@@ -96,7 +96,8 @@ impl Auth {
         }
     }
 
-    /// Replaces all users and roles with those of a snapshot. Existing views see the new rules.
+    /// Replaces all users and roles with those of a snapshot. Existing [`AuthView`]s see the new
+    /// rules.
     pub fn replace(&mut self, contents: AuthContents) {
         self.publish(Rules::restore(contents));
     }
@@ -123,8 +124,9 @@ impl Auth {
         std::mem::take(&mut self.token_changes)
     }
 
-    /// Returns the header for a request that the member proposes itself. As in etcd, lease
-    /// expiration runs `as_root`, because the lease's keys may belong to any user.
+    /// Returns the header for a request that this member proposes on its own behalf. The revocation
+    /// of an expired lease sets `as_root`, as in etcd, because the lease's keys may belong to any
+    /// user.
     pub(crate) fn internal_request_header(&self, id: u64, as_root: bool) -> pb::RequestHeader {
         if as_root && self.rules.is_enabled() {
             return pb::RequestHeader {

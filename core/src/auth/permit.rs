@@ -35,7 +35,8 @@ pub(crate) fn permit_admin(
     }
 }
 
-/// Checks the permissions for a logged request that is not restricted to admins.
+/// Checks the permissions for a request in the Raft log, except for the admin requests that
+/// [`permit_admin`] checks.
 pub(crate) fn permit(
     rules: &Rules,
     lessor: &Lessor,
@@ -90,7 +91,7 @@ pub fn permit_watch(
 }
 
 /// Checks the permissions for a lease RPC that bypasses the Raft log. The user must be an admin or
-/// have access to all keys of the lease. `None` checks every lease.
+/// have access to all keys attached to the lease. If `lease` is `None`, every lease is checked.
 pub(crate) fn permit_lease(
     rules: &Rules,
     lessor: &Lessor,

@@ -26,8 +26,8 @@ pub struct Identity {
 /// The users and roles at one auth revision. A change creates a new copy (copy-on-write).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rules {
-    /// Whether authentication is enabled. `None` until it is first enabled, in which case
-    /// checkpoints omit the key.
+    /// Whether authentication is enabled, or `None` if it never was. While this is `None`,
+    /// checkpoints omit etcd's `authEnabled` key.
     pub(super) enabled: Option<bool>,
     pub(super) revision: u64,
     pub(super) users: BTreeMap<Bytes, Arc<Account>>,

@@ -18,12 +18,12 @@ pub enum DatabaseError {
         /// A description of the expected and the actual data.
         problem: String,
     },
-    /// The bbolt structure is valid, but one of its records cannot be decoded.
+    /// The bbolt structure is valid, but a key-value pair in one of the buckets cannot be decoded.
     #[error("database file has an invalid record: bucket {bucket:?}, key {key:?}: {problem}")]
     Record {
-        /// The bucket that contains the record.
+        /// The bucket that contains the invalid pair.
         bucket: &'static str,
-        /// The record's key, escaped like Go's `%q`.
+        /// The key of the invalid pair, escaped like Go's `%q`.
         key: String,
         /// A description of the expected and the actual data.
         problem: String,
@@ -34,7 +34,7 @@ pub enum DatabaseError {
 }
 
 impl DatabaseError {
-    /// Returns the error for an invalid record in `bucket`.
+    /// Returns the error for an invalid key-value pair in `bucket`.
     pub(super) fn record(bucket: &'static str, key: &[u8], problem: impl Into<String>) -> Self {
         Self::Record {
             bucket,

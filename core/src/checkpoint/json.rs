@@ -33,7 +33,7 @@ impl Formatter for GoFormatter {
         writer: &mut W,
         fragment: &str,
     ) -> io::Result<()> {
-        let mut plain = 0;
+        let mut unwritten = 0;
         for (at, character) in fragment.char_indices() {
             let escape = match character {
                 '<' => "\\u003c",
@@ -43,11 +43,11 @@ impl Formatter for GoFormatter {
                 '\u{2029}' => "\\u2029",
                 _ => continue,
             };
-            writer.write_all(&fragment.as_bytes()[plain..at])?;
+            writer.write_all(&fragment.as_bytes()[unwritten..at])?;
             writer.write_all(escape.as_bytes())?;
-            plain = at + character.len_utf8();
+            unwritten = at + character.len_utf8();
         }
-        writer.write_all(&fragment.as_bytes()[plain..])
+        writer.write_all(&fragment.as_bytes()[unwritten..])
     }
 }
 

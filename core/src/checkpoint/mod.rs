@@ -44,17 +44,18 @@ pub use crate::compat::checkpoint::*;
 use crate::disk::{DiskError, DiskFile};
 use crate::mvcc::Row;
 
-/// A decoded checkpoint or snapshot.
+/// A decoded `db` file: a local checkpoint, or a snapshot from another member or from a backup.
 #[derive(Debug)]
 pub struct Loaded {
     /// All state except the MVCC history.
     pub contents: Contents,
-    /// The MVCC history, oldest row first. Rows are decoded and validated lazily.
+    /// The MVCC history, oldest first, with one row per version of a key. Rows are decoded and
+    /// validated lazily.
     pub rows: Rows,
 }
 
-/// Decodes a `db` file written by Quorate or etcd 3.5 to 3.7, and verifies its checksum if it has
-/// one. The rows are zero-copy slices of `bytes`.
+/// Decodes a `db` file written by Quorate or etcd 3.5 to 3.7, and verifies the file's checksum if
+/// there is one. The returned MVCC rows are zero-copy slices of `bytes`.
 pub fn load(bytes: Bytes) -> Result<Loaded, DatabaseError> {
     load_with_progress(bytes, |_| {})
 }
@@ -83,7 +84,8 @@ pub(crate) fn load_unchecked(bytes: Bytes) -> Result<Loaded, DatabaseError> {
     Ok(Loaded { contents, rows })
 }
 
-/// Reads only the members, the versions and the Raft position, without verifying the checksum.
+/// Reads only the members, the cluster and storage versions, and the applied index and term of a
+/// `db` file, without verifying its checksum.
 pub(crate) fn load_membership(bytes: Bytes) -> Result<Contents, DatabaseError> {
     schema::read_membership(&bolt::Database::open(bytes)?)
 }

@@ -1,13 +1,14 @@
 //! Streams a checkpoint as sequential bytes without using the disk, by encoding it twice.
 //!
-//! A bbolt file starts with its meta pages, which hold the root page ID and the checksum of all
-//! other pages. Both are known only at the end, so a first pass computes them. The job pins its
-//! rows, so both passes see the same data.
+//! A bbolt file starts with its two meta pages, which hold the root page ID and the checksum of all
+//! other pages. These values are known only after everything else has been encoded, so:
 //!
-//! ```text
-//! pass 1   encodes and discards all pages         -> length, hash, the two meta pages
-//! pass 2   emits the meta pages, then the rest    -> about 1 MiB at a time; nothing is retained
-//! ```
+//! - The first pass encodes and discards all pages, to compute the length, the hash and the meta
+//!   pages.
+//! - The second pass emits the meta pages, then encodes the other pages again and emits them about
+//!   1 MiB at a time, without retaining them.
+//!
+//! Both passes see the same data, because the [`Job`] keeps compaction from removing its MVCC rows.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use super::schema::{self, Contents};
 use crate::disk::{Content, DiskError, DiskFile};
 use crate::types::{Index, Term};
 
-/// A reference-counted [`Job`]. Its rows stay pinned until the last handle is dropped.
+/// A reference-counted checkpoint [`Job`]. Compaction cannot remove the job's MVCC rows until the
+/// last handle is dropped.
 #[derive(Clone, Debug)]
 pub struct SharedJob(Arc<Job>);
 
@@ -57,7 +59,8 @@ pub struct StreamHeader {
 }
 
 impl Job {
-    /// Runs the first pass: encodes the snapshot to compute its size, hash and meta pages.
+    /// Encodes the snapshot and discards the output, to compute the size, hash and meta pages. Call
+    /// this before [`Job::stream`], which needs the result.
     pub fn stream_header(&self) -> Result<StreamHeader, CheckpointError> {
         let sink = StreamSink::new(|_: &[u8]| Ok(()));
         let (sink, written) = self.write_database(sink)?;
@@ -68,9 +71,9 @@ impl Job {
         })
     }
 
-    /// The result of `Maintenance.Hash`: CRC-32C over all buckets, keys and values. As in etcd, it
-    /// omits the applied index, the term and the storage version, which change without any write,
-    /// for example at a restart.
+    /// Computes the result of the `Maintenance.Hash` RPC: a CRC-32C over all buckets, keys and
+    /// values. As in etcd, the hash omits the applied index, the term and the storage version,
+    /// which can change without a client write, for example at a restart.
     pub fn data_hash(&self) -> Result<u32, CheckpointError> {
         let contents = Contents {
             consistent_index: Index(0),
@@ -83,8 +86,8 @@ impl Job {
         Ok(written.hash)
     }
 
-    /// Runs the second pass: passes the whole snapshot to `emit` in order, chunk by chunk. Stops at
-    /// the first error that `emit` returns.
+    /// Encodes the snapshot and passes all of it to `emit` in order, chunk by chunk. `header` must
+    /// come from [`Job::stream_header`]. Stops at the first error that `emit` returns.
     pub fn stream(
         &self,
         header: &StreamHeader,
@@ -102,8 +105,8 @@ impl Job {
     }
 }
 
-/// A write-only [`DiskFile`] that forwards pages to a callback. It retains only the meta pages,
-/// which the bbolt writer writes last, at offset 0.
+/// A write-only [`DiskFile`] that forwards bbolt pages to the `emit` callback. The two meta pages,
+/// which the bbolt writer writes last and at offset 0, are kept in `meta_pages` instead.
 struct StreamSink<T> {
     length: u64,
     meta_pages: Bytes,

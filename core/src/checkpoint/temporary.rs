@@ -9,13 +9,15 @@ use crate::disk::{Disk, DiskError, remove_if_exists};
 
 /// Removes the files that an interrupted checkpoint, backup or snapshot transfer left behind.
 ///
-/// Call it at startup, before anything needs free space. It does not need the WAL, because it keeps
-/// the one kind of file that a WAL can refer to: a complete snapshot that etcd received.
+/// Call this at startup, before anything needs free space. The WAL does not have to be read first:
+/// the only leftover that a WAL can refer to is a complete snapshot that etcd received, and this
+/// function keeps such files.
 pub fn remove_temporary_files<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
-    // A failure here need not stop the member: its next checkpoint retries, and reports the error.
+    // Failing to remove an unfinished checkpoint need not stop the member: the next checkpoint
+    // retries the removal, and reports any error.
     let _ = remove_matching(disk, is_unfinished_checkpoint);
     remove_matching(disk, |name| {
-        is_unfinished_snapshot(name) || is_own_snapshot(name)
+        is_unfinished_snapshot(name) || is_quorate_snapshot(name)
     })
 }
 
@@ -28,8 +30,8 @@ pub(super) fn remove_matching<D: Disk>(
     names.try_for_each(|name| remove_if_exists(disk, &format!("{DIRECTORY}/{name}")))
 }
 
-/// Whether `name` is `db.tmp`, one of its companion files, or a `db.tmp.<random>` file from etcd's
-/// defragmentation.
+/// Whether `name` is left over from an unfinished checkpoint (`db.tmp`, `db.tmp.membership`),
+/// backup (`db.tmp.backup`) or etcd defragmentation (`db.tmp.<random>`).
 pub(super) fn is_unfinished_checkpoint(name: &str) -> bool {
     matches!(name, "db.tmp" | "db.tmp.membership" | "db.tmp.backup")
         || name.strip_prefix("db.tmp.").is_some_and(is_decimal)
@@ -37,7 +39,7 @@ pub(super) fn is_unfinished_checkpoint(name: &str) -> bool {
 
 /// Whether `name` is a complete snapshot that was received but not installed.
 pub(super) fn is_received_snapshot(name: &str) -> bool {
-    is_own_snapshot(name) || name.strip_suffix(".snap.db").is_some_and(is_hex_number)
+    is_quorate_snapshot(name) || name.strip_suffix(".snap.db").is_some_and(is_hex_number)
 }
 
 /// Whether `name` is a partially received snapshot: `tmp.<n>`, or etcd's `tmp<random>`.
@@ -46,9 +48,9 @@ fn is_unfinished_snapshot(name: &str) -> bool {
     number.is_some_and(is_decimal)
 }
 
-/// Whether `name` is a snapshot that Quorate received: `<index>.<n>.snap.db`. etcd's names have no
-/// `<n>`.
-fn is_own_snapshot(name: &str) -> bool {
+/// Whether `name` is a snapshot that Quorate received: `<index>.<n>.snap.db`, where `<n>` numbers
+/// the transfer. etcd's names have no `<n>`.
+fn is_quorate_snapshot(name: &str) -> bool {
     let parts = name
         .strip_suffix(".snap.db")
         .and_then(|stem| stem.split_once('.'));

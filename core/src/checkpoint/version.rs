@@ -22,8 +22,8 @@ pub(super) fn check(contents: &Contents) -> Result<(), DatabaseError> {
     let message = match (major, minor) {
         (3, 5..=7) => return Ok(()),
         (3, 8..) => format!("version \"3.{minor}.0\" is not supported"),
-        // etcd upgrades one minor version at a time, and its error names the first unsupported
-        // step.
+        // The version is older than 3.5. etcd upgrades one minor version at a time, so its error
+        // names the version after the file's, which is the first step that it cannot take.
         (3, _) => format!("version \"3.{}.0\" is not supported", minor + 1),
         _ => "changing major storage version is not supported".to_owned(),
     };

@@ -1,4 +1,5 @@
-//! Invariant checks for the Raft log and follower progress. `node/check.rs` lists their sources.
+//! Invariant checks for the Raft log and follower progress. `node/check.rs` gives the reasons for
+//! the main invariants.
 
 use super::Consensus;
 

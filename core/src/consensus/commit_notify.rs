@@ -1,9 +1,10 @@
-//! Commit index notification: piggybacks the commit index on appends, with a short delay.
+//! Commit index notification: the leader briefly delays sending a new commit index, to piggyback it
+//! on the next append.
 //!
-//! An empty append costs as much as one with entries: a message, a response and four thread wakeups
-//! per follower. The leader therefore waits briefly for new entries that can carry the commit
-//! index. A follower that forwarded a proposal or read is notified immediately, because a client is
-//! waiting there.
+//! An empty append costs as much as an append with entries: a message, a response and four thread
+//! wakeups per follower. The leader therefore waits for new entries that can carry the commit
+//! index. A follower that forwarded a proposal or read is notified immediately, because a client of
+//! that follower is waiting.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,9 +12,9 @@ use std::time::Duration;
 use super::Consensus;
 use crate::types::Time;
 
-/// How long the leader waits for new entries before it sends the commit index on its own. A client
-/// that writes sequentially sends its next request sooner. This also bounds the added latency of
-/// watches on followers.
+/// How long the leader waits for new entries before it sends the commit index in an empty append. A
+/// client that writes sequentially sends its next request within this time. The delay is also the
+/// most latency that the wait adds to a watch on a follower.
 const NOTIFY_DELAY: Duration = Duration::from_micros(500);
 
 /// Tracks the commit index that the leader has sent to its followers.
@@ -37,7 +38,8 @@ struct WaitingFollower {
 }
 
 impl Consensus {
-    /// Sends the commit index to waiting followers, or to all followers once the delay has expired.
+    /// Sends a new commit index at once to the followers whose clients wait for it, and to all
+    /// followers once it has been pending for [`NOTIFY_DELAY`].
     pub(crate) fn notify_commit(&mut self, now: Time) {
         let committed = self.raw.raft.raft_log.committed;
         if !self.is_leader() || self.is_only_member() {
@@ -78,9 +80,9 @@ impl Consensus {
             .retain(|_, waiting| waiting.wanted_index > committed);
     }
 
-    /// Records that a follower forwarded a request and waits for the current end of the log to
-    /// commit. `has_sent_entries` means that the request was a proposal, whose append carried the
-    /// commit index.
+    /// Records that `member` forwarded a request, so it needs to know as soon as the current last
+    /// entry is committed. `has_sent_entries` is set if the request was an accepted proposal: the
+    /// appends that replicate it already carry the current commit index to the followers.
     pub(super) fn mark_waiting(&mut self, member: u64, has_sent_entries: bool) {
         if has_sent_entries {
             self.mark_notified();

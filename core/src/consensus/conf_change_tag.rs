@@ -1,9 +1,9 @@
 //! Hides the type field of an encoded `ConfChange` from raft-rs by rewriting its protobuf tag.
 //!
 //! raft-rs parses every proposed conf change and rejects the whole batch if the type is unknown.
-//! Its enum ends at 2, but etcd uses 3 to add a learner. raft-rs needs nothing from that field, so
-//! while a change is inside raft-rs the type gets an unused field number, which the parser skips.
-//! No other byte changes, so the round trip is exact.
+//! Its `ConfChangeType` ends at 2, but etcd uses 3 to add a learner. raft-rs needs nothing from
+//! that field, so while a change is inside raft-rs the type gets an unused field number, which the
+//! parser skips. No other byte changes, so the round trip is exact.
 
 use bytes::Bytes;
 

@@ -30,8 +30,11 @@ pub enum ConvertError {
     NoEntry(i32),
 }
 
-fn unknown(what: &'static str, number: i32) -> ConvertError {
-    ConvertError::UnknownType { what, number }
+fn unknown(enum_name: &'static str, number: i32) -> ConvertError {
+    ConvertError::UnknownType {
+        what: enum_name,
+        number,
+    }
 }
 
 /// Converts an etcd entry to raft-rs. The payload is shared, unless it is a conf change.
@@ -197,13 +200,14 @@ pub(super) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
     converted.set_msg_type(msg_type);
     converted.context = message.context;
     if is_forwarded(msg_type) {
-        // Forwarded messages have no term. raft-rs panics when it forwards a message that has one.
+        // raft-rs panics if it has to forward a message that has a term, so clear the term.
         converted.term = 0;
     }
     let entries = message.entries.into_iter().map(entry_in);
     let mut entries = entries.collect::<Result<Vec<_>, _>>()?;
     if msg_type == eraftpb::MessageType::MsgPropose {
-        // Proposed conf changes are the only payloads that raft-rs parses.
+        // raft-rs parses the payload of a proposed conf change, and no other payload, so validate
+        // it first.
         for entry in &mut entries {
             if is_conf_change(entry) {
                 let change = checked_conf_change(&payload(entry))?;

@@ -4,10 +4,9 @@
 //! [`Write`]. The messages of a batch are held until the latest write at that time is durable, even
 //! if the batch wrote nothing itself.
 //!
-//! ```text
-//!   Ready 7 --- Write 4 --.                  Written(4)
-//!   Ready 8 (no write) ---+-- held [7:4, 8:4] ------> on_persist_ready(8), send 7 and 8
-//! ```
+//! For example, if `Ready` 7 becomes write 4 and `Ready` 8 writes nothing, the messages of both
+//! batches wait for write 4. When the driver reports `Written(4)`, this module calls raft-rs's
+//! `on_persist_ready(8)` and sends those messages.
 
 use std::collections::VecDeque;
 
@@ -28,8 +27,8 @@ pub(super) struct Writes {
     /// The last write known to be durable.
     last_durable: WriteNumber,
     held: VecDeque<HeldReady>,
-    /// A hard state that is not yet in the WAL. If only its commit index changed, it waits for the
-    /// next write.
+    /// A hard state that is not yet in the WAL. A change of only the commit index causes no write
+    /// of its own, and is stored with the next write.
     unwritten_hard_state: Option<raftpb::HardState>,
 }
 
@@ -42,7 +41,7 @@ struct HeldReady {
 }
 
 impl Writes {
-    /// Returns an empty write with the next number. Every write is synced.
+    /// Returns an empty write with the next sequence number. Every write requests an fsync.
     fn begin(&mut self) -> Write {
         self.last = WriteNumber(self.last.0 + 1);
         Write {
@@ -101,7 +100,8 @@ impl Consensus {
     fn send_independent_messages(&self, ready: &mut Ready, out: &mut Vec<Output>) -> Vec<Message> {
         let mut dependent = Vec::new();
         for message in ready.take_persisted_messages() {
-            // Only a leader sends snapshots, and this member is no longer the leader.
+            // Drop a leftover snapshot message. raft-rs returns "persisted messages" only when this
+            // member is not the leader, and only a leader may send snapshots.
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 continue;
             }
@@ -170,8 +170,9 @@ impl Consensus {
         out.push(Output::Write(write));
     }
 
-    /// Emits a checkpoint's snapshot record, with a hard state that makes it valid (commit >= its
-    /// index). Entries before `purge_before` may be purged once the write is durable.
+    /// Emits the WAL write that records a durable checkpoint. The write includes the current hard
+    /// state, because a snapshot record is valid only if the commit index in the WAL has reached
+    /// it. Entries before `purge_before` may be purged once the write is durable.
     pub(crate) fn write_snapshot_record(
         &mut self,
         record: SnapshotRecord,
@@ -188,8 +189,9 @@ impl Consensus {
     }
 }
 
-/// Whether a follower may send such a message before its WAL is synced. These messages make no
-/// claim about term, vote or log that a crash could invalidate. etcd also sends them immediately.
+/// Whether a follower may send a message of this type before its WAL is synced. These messages make
+/// no claim about term, vote or log that a crash could invalidate. etcd also sends them
+/// immediately.
 fn is_independent_of_wal(kind: MessageType) -> bool {
     use MessageType::{MsgHeartbeatResponse, MsgPropose, MsgReadIndex, MsgReadIndexResp};
     matches!(

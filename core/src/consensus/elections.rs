@@ -1,5 +1,5 @@
-//! Election timing: early campaigns, and seeded election timeouts that make simulations
-//! reproducible.
+//! Election timing: campaigns that start before the election timeout, and seeded election timeouts
+//! that make simulations reproducible.
 
 use raft::StateRole;
 
@@ -19,8 +19,9 @@ impl Consensus {
         }
     }
 
-    /// Replaces the election timeout that raft-rs sampled from OS entropy with one derived from the
-    /// seed.
+    /// Replaces the election timeout that raft-rs sampled from OS entropy with a timeout derived
+    /// from the node's seed. Does nothing unless the term or role has changed or the election timer
+    /// was reset.
     pub(super) fn reseed(&mut self) {
         let raft = &mut self.raw.raft;
         let current = (raft.term, raft.state);

@@ -20,8 +20,8 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use super::{LogContents, convert};
 use crate::museum::failpoint;
 
-/// The cache is released after this many ticks without an append. By then, followers have caught up
-/// or can be served from the WAL.
+/// The cache of applied entries is emptied after this many ticks (heartbeat intervals) without an
+/// append. By then, followers have caught up or can be served from the WAL.
 const IDLE_TICKS: u32 = 20;
 
 /// A request from raft-rs for entries that must be read from the WAL.
@@ -46,9 +46,10 @@ pub(crate) struct Log {
     window: VecDeque<Entry>,
     window_first: u64,
     window_bytes: usize,
-    /// The ticks since the last append.
+    /// The number of Raft ticks since the last append.
     idle_ticks: u32,
-    /// The (first index, term) of each term in `first..=last`, ascending.
+    /// One (first index, term) pair for each run of entries with the same term, in ascending order.
+    /// The runs cover the whole log, including the entries that are only on disk.
     terms: Vec<(u64, u64)>,
     /// The contiguous entries from the latest WAL read, kept until the next read completes.
     fetched: Vec<Entry>,
@@ -67,11 +68,12 @@ fn entry_bytes(entry: &Entry) -> usize {
 }
 
 impl Log {
-    /// Creates a log that continues from a snapshot.
+    /// Creates the log from the entries and the snapshot record that WAL recovery found.
     ///
-    /// The oldest entry in the WAL counts as compacted, because the term before it is unknown. That
-    /// applies to index 1 too: a WAL restored from a backup starts there but lacks the backup's
-    /// data, so no follower may be initialized from it.
+    /// If the WAL still has entries up to the snapshot, the oldest of them counts as compacted,
+    /// because the term of its predecessor is unknown. That applies to index 1 too. The WAL of a
+    /// restored backup starts at index 1 but lacks the backup's data, so a new follower must get a
+    /// snapshot instead of replaying the log.
     pub(super) fn new(start: LogContents, conf_state: ConfState) -> Self {
         let (snapshot_index, snapshot_term) = (start.snapshot_index.0, start.snapshot_term.0);
         let older = start.older.iter().map(|(first, term)| (first.0, term.0));
@@ -131,7 +133,8 @@ impl Log {
             self.window_bytes += entry_bytes(entry);
         }
         if self.window.is_empty() {
-            // Reuse the allocation: at startup there may be millions of entries.
+            // Take over the vector instead of copying it: at startup it may hold millions of
+            // entries.
             self.window = entries.into();
         } else {
             self.window.extend(entries);
@@ -157,8 +160,8 @@ impl Log {
         self.conf_state = conf_state;
     }
 
-    /// Evicts entries up to `applied` while the window exceeds `bytes_max`. Always keeps the last
-    /// entry.
+    /// Evicts the oldest cached entries, up to index `applied`, while the cache exceeds
+    /// `bytes_max`. Always keeps the last entry.
     pub(super) fn shrink(&mut self, applied: u64, bytes_max: usize) {
         while self.window_bytes > bytes_max && self.window.len() > 1 && self.window_first <= applied
         {
@@ -168,7 +171,8 @@ impl Log {
         }
     }
 
-    /// Counts one tick, and evicts all entries up to `applied` once the log has become idle.
+    /// Counts one Raft tick. After [`IDLE_TICKS`] without an append, evicts the cached entries up
+    /// to index `applied`.
     pub(super) fn tick(&mut self, applied: u64) {
         self.idle_ticks = self.idle_ticks.saturating_add(1);
         if self.idle_ticks == IDLE_TICKS {
@@ -183,7 +187,8 @@ impl Log {
         self.read_requests.take()
     }
 
-    /// Sets the checkpoint to send as a snapshot. Pass `None` while it is being replaced.
+    /// Sets the metadata of the checkpoint that followers get as a snapshot. Pass `None` while the
+    /// checkpoint file is being replaced.
     pub(super) fn set_checkpoint(&mut self, checkpoint: Option<Snapshot>) {
         self.checkpoint = checkpoint;
     }
@@ -210,8 +215,8 @@ impl Log {
         self.fetched.clear();
     }
 
-    /// Marks the entries before `first_retained` as compacted, except those in the window. A
-    /// follower that needs them gets a snapshot.
+    /// Marks the entries before `first_retained` as compacted, except those still cached in memory.
+    /// A follower that needs a compacted entry gets a snapshot.
     pub(super) fn compact_before(&mut self, first_retained: u64) {
         let first_retained = first_retained.min(self.window_first);
         if self.first < first_retained {
@@ -329,8 +334,9 @@ impl Storage for Log {
     }
 
     fn snapshot(&self, _request_index: u64, to: u64) -> Result<Snapshot> {
-        // The log must continue from the checkpoint, and a follower rejects a snapshot whose
-        // configuration does not include it.
+        // The checkpoint is usable only if this log still has every entry after it, and its
+        // membership includes the follower `to`. A follower rejects a snapshot that does not list
+        // it.
         let is_usable = |checkpoint: &&Snapshot| {
             let metadata = checkpoint.get_metadata();
             let members = metadata.get_conf_state();
@@ -366,7 +372,8 @@ mod tests {
         log
     }
 
-    /// Returns a log with a snapshot at index 10 in term 2, whose WAL has the `older` terms.
+    /// Returns a log with a snapshot at index 10 in term 2. `older` describes the entries up to the
+    /// snapshot that are still in the WAL, as (first index, term) pairs.
     fn log_after_snapshot(older: &[(u64, u64)]) -> Log {
         let start = LogContents {
             snapshot_index: Index(10),

@@ -52,7 +52,7 @@ use crate::types::{Index, MemberId, Term};
 
 /// The maximum number of pipelined appends to one follower, as in etcd.
 const APPENDS_IN_FLIGHT_MAX: usize = 512;
-/// The size limit for the committed entries that one step returns.
+/// The size limit for the committed entries that one call to [`Consensus::step`] returns.
 const COMMITTED_BYTES_PER_STEP_MAX: u64 = 16 << 20;
 
 /// The reason that a `ConfChangeV2` entry cannot be applied.
@@ -70,8 +70,9 @@ pub struct LogContents {
     pub snapshot_term: Term,
     /// The entries after that snapshot, without gaps.
     pub entries: Vec<raftpb::Entry>,
-    /// The entries up to the snapshot that the WAL still holds and can serve to followers, as
-    /// (first index, term) for each term. They are ascending and contiguous up to the snapshot.
+    /// Describes the entries up to the snapshot that the WAL still holds and can serve to
+    /// followers. Each (first index, term) pair starts a run of entries with the same term. The
+    /// runs are in ascending order and reach the snapshot without a gap.
     pub older: Vec<(Index, Term)>,
 }
 
@@ -99,9 +100,11 @@ pub(crate) struct Consensus {
     member: u64,
     seed: u64,
     election_ticks: u64,
-    /// The number of election timeouts sampled so far.
+    /// The number of random election timeouts generated so far. It is hashed with the seed to
+    /// generate the next timeout.
     timeout_samples: u64,
-    /// The term and role when the election timeout was last sampled, to detect changes.
+    /// The term and role when the current election timeout was generated. A change of either calls
+    /// for a new timeout.
     last_term_and_role: (u64, StateRole),
     writes: Writes,
     /// Followers' ReadIndex requests that arrived before this leader's first commit.
@@ -114,7 +117,7 @@ pub(crate) struct Consensus {
     notifier: CommitNotifier,
     /// The raft-rs operation to resume when the pending WAL read completes.
     fetch_context: Option<raft::GetEntriesContext>,
-    /// The first index that WAL purges have retained.
+    /// The first index that the WAL was asked to keep. Earlier entries may have been purged.
     retained_from: Index,
     /// A snapshot that raft-rs has accepted but not yet returned in a `Ready`.
     accepted: Option<AcceptedSnapshot>,
@@ -150,8 +153,8 @@ impl Consensus {
             check_quorum: true,
             pre_vote: config.pre_vote,
             read_only_option: ReadOnlyOption::Safe,
-            // Must stay off: it makes followers acknowledge entries that they do not have
-            // (raft-rs#599). Proposals are batched before they reach raft-rs anyway.
+            // `batch_append` must stay off: it makes followers acknowledge entries that they do not
+            // have (raft-rs#599). Proposals are batched before they reach raft-rs anyway.
             batch_append: false,
             skip_bcast_commit: true,
             max_uncommitted_size: raft::NO_LIMIT,
@@ -205,9 +208,12 @@ impl Consensus {
         self.raw.raft.commit_to_current_term()
     }
 
-    /// Whether there is a leader that can serve ReadIndex requests. If that is this member, it must
-    /// have committed an entry in its term and still be a member. With one voter left, raft-rs
-    /// would let a removed leader skip the quorum round, although that voter may have moved on.
+    /// Whether there is a leader that can serve ReadIndex requests.
+    ///
+    /// If this member is the leader, it must have committed an entry in its term and must not have
+    /// been removed from the cluster. When only one voter remains, raft-rs would let a removed
+    /// leader serve reads without a quorum check, although that voter may already have elected
+    /// itself.
     pub(crate) fn can_confirm_reads(&self) -> bool {
         if self.leader() == Some(MemberId(self.member)) {
             self.has_committed_in_term() && !self.is_removed_leader()
@@ -287,8 +293,8 @@ impl Consensus {
         };
         failpoint!(let message = hook consensus::on_message(&mut self.raw.raft, message));
         let message = self.with_unique_context(message);
-        // To its sender, a rejected message (dropped proposal, unknown peer) looks like message
-        // loss.
+        // If raft-rs rejects the message (a dropped proposal, an unknown peer), the sender gets no
+        // error. It recovers as it would from a lost message.
         let is_accepted = self.raw.step(message).is_ok();
         if is_read || kind == MessageType::MsgPropose {
             self.mark_waiting(from, is_accepted && !is_read);
@@ -339,7 +345,9 @@ impl Consensus {
         }
     }
 
-    /// Processes one raft-rs `Ready`. Returns `None` if there is no work until the next input.
+    /// Processes one raft-rs `Ready`: appends its messages and WAL write to `out`, and returns its
+    /// committed entries and confirmed reads. Returns `None` if there is no work until the next
+    /// input.
     pub(crate) fn step(&mut self, out: &mut Vec<Output>) -> Option<StepOutcome> {
         if !self.deferred_reads.is_empty() && (!self.is_leader() || self.has_committed_in_term()) {
             let held = std::mem::take(&mut self.deferred_reads);

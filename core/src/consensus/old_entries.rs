@@ -1,4 +1,5 @@
-//! Asynchronous WAL reads of evicted entries, for followers that lag.
+//! Asynchronous WAL reads for lagging followers, which need entries that were evicted from the
+//! in-memory cache.
 
 use quorate_proto::raftpb;
 
@@ -29,7 +30,8 @@ impl Consensus {
                 _ => break,
             }
         }
-        // An entry with a different term was overwritten during the read.
+        // Drop any entry whose term differs from the log's: it was overwritten while the read was
+        // running.
         converted
             .retain(|entry| raft::Storage::term(self.raw.store(), entry.index) == Ok(entry.term));
         if converted.is_empty() {

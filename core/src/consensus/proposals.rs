@@ -30,7 +30,8 @@ impl Consensus {
     /// Proposes a batch of entries, forwarding it if this member is a follower. Returns `false`,
     /// without proposing any, if no leader can accept them yet.
     pub(crate) fn propose(&mut self, proposals: Vec<Proposal>) -> bool {
-        // A leader that has been removed silently drops proposals.
+        // A leader that was removed from the cluster would silently drop the proposals, so wait for
+        // a leader that is a member.
         let is_member = |leader: MemberId| self.raw.raft.prs().get(leader.0).is_some();
         if !self.leader().is_some_and(is_member) {
             return false;
@@ -54,8 +55,9 @@ impl Consensus {
         accepted
     }
 
-    /// Whether raft-rs would drop a new conf change: either the previous one is not applied yet, or
-    /// this new leader cannot yet rule out a pending one.
+    /// Whether raft-rs would drop a new conf change. It does so while the previous change is not
+    /// applied, and on a new leader until that leader has applied its inherited entries, which
+    /// might include a change.
     pub(crate) fn has_pending_change(&self) -> bool {
         failpoint!(uncounted ChangeBeforeCommit => return false);
         self.is_leader() && self.raw.raft.has_pending_conf()

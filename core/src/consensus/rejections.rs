@@ -9,8 +9,10 @@ use raft::{ProgressState, eraftpb};
 use super::Consensus;
 
 impl Consensus {
-    /// Drops a rejection at or below the follower's match index, and raises a hint that points
-    /// below it. Other messages are returned unchanged.
+    /// Filters a follower's append rejection on the leader. Returns `None` if the follower has
+    /// since acknowledged the rejected index. If the rejection's hint would rewind the leader below
+    /// the follower's match index, raises the hint to the match index. Other messages are returned
+    /// unchanged.
     pub(super) fn filter_stale_rejection(
         &self,
         mut message: eraftpb::Message,
@@ -22,7 +24,7 @@ impl Consensus {
             return Some(message);
         };
         if progress.state == ProgressState::Replicate {
-            return Some(message); // In this state, raft-rs ignores stale rejections itself.
+            return Some(message); // raft-rs ignores stale rejections in `Replicate`.
         }
         if message.index <= progress.matched {
             return None;

@@ -1,13 +1,13 @@
 //! The Raft side of snapshots: offers the checkpoint to followers, and resets the log when a
 //! snapshot arrives.
 //!
-//! ```text
-//!   leader    entries compacted ─► checkpoint offered ─► MsgSnap sent ─► result reported
-//!   follower  MsgSnap + file ─► log reset ─► Write{install, record} ─► Written ─► acknowledged
-//! ```
+//! When a follower needs compacted entries, the leader sends `MsgSnap` with its checkpoint file,
+//! and reports the result of the transfer to raft-rs. The follower resets its log and emits one
+//! [`Write`] that installs the file and records it in the WAL. It acknowledges the snapshot once
+//! that write is durable.
 //!
-//! Until the snapshot's write is durable, raft-rs considers the snapshot unapplied and would panic
-//! if it campaigned. Ticks and `MsgTimeoutNow` are therefore ignored during that time.
+//! Until then, raft-rs considers the snapshot unapplied and would panic if it campaigned. Ticks and
+//! `MsgTimeoutNow` are therefore ignored during that time.
 
 use quorate_proto::raftpb;
 use raft::eraftpb;
@@ -32,8 +32,8 @@ pub(super) struct RestoringSnapshot {
 }
 
 impl Consensus {
-    /// Makes the on-disk checkpoint available as a snapshot and retries the followers that wait for
-    /// one. Pass `None` while the checkpoint is being replaced.
+    /// Makes the on-disk checkpoint available as a snapshot, and sends it to the followers that are
+    /// waiting for a snapshot. Pass `None` while the checkpoint is being replaced.
     pub(crate) fn offer_checkpoint(&mut self, record: Option<&SnapshotRecord>) {
         let checkpoint = record.map(|record| {
             let members = convert::conf_state_in(&record.conf_state);
@@ -79,8 +79,9 @@ impl Consensus {
         self.accepted.is_some() || self.restoring.is_some()
     }
 
-    /// Passes a received snapshot to raft-rs. Returns `install` as the error if raft-rs ignores it,
-    /// because this member is already up to date or the sender is no longer the leader.
+    /// Passes a received snapshot to raft-rs. `install` identifies the snapshot file. If raft-rs
+    /// ignores the snapshot, because this member is already up to date or the sender is no longer
+    /// the leader, returns `install` as the error so that the caller can delete the file.
     pub(crate) fn receive_snapshot(
         &mut self,
         message: raftpb::Message,
@@ -94,7 +95,8 @@ impl Consensus {
         let Ok(message) = convert::message_in(message) else {
             return Err(install);
         };
-        // To its sender, a rejected message looks like message loss.
+        // Ignore an error: the sender recovers from a rejected message as it would from a lost
+        // message.
         let _ = self.raw.step(message);
         self.reseed();
         if self.raw.raft.raft_log.unstable_snapshot().is_none() {
@@ -136,7 +138,8 @@ impl Consensus {
         write.snapshot = Some(snapshot.record);
     }
 
-    /// Marks the snapshot as applied in raft-rs if write `number` has made it durable.
+    /// Called when all writes up to `number` are durable. If they include the write that installs a
+    /// snapshot, tells raft-rs that the snapshot is applied.
     pub(super) fn finish_restore(&mut self, number: WriteNumber) {
         if let Some(done) = self.restoring.take_if(|it| it.write <= number) {
             self.raw.advance_apply_to(done.index);

@@ -9,8 +9,8 @@ use super::*;
 use crate::boundary::RequestIds;
 use crate::types::{ClusterId, Time, WriteNumber};
 
-/// Creates member 1 of three, with `entries` durable entries of term 1. Each append carries one
-/// entry.
+/// Creates member 1 of three, with `entries` durable entries of term 1. Its append messages are
+/// limited to one entry each.
 fn member(entries: u64) -> Consensus {
     let config = Config {
         member: MemberId(1),
@@ -126,7 +126,8 @@ fn stale_rejection_does_not_resend_acknowledged_entries() {
         leader.deliver(acknowledgment(2, index));
     }
     leader.report_unreachable(MemberId(2));
-    // The leader is probing again when a duplicate of the first rejection arrives.
+    // Member 2 has acknowledged index 10, and being unreachable has put it back in the `Probe`
+    // state. A duplicate of its old rejection must not make the leader resend earlier entries.
     let out = leader.deliver(rejection);
     assert!(
         sent(&out, 2).iter().all(|(_, index)| *index >= 10),
@@ -134,14 +135,15 @@ fn stale_rejection_does_not_resend_acknowledged_entries() {
     );
 }
 
-/// With `batch_append`, raft-rs adds retransmitted entries to a queued empty append for a later
-/// index, and the follower acknowledges entries that it never stored (raft-rs#599).
+/// Guards against enabling raft-rs's `batch_append` option. With that option, raft-rs adds
+/// retransmitted entries to a queued empty append for a later index, and the follower acknowledges
+/// entries that it never stored (raft-rs#599).
 #[test]
 fn the_entries_of_an_append_always_follow_its_previous_index() {
     let mut leader = leader(10);
     leader.deliver(acknowledgment(2, 4));
-    // Before the next `Ready`: a heartbeat response queues an empty append, then a rejection
-    // makes the leader send older entries again.
+    // Deliver two messages before the next `Ready`. The heartbeat response queues an empty append,
+    // and the rejection makes the leader resend older entries. The two appends must stay separate.
     let rejection = Message {
         reject: true,
         reject_hint: 4,
@@ -157,8 +159,9 @@ fn the_entries_of_an_append_always_follow_its_previous_index() {
     assert_eq!(appends, [(11, None), (4, Some(5))]);
 }
 
-/// raft-rs#570 reports that a new learner stores old entries but is never told to apply them.
-/// raft-rs returns only persisted entries as committed, so they come after the write, not with it.
+/// raft-rs#570 reports that a new learner stores old entries but is never told to apply them. In
+/// fact, raft-rs returns an entry as committed only once it is persisted, so the entries must
+/// appear after their WAL write is reported as durable.
 #[test]
 fn entries_that_were_committed_before_they_arrived_are_applied_once_they_are_durable() {
     let mut follower = member(0);
@@ -181,7 +184,8 @@ fn entries_that_were_committed_before_they_arrived_are_applied_once_they_are_dur
 #[test]
 fn append_response_at_index_0_does_not_end_probing() {
     let mut leader = leader(10);
-    // A member sends this empty response to a leader of an earlier term.
+    // A member replies to a leader of an earlier term with an empty `MsgAppResp`. That reply
+    // acknowledges no entry, so the leader must keep probing.
     leader.deliver(message(MessageType::MsgAppResp, 2, 2));
     let progress = leader.raw.raft.prs().get(2).unwrap();
     assert_eq!(
@@ -206,7 +210,9 @@ fn earlier_write_does_not_acknowledge_overwritten_and_reappended_entries() {
     let accepted = (MessageType::MsgAppResp, 2);
     follower.deliver(append(2, 2, (1, 1), vec![entry(2, 2)]));
     follower.deliver(append(3, 3, (1, 1), vec![entry(2, 3)]));
-    // The first leader is reelected and resends its original entry.
+    // Member 2 is reelected in term 4 and resends its entry 2, which member 3 had overwritten, with
+    // a new entry 3. This append must not be acknowledged until its own WAL write, the third, is
+    // durable.
     follower.deliver(append(2, 4, (1, 1), vec![entry(2, 2), entry(3, 4)]));
     let first = follower.written(1);
     assert!(
@@ -267,7 +273,8 @@ fn duplicated_read_index_request_does_not_confirm_later_reads() {
     leader.read_index(b"second".to_vec());
     leader.receive(request).unwrap();
     let (_, later) = confirmed(&mut leader);
-    // This response belongs to a round that started before the second read arrived.
+    // A late response to the first heartbeat round must not confirm the read `second`, which
+    // arrived after that round started.
     leader.receive(response(2, &rounds[0])).unwrap();
     assert_eq!(confirmed(&mut leader).0, Vec::<Bytes>::new());
     leader.receive(response(2, &later[0])).unwrap();
@@ -277,7 +284,8 @@ fn duplicated_read_index_request_does_not_confirm_later_reads() {
 #[test]
 fn commit_index_is_piggybacked_unless_a_follower_waits() {
     let mut leader = leader(1);
-    // Returns the (receiver, entry count, commit index) of each message sent.
+    // Runs `notify_commit` at `now`, and returns the (receiver, entry count, commit index) of each
+    // message that the leader sends.
     let notified = |leader: &mut Consensus, now: Time| {
         leader.notify_commit(now);
         let out = leader.drain();

@@ -17,18 +17,21 @@ use super::{Consensus, conf_change_payload, is_conf_change};
 use crate::member::is_removal_of;
 use crate::types::{MemberId, Term};
 
-/// The maximum number of held proposal messages. Further ones are dropped, as raft-rs would do.
+/// The maximum number of forwarded proposal messages that are held until a leader can accept them.
+/// Further messages are dropped, as raft-rs would do.
 const HELD_MAX: usize = 4096;
-/// How long proposals are held, in election timeouts. By then their requests have nearly timed out.
+/// How long forwarded proposals are held while no leader can accept them, in election timeouts. By
+/// then their requests have nearly timed out.
 const HELD_TIMEOUTS_MAX: u64 = 2;
 
 /// The state of a leadership transfer, including the forwarded proposals that wait for it.
 #[derive(Debug, Default)]
 pub(super) struct TransferState {
     held: Vec<eraftpb::Message>,
-    /// The ticks since the oldest held proposal arrived.
+    /// The number of Raft ticks since the oldest proposal in `held` arrived.
     held_ticks: u64,
-    /// The term in which this leader attempted a transfer before its own removal.
+    /// The term in which this leader tried to transfer leadership because its own removal was
+    /// proposed. It tries only once per term.
     attempted_term: Option<Term>,
 }
 
@@ -40,8 +43,9 @@ impl Consensus {
         let voters = prs.conf().voters();
         let others = prs.iter().filter(|(id, _)| **id != self.member);
         let active = others.filter(|(id, it)| voters.contains(**id) && it.recent_active);
-        // A dead member stays `recent_active` for an election timeout, but an unreachable one
-        // leaves the `Replicate` state. The ID breaks ties, so map order does not matter.
+        // Prefer a voter in the `Replicate` state: a dead member stays `recent_active` for an
+        // election timeout, but leaves `Replicate` as soon as it is reported unreachable. The ID
+        // breaks ties, so the result does not depend on map order.
         let scores = active.map(|(id, it)| (it.state == ProgressState::Replicate, it.matched, *id));
         scores.max().map(|(_, _, id)| MemberId(id))
     }
@@ -64,7 +68,8 @@ impl Consensus {
         if message.get_msg_type() != eraftpb::MessageType::MsgPropose {
             return Some(message);
         }
-        // If another member is the leader, this member forwards the proposal as its own.
+        // Name this member as the sender, in case raft-rs forwards the proposal to another leader.
+        // Receivers drop a message whose `from` is not the peer that sent it.
         message.from = self.member;
         if self.leader().is_some() && !self.must_wait(&message.entries) {
             return Some(message);
@@ -82,8 +87,8 @@ impl Consensus {
             || self.waits_for_successor(entries)
     }
 
-    /// Whether these proposals must wait for a leadership transfer. Starts a transfer if they
-    /// remove this leader.
+    /// Whether these proposals must wait for a leadership transfer. If one of them removes this
+    /// leader from the cluster, first tries to start a transfer.
     pub(super) fn waits_for_successor(&mut self, entries: &[eraftpb::Entry]) -> bool {
         if !self.is_leader() || self.is_transferring() {
             return self.is_transferring();
@@ -106,7 +111,7 @@ impl Consensus {
         self.is_transferring()
     }
 
-    /// Submits the held proposals once a leader can accept them.
+    /// Submits the forwarded proposals that were held back, once a leader can accept them.
     pub(super) fn release_held(&mut self) {
         if self.transfer.held.is_empty() || self.is_transferring() || self.leader().is_none() {
             return;
@@ -124,7 +129,8 @@ impl Consensus {
         self.reseed();
     }
 
-    /// Counts one tick, and drops the held proposals if they have waited too long for a leader.
+    /// Counts one Raft tick, and drops the held proposals if they have waited too long for a
+    /// leader.
     pub(super) fn expire_held(&mut self) {
         if self.transfer.held.is_empty() {
             return;

@@ -48,7 +48,7 @@ macro_rules! errors {
             $($(#[$doc])+ $name,)+
             /// The server does not support the RPC that the message names.
             Unimplemented(Cow<'static, str>),
-            /// An error outside etcd's table, with code `Unknown`.
+            /// An error that is not in etcd's `rpctypes` table. Its code is `Unknown`.
             Other(Cow<'static, str>),
         }
 
@@ -109,14 +109,15 @@ errors! {
     LeaseExist: FailedPrecondition, "etcdserver: lease already exists";
     /// A lease's TTL exceeds 9,000,000,000 seconds.
     LeaseTTLTooLarge: OutOfRange, "etcdserver: too large lease TTL";
-    /// The context of a watch stream was canceled.
+    /// The gRPC call of a watch stream was canceled.
     WatchCanceled: Canceled, "etcdserver: watch canceled";
     /// The ID of the member to add already exists.
     MemberExist: FailedPrecondition, "etcdserver: member ID already exist";
     /// A member add or update uses another member's peer URL.
     PeerURLExist: FailedPrecondition, "etcdserver: Peer URLs already exists";
-    /// A member add, removal or promotion failed the strict reconfiguration check. Clients see
-    /// `Unknown`, although etcd's table declares another code.
+    /// Adding, removing or promoting a member failed the strict reconfiguration check. As with
+    /// etcd, clients see the code `Unknown`, although etcd's `rpctypes` table declares another
+    /// code.
     MemberNotEnoughStarted: Unknown, "etcdserver: re-configuration failed due to not enough started members";
     /// A member add has invalid peer URLs.
     MemberBadURLs: InvalidArgument, "etcdserver: given member URLs are invalid";
@@ -132,8 +133,9 @@ errors! {
     ClusterIDMismatch: FailedPrecondition, "etcdserver: cluster ID mismatch";
     /// The encoded Raft request exceeds `--max-request-bytes`.
     RequestTooLarge: InvalidArgument, "etcdserver: request is too large";
-    /// The member is overloaded; in etcd, more than 5,000 committed entries are unapplied. Clients
-    /// see `Unknown`, although etcd's table declares another code.
+    /// The member is overloaded. (etcd returns this error when more than 5,000 committed entries
+    /// are unapplied.) As with etcd, clients see the code `Unknown`, although etcd's `rpctypes`
+    /// table declares another code.
     RequestTooManyRequests: Unknown, "etcdserver: too many requests";
     /// Auth cannot be enabled, because the user `root` does not exist.
     RootUserNotExist: FailedPrecondition, "etcdserver: root user does not exist";
@@ -151,7 +153,7 @@ errors! {
     RoleNotFound: FailedPrecondition, "etcdserver: role name not found";
     /// The role to add has an empty name.
     RoleEmpty: InvalidArgument, "etcdserver: role name is empty";
-    /// A user or role name is too long for etcd's database. This error is not in etcd's table.
+    /// A user or role name is too long for etcd's database format. etcd has no such error.
     NameTooLong: InvalidArgument, "quorate: a user or role name is longer than 32768 bytes";
     /// A login has an unknown user or a wrong password.
     AuthFailed: InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
@@ -167,8 +169,8 @@ errors! {
     AuthNotEnabled: FailedPrecondition, "etcdserver: authentication is not enabled";
     /// The auth token is unknown, expired or malformed.
     InvalidAuthToken: Unauthenticated, "etcdserver: invalid auth token";
-    /// With auth enabled, a request deletes the user or role `root`, or revokes that role from that
-    /// user. Also returned for an invalid permission range.
+    /// With auth enabled, a request deletes the user `root` or the role `root`, or revokes the role
+    /// `root` from the user `root`. Also returned for an invalid permission range.
     InvalidAuthMgmt: InvalidArgument, "etcdserver: invalid auth management";
     /// The auth store changed after the JWT was issued, or during the call.
     AuthOldRevision: InvalidArgument, "etcdserver: revision of auth store is old";
@@ -211,7 +213,8 @@ errors! {
     NoInflightDowngrade: FailedPrecondition, "etcdserver: no inflight downgrade job";
     /// The server canceled the request.
     Canceled: Canceled, "etcdserver: request canceled";
-    /// Exists for parity with etcd's table. gRPC reports expired deadlines with its own message.
+    /// Defined only because etcd's `rpctypes` table has it. gRPC reports expired deadlines with its
+    /// own message.
     DeadlineExceeded: DeadlineExceeded, "etcdserver: context deadline exceeded";
 }
 

@@ -2,7 +2,8 @@
 
 use super::RequestError;
 
-/// The errors that etcd sends as `Unknown`, although its table declares another code.
+/// The errors that etcd sends with the code `Unknown`, although its `rpctypes` table declares
+/// another code.
 const SHOWN_AS_UNKNOWN: [&str; 2] = ["MemberNotEnoughStarted", "RequestTooManyRequests"];
 
 #[test]

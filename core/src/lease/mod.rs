@@ -89,11 +89,12 @@ impl Default for Config {
 pub enum Renewal {
     /// The lease was reset to its full TTL, given in seconds.
     Renewed(i64),
-    /// The lease has an applied or in-flight checkpoint, so a new leader would shorten it. Propose
-    /// this checkpoint to clear the remaining TTL, and retry the renewal once it is applied.
+    /// A lease checkpoint has recorded a shorter remaining TTL, or is about to, and a new leader
+    /// would use that TTL despite the renewal. Propose the enclosed checkpoint, which clears the
+    /// remaining TTL, and retry the renewal once it is applied.
     ClearFirst(pb::LeaseCheckpoint),
-    /// The lease has expired but is not revoked yet. Retry after [`Lessor::revoke`], which gives
-    /// `Unknown`, or after [`Lessor::demote`], which gives `NotLeader`.
+    /// The lease has expired but is not revoked yet. Retry once the lease is revoked or this member
+    /// loses leadership; the result is then `Unknown` or `NotLeader`.
     Expired,
     /// The lease does not exist. The client receives TTL 0.
     Unknown,
@@ -129,15 +130,17 @@ struct Lease {
 
 /// Counts the checkpoints of a lease that were proposed and may still be applied.
 ///
-/// Dropped proposals are not reported, so the counts can be too high, but never too low. A count
-/// that is too high only costs a renewal an extra clearing checkpoint.
+/// The lessor does not learn of dropped proposals, so the counts can be too high, but never too
+/// low. If a count is too high, a renewal merely has to propose an extra checkpoint that clears the
+/// remaining TTL.
 #[derive(Clone, Copy, Debug, Default)]
 struct InFlightCheckpoints {
     /// The number of checkpoints that set a remaining TTL.
     updates: u32,
     /// The number of checkpoints that clear the remaining TTL.
     clears: u32,
-    /// The number of `clears` that precede the last update in the Raft log, and so do not undo it.
+    /// How many of the `clears` were proposed before the last of the `updates`. They are applied
+    /// before that update, so they do not undo it.
     clears_before_last_update: u32,
 }
 
@@ -187,8 +190,8 @@ impl Lessor {
         }
     }
 
-    /// Restores a lessor from a checkpoint's lease table and the live keys that have a lease. Keys
-    /// whose lease is missing stay unattached.
+    /// Restores a lessor from the lease table in a `db` file and the live keys that have a lease.
+    /// Keys whose lease is missing stay unattached.
     pub fn restore(
         config: Config,
         leases: impl IntoIterator<Item = leasepb::Lease>,
@@ -203,7 +206,7 @@ impl Lessor {
         lessor
     }
 
-    /// Returns the lease table to write to a checkpoint, sorted by signed ID.
+    /// Returns the lease table to write to a `db` file, sorted by signed ID.
     pub fn export(&self) -> impl Iterator<Item = leasepb::Lease> + '_ {
         let row = |(id, lease): (&LeaseId, &Lease)| leasepb::Lease {
             id: id.0,
@@ -314,8 +317,9 @@ impl Lessor {
         Renewal::Renewed(ttl)
     }
 
-    /// Returns whether a checkpoint from [`Renewal::ClearFirst`] is in flight and was proposed
-    /// after the last checkpoint that sets a remaining TTL.
+    /// Returns whether the lease's remaining TTL is about to be cleared: a checkpoint from
+    /// [`Renewal::ClearFirst`] is in flight, and no checkpoint that sets the remaining TTL was
+    /// proposed after it.
     pub fn is_clearing(&self, id: LeaseId) -> bool {
         let in_flight = self.leases.get(&id).map(|lease| lease.in_flight);
         in_flight.is_some_and(|it| it.clears > it.clears_before_last_update)
@@ -380,8 +384,8 @@ impl Lessor {
         expiries.sort_unstable();
         spread_expiries(&mut expiries);
         let mut schedule = Schedule::new(now, &expiries);
-        // Sort by ID to iterate in lockstep with `leases`. A million map lookups would take longer
-        // than an election timeout.
+        // Sort by ID to iterate in lockstep with `leases`. With a million leases, looking up each
+        // ID in the map would take longer than an election timeout.
         expiries.sort_unstable_by_key(|(_, id)| *id);
         for ((id, lease), (expiry, _)) in self.leases.iter_mut().zip(expiries) {
             lease.expiry = expiry;
@@ -392,8 +396,8 @@ impl Lessor {
         self.schedule = Some(schedule);
     }
 
-    /// Extends all leases that are not being revoked by `by`. Call it after the leader has stalled,
-    /// because renewals that arrived during the stall are still unprocessed.
+    /// Adds the duration `by` to every lease that is not being revoked. Call it after the leader
+    /// has stalled, because renewals that arrived during the stall are still unprocessed.
     pub fn prolong(&mut self, by: Duration) {
         let Some(schedule) = &mut self.schedule else {
             return;

@@ -41,7 +41,7 @@ struct Harness {
     /// The earliest allowed expiry of each lease in milliseconds, by lease ID.
     promised: BTreeMap<i64, u64>,
     /// Checkpoints that are proposed but not yet applied, each with whether a renewal waits for it.
-    log: Vec<(pb::LeaseCheckpoint, bool)>,
+    pending: Vec<(pb::LeaseCheckpoint, bool)>,
 }
 
 impl Harness {
@@ -53,7 +53,7 @@ impl Harness {
     fn renew(&mut self, id: i64) {
         match self.lessor.renew(at(self.now), LeaseId(id)) {
             Renewal::Renewed(ttl) => self.promise(id, ttl),
-            Renewal::ClearFirst(checkpoint) => self.log.push((checkpoint, true)),
+            Renewal::ClearFirst(checkpoint) => self.pending.push((checkpoint, true)),
             Renewal::Expired => assert!(self.promised[&id] <= self.now),
             Renewal::Unknown => assert!(!self.promised.contains_key(&id)),
             Renewal::NotLeader => panic!("the lessor must be in leader mode"),
@@ -61,7 +61,7 @@ impl Harness {
     }
 
     fn apply(&mut self, renewals_alive: bool) {
-        for (checkpoint, renews) in std::mem::take(&mut self.log) {
+        for (checkpoint, renews) in std::mem::take(&mut self.pending) {
             self.lessor.checkpoint(
                 at(self.now),
                 LeaseId(checkpoint.id),
@@ -73,10 +73,11 @@ impl Harness {
         }
     }
 
-    /// Applies all pending checkpoints, which precede a newly appended entry in the Raft log. This
-    /// order ensures that an old checkpoint never affects a later lease with the same ID.
-    fn drain_log(&mut self) {
-        while !self.log.is_empty() {
+    /// Applies all pending lease checkpoints. Call it before a grant or revocation, which the Raft
+    /// log would order after them. An old checkpoint therefore never affects a later lease with the
+    /// same ID.
+    fn apply_pending(&mut self) {
+        while !self.pending.is_empty() {
             self.apply(true);
         }
     }
@@ -84,14 +85,14 @@ impl Harness {
     fn step(&mut self, step: Step) {
         match step {
             Step::Grant(id, ttl) => {
-                self.drain_log();
+                self.apply_pending();
                 if let Ok(ttl) = self.lessor.grant(at(self.now), LeaseId(id), ttl) {
                     assert!(!self.promised.contains_key(&id));
                     self.promise(id, ttl);
                 }
             }
             Step::Revoke(id) => {
-                self.drain_log();
+                self.apply_pending();
                 assert_eq!(
                     self.lessor.revoke(LeaseId(id)).is_ok(),
                     self.promised.remove(&id).is_some()
@@ -101,7 +102,7 @@ impl Harness {
             Step::Expire { applied } => {
                 let expired = self.lessor.expired(at(self.now), usize::MAX);
                 if applied {
-                    self.drain_log();
+                    self.apply_pending();
                 }
                 for LeaseId(id) in expired {
                     assert!(self.promised[&id] <= self.now, "lease {id} expired early");
@@ -114,14 +115,14 @@ impl Harness {
             Step::Checkpoint => {
                 for checkpoint in self.lessor.due_checkpoints(at(self.now)) {
                     assert!(checkpoint.remaining_ttl > 0);
-                    self.log.push((checkpoint, false));
+                    self.pending.push((checkpoint, false));
                 }
             }
             Step::Apply => self.apply(true),
             Step::Elect { log_lost } => {
                 self.lessor.demote();
                 if log_lost {
-                    self.log.clear();
+                    self.pending.clear();
                 }
                 self.apply(false);
                 self.lessor.promote(at(self.now), ELECTION_TIMEOUT);
@@ -138,7 +139,7 @@ proptest! {
     #[test]
     fn lease_never_expires_early(steps in prop::collection::vec(step(), 1..120)) {
         let mut harness =
-            Harness { lessor: leader(true), now: 0, promised: BTreeMap::new(), log: Vec::new() };
+            Harness { lessor: leader(true), now: 0, promised: BTreeMap::new(), pending: Vec::new() };
         for step in steps {
             harness.step(step);
         }

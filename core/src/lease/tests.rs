@@ -25,7 +25,8 @@ const CLEAR_FIRST: Renewal = Renewal::ClearFirst(pb::LeaseCheckpoint {
     remaining_ttl: 0,
 });
 
-/// Returns a leader that takes lease checkpoints, and granted [`LONG`] for 1000 s at time 0.
+/// Returns a leader with lease checkpoints enabled, on which [`LONG`] was granted for 1000 s at
+/// time 0.
 fn leader_with_long_lease() -> Lessor {
     let mut lessor = leader(true);
     lessor.grant(at(0), LONG, 1000).unwrap();
@@ -201,7 +202,8 @@ fn revocations_are_rate_limited_and_retried() {
         "unapplied revocations are retried"
     );
 
-    // When revocations are applied immediately, only the rate limit applies.
+    // From here on, each revocation is applied immediately, so the in-flight limit is never binding
+    // and only the rate limit stops the loop.
     let mut proposed = 16;
     for id in 1..=16 {
         lessor.revoke(LeaseId(id)).unwrap();
@@ -357,8 +359,8 @@ fn restored_lessor_equals_the_exported_one() {
 fn renewal_waits_for_an_in_flight_checkpoint() {
     let mut lessor = leader_with_long_lease();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
-    // If this renewal succeeded, the in-flight checkpoint would shorten the lease at the next
-    // election.
+    // The renewal must wait: the checkpoint in flight records 700 s, to which a new leader would
+    // shorten the renewed lease.
     assert_eq!(lessor.renew(at(300_001), LONG), CLEAR_FIRST);
     lessor.checkpoint(at(300_002), LONG, 700);
     assert_eq!(lessor.renew(at(300_003), LONG), CLEAR_FIRST);
@@ -366,8 +368,8 @@ fn renewal_waits_for_an_in_flight_checkpoint() {
     assert_eq!(lessor.renew(at(300_005), LONG), Renewal::Renewed(1000));
 }
 
-/// Regression test for a bug found by `lease_never_expires_early`: a clearing checkpoint was
-/// assumed to undo a checkpoint that was proposed after it.
+/// A checkpoint that clears the remaining TTL does not undo a checkpoint that was proposed after
+/// it, so the renewal must clear the TTL again.
 #[test]
 fn renewal_waits_for_a_checkpoint_proposed_after_a_clear() {
     let mut lessor = leader_with_long_lease();
@@ -393,8 +395,8 @@ fn renewal_waits_for_a_checkpoint_proposed_after_a_clear() {
 fn dropped_checkpoints_do_not_block_renewals() {
     let mut lessor = leader_with_long_lease();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
-    // The checkpoint above and the first clearing checkpoint are both dropped, and so is a second
-    // checkpoint that is proposed after them.
+    // Three proposals are dropped, that is, never applied: the checkpoint above, the clearing
+    // checkpoint of this renewal, and the next checkpoint. A later renewal must still succeed.
     assert_eq!(lessor.renew(at(300_001), LONG), CLEAR_FIRST);
     assert_eq!(lessor.due_checkpoints(at(600_000)).len(), 1);
     let mut clears = 0;

@@ -28,8 +28,9 @@ impl Part {
         byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || others.contains(&byte)
     }
 
-    /// Whether `byte` may be percent-encoded in this component. Apart from `%25`, a host may encode
-    /// only non-ASCII bytes, and a zone only spaces and bytes that are valid in a host.
+    /// Whether `byte`, written as the `%XX` sequence `escape`, is allowed in this component. A host
+    /// may encode only non-ASCII bytes. An IPv6 zone may encode only spaces and bytes that are
+    /// valid in a host. Both may contain `%25`, the encoded `%`.
     fn may_escape(self, escape: &str, byte: u8) -> bool {
         match self {
             Self::Host => !byte.is_ascii() || escape == "%25",

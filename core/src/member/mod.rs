@@ -30,8 +30,8 @@ use crate::types::{ClusterId, MemberId};
 pub enum MembersChange {
     /// Adds a voter or learner, whose ID comes from [`member_id`].
     Add(MemberRecord),
-    /// Promotes a learner to voter. Only the leader handles this, because it knows the learner's
-    /// progress.
+    /// Promotes a learner to voter. Only the leader handles a promotion, because only the leader
+    /// knows how far the learner has caught up.
     Promote(MemberId),
     /// Removes a member permanently.
     Remove(MemberId),
@@ -159,8 +159,8 @@ impl Membership {
         self.members.values().map(convert).collect()
     }
 
-    /// Sets a member's published name and client URLs. Ignores an unknown member, which has since
-    /// been removed.
+    /// Sets a member's published name and client URLs. Does nothing for an unknown ID, which means
+    /// that the member was removed after it proposed the update.
     pub fn set_attributes(&mut self, id: MemberId, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             member.name = name;
@@ -191,10 +191,10 @@ impl Membership {
             }
             ConfChangeType::ConfChangeUpdateNode => {
                 let (updated, _) = parse_context(change)?;
-                let are_free = self.check_urls_are_free(&updated.peer_urls, Some(id));
+                let url_check = self.check_urls_are_free(&updated.peer_urls, Some(id));
                 let member = self.members.get_mut(&id);
                 let member = member.ok_or(RequestError::MemberNotFound)?;
-                are_free?;
+                url_check?;
                 member.peer_urls = updated.peer_urls;
             }
             ConfChangeType::ConfChangeAddNode | ConfChangeType::ConfChangeAddLearnerNode => {
@@ -266,7 +266,8 @@ pub fn bootstrap_change(member: &MemberRecord) -> ConfChange {
     ConfChange::new(0, ConfChangeType::ConfChangeAddNode, member.id.0, context)
 }
 
-/// Builds the conf change for `change`. `id` matches the applied entry to the waiting request.
+/// Builds the conf change for `change`. `id` is the request ID, by which the node finds the waiting
+/// request when it applies the entry.
 pub(crate) fn conf_change(id: u64, change: &MembersChange) -> ConfChange {
     let context = |member: &MemberRecord| Bytes::from(member.to_json());
     match change {
@@ -279,7 +280,8 @@ pub(crate) fn conf_change(id: u64, change: &MembersChange) -> ConfChange {
             ConfChange::new(id, kind, member.id.0, context(member))
         }
         MembersChange::Promote(member) => {
-            // This is how etcd serializes a member that has only an ID.
+            // The JSON that etcd writes for a promotion: a member with only its ID set, plus
+            // `isPromote`.
             let context = format!(r#"{{"id":{},"peerURLs":null,"isPromote":true}}"#, member.0);
             let kind = ConfChangeType::ConfChangeAddNode;
             ConfChange::new(id, kind, member.0, Bytes::from(context))

@@ -12,7 +12,7 @@ pub type MajorMinor = (u64, u64);
 
 /// Parses the major and minor version: both `3.7.4` and `3.7.0` yield `(3, 7)`.
 pub fn major_minor(version: &str) -> Option<MajorMinor> {
-    // The leader calls this on every step, and splitting bytes is faster than splitting chars.
+    // Split bytes, which is faster than splitting chars: the leader calls this on every Raft step.
     let mut parts = version.as_bytes().split(|byte| *byte == b'.');
     let mut number = || str::from_utf8(parts.next()?).ok()?.parse().ok();
     Some((number()?, number()?))
@@ -156,7 +156,7 @@ mod tests {
         assert_eq!(
             next((3, 7), (3, 6), Some(&target)),
             None,
-            "etcd: invalid downgrade target"
+            "a member already runs 3.6, which etcd treats as an invalid downgrade target"
         );
         assert_eq!(
             next((3, 6), (3, 7), Some(&Downgrade::default())),

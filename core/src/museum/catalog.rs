@@ -124,7 +124,11 @@ mod tests {
         };
         assert_eq!(with_trigger_limit(2, run), ((2, false), vec![1, 2]));
         assert_eq!(with_trigger_limit(usize::MAX, run).0, (4, true));
-        assert_eq!(run(), (4, true), "the limit has ended");
+        assert_eq!(
+            run(),
+            (4, true),
+            "the trigger limit no longer applies after `with_trigger_limit` returns"
+        );
         inject(None);
     }
 }

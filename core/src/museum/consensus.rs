@@ -23,20 +23,21 @@ pub(crate) fn on_message(raft: &mut Raft, message: eraftpb::Message) -> eraftpb:
     message
 }
 
-/// Rewrites a vote request so that raft-rs decides as if it compared log lengths before terms.
+/// If `VoteByLengthFirst` is injected, rewrites a vote request so that raft-rs decides as if it
+/// compared log lengths before terms.
 fn vote_by_length(raft: &Raft, mut message: eraftpb::Message) -> eraftpb::Message {
     let log = &raft.raft_log;
-    let (own, own_term) = (log.last_index(), log.last_term());
-    let is_up_to_date = (message.log_term, message.index) >= (own_term, own);
-    let is_long_enough = (message.index, message.log_term) >= (own, own_term);
+    let (last_index, last_term) = (log.last_index(), log.last_term());
+    let is_up_to_date = (message.log_term, message.index) >= (last_term, last_index);
+    let is_long_enough = (message.index, message.log_term) >= (last_index, last_term);
     if is_long_enough != is_up_to_date && strikes(Bug::VoteByLengthFirst) {
-        message.log_term = if is_long_enough { own_term + 1 } else { 0 };
+        message.log_term = if is_long_enough { last_term + 1 } else { 0 };
     }
     message
 }
 
-/// Switches the leader to lease-based reads, which skip the quorum round, if that bug is
-/// injected.
+/// If `ReadByLease` is injected, switches the leader to raft-rs's lease-based reads, which do not
+/// confirm leadership with a quorum.
 fn read_by_lease(raft: &mut Raft) {
     let needs_quorum = raft.state == StateRole::Leader && !raft.prs().is_singleton();
     raft.read_only.option = match needs_quorum && strikes(Bug::ReadByLease) {
@@ -45,7 +46,8 @@ fn read_by_lease(raft: &mut Raft) {
     };
 }
 
-/// Makes the leader accept a conf change while another is pending, if that bug is injected.
+/// If `ChangeBeforeCommit` is injected, makes the leader accept a conf change while another is
+/// pending.
 pub(crate) fn allow_overlapping_change(raft: &mut Raft, proposed: &[eraftpb::Entry]) {
     let is_second = raft.state == StateRole::Leader
         && raft.has_pending_conf()
@@ -55,8 +57,9 @@ pub(crate) fn allow_overlapping_change(raft: &mut Raft, proposed: &[eraftpb::Ent
     }
 }
 
-/// Injects the stale read bugs: the leader either relies on its lease, or returns a read index
-/// before its first commit.
+/// Injects two stale read bugs. With `ReadByLease`, the leader serves the read without confirming
+/// its leadership with a quorum. With `ReadBeforeFirstCommit`, it returns a read index before it
+/// has committed an entry in its term.
 pub(crate) fn skip_read_confirmation(raft: &mut Raft, context: &[u8]) {
     read_by_lease(raft);
     let is_new = raft.state == StateRole::Leader && !raft.commit_to_current_term();
@@ -69,7 +72,8 @@ pub(crate) fn skip_read_confirmation(raft: &mut Raft, context: &[u8]) {
     }
 }
 
-/// Makes the leader commit entries that are not safely replicated, if such a bug is injected.
+/// Makes the leader commit entries that are not safely replicated, if one of the three bugs listed
+/// below is injected.
 pub(crate) fn commit_early(raft: &mut Raft) {
     if raft.state != StateRole::Leader || raft.prs().get(raft.id).is_none() {
         return;
@@ -94,8 +98,8 @@ pub(crate) fn commit_early(raft: &mut Raft) {
             matched[(matched.len() - 1) / 2]
         }
     };
-    let is_own = raft.raft_log.term(bad_commit) == Ok(raft.term);
-    let is_committable = is_own || bug == Bug::EarlierTermsCommitted;
+    let is_current_term = raft.raft_log.term(bad_commit) == Ok(raft.term);
+    let is_committable = is_current_term || bug == Bug::EarlierTermsCommitted;
     if bad_commit > raft.raft_log.committed && is_committable && strikes(bug) {
         raft.raft_log.commit_to(bad_commit);
     }
@@ -112,7 +116,8 @@ fn matched_by_id(raft: &Raft) -> Vec<u64> {
     matched.collect()
 }
 
-/// Applies conf changes as soon as they are appended, if that bug is injected.
+/// If `ConfigurationAtAppend` is injected, applies conf changes as soon as they are appended,
+/// before they are committed.
 pub(crate) fn apply_changes_at_append(raw: &mut RawNode<Log>, entries: &[eraftpb::Entry]) {
     let is_change =
         |entry: &&eraftpb::Entry| is_conf_change(entry) && strikes(Bug::ConfigurationAtAppend);
@@ -126,7 +131,9 @@ pub(crate) fn apply_changes_at_append(raw: &mut RawNode<Log>, entries: &[eraftpb
     }
 }
 
-/// Returns the checkpoint with the current membership in place of its own, if that bug is injected.
+/// If `SnapshotWithLiveMembers` is injected, returns the checkpoint's metadata with the current
+/// membership in place of the membership at the checkpoint's index. `None` means that the caller
+/// proceeds normally.
 pub(crate) fn with_live_members(
     checkpoint: &Option<eraftpb::Snapshot>,
     members: &eraftpb::ConfState,

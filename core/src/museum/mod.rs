@@ -87,7 +87,8 @@ pub const fn planted(_: Bug) -> bool {
     false
 }
 
-/// Whether `bug` triggers at this call site. Always `false` without the `museum` feature.
+/// Whether the injected `bug` should take effect at this call site. Always `false` without the
+/// `museum` feature.
 #[cfg(not(feature = "museum"))]
 #[inline(always)]
 pub const fn strikes(_: Bug) -> bool {

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The value of `MUTANT` when no mutant is enabled.
 const NO_MUTANT: u32 = u32::MAX;
-/// The value of `MUTANT` during a survey, which enables no mutant but records the effect that each
-/// would have.
+/// The value of `MUTANT` during [`survey`], a run that enables no mutant but records the effect
+/// that each mutant would have.
 const SURVEY: u32 = u32::MAX - 1;
 
 /// The initial value of `MUTANT` on new threads.
@@ -17,7 +17,7 @@ static DEFAULT_MUTANT: AtomicU32 = AtomicU32::new(NO_MUTANT);
 thread_local! {
     /// The number of the mutant that is enabled on this thread.
     static MUTANT: Cell<u32> = Cell::new(DEFAULT_MUTANT.load(Ordering::Relaxed));
-    /// The survey's results, indexed by mutant number.
+    /// The effects recorded by the running [`survey`], indexed by mutant number.
     static EFFECTS: RefCell<Vec<Effect>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -33,8 +33,9 @@ pub enum Effect {
     Different,
 }
 
-/// Whether mutant `number` is enabled. During a survey, calls `differs` to learn whether the
-/// mutant's result differs from the original's.
+/// Whether mutant `number` is enabled. Inside [`survey`], no mutant is enabled, and this function
+/// instead calls `differs` to record whether the mutated code would give a different result than
+/// the original.
 #[inline]
 pub fn planted_mutant(number: u32, differs: impl FnOnce() -> bool) -> bool {
     let active = MUTANT.get();
@@ -67,9 +68,11 @@ fn record_effect(number: u32, differs: impl FnOnce() -> bool) {
     if known == Some(Effect::Different) {
         return;
     }
-    // `differs` may reach other mutants. Ignore those, because the real run might not reach them.
+    // `differs` evaluates mutated code, which may contain other mutants. Do not record those,
+    // because the unmutated run might never reach them.
     MUTANT.set(NO_MUTANT);
-    // An operand that the original never evaluates may panic, as it would under the mutant.
+    // `differs` may panic, for example on an operand that the original code skips by
+    // short-circuiting. The mutant would panic too, so that counts as a different result.
     let is_different = panic::catch_unwind(AssertUnwindSafe(differs)).unwrap_or(true);
     MUTANT.set(SURVEY);
     EFFECTS.with_borrow_mut(|effects| {
@@ -90,7 +93,10 @@ mod tests {
     #[test]
     fn survey_records_effects_without_enabling_mutants() {
         let (is_on, effects) = survey(|| {
-            let never = planted_mutant(1, || false) || planted_mutant(3, || panic!("unguarded"));
+            let never = planted_mutant(1, || false)
+                || planted_mutant(3, || {
+                    panic!("a panic in `differs` counts as a different result")
+                });
             never || planted_mutant(2, || true) || planted_mutant(2, || false)
         });
         assert!(!is_on);

@@ -5,7 +5,7 @@ use crate::node::LogContents;
 use crate::node::reads::ReadRound;
 use crate::types::{Term, Time};
 
-/// Drops the recovered term and vote, if that bug is injected.
+/// If `VoteForgotten` is injected, drops the term and vote that were recovered from the WAL.
 pub(crate) fn forget_vote(mut log: LogContents) -> LogContents {
     if log.hard_state.term != 0 && strikes(Bug::VoteForgotten) {
         (log.hard_state.term, log.hard_state.vote) = (0, 0);
@@ -13,7 +13,8 @@ pub(crate) fn forget_vote(mut log: LogContents) -> LogContents {
     log
 }
 
-/// Retries the newest ReadIndex round and returns its old context, if that bug is injected.
+/// If `ReadContextUsedAgain` is injected, restarts the newest ReadIndex round and returns its old
+/// context for reuse. `None` means that the caller proceeds normally.
 pub(crate) fn retry_with_old_context(
     newest: Option<&mut ReadRound>,
     now: Time,

@@ -1,4 +1,5 @@
-//! Injected bugs in the WAL, the MVCC store and the apply path that do not fit in one failpoint.
+//! Injected bugs in the WAL, the MVCC store and the application of entries that are too long to
+//! write inside a `failpoint!`.
 
 use super::{Bug, strikes};
 use crate::apply::kv::{Branch, Operation, ResponseMode};
@@ -7,7 +8,9 @@ use crate::types::{Index, Revision};
 use crate::wal::log::EntryIndex;
 use crate::wal::segment::Segment;
 
-/// Zeroes and syncs the WAL's last span on disk, then rewrites it without syncing.
+/// If `SuffixDeletedFirst` is injected, erases the last run of entries in the WAL segment, syncs
+/// the erasure, and writes the entries back without syncing. A power loss can then lose entries
+/// that were already durable.
 pub(crate) fn rewrite_tail(
     segment: &mut Segment<impl DiskFile>,
     log: &EntryIndex,
@@ -27,7 +30,9 @@ pub(crate) fn rewrite_tail(
     Ok(())
 }
 
-/// Skips a transaction's ranges, and so their checks, on members that have no waiting client.
+/// If `RangesCheckedByOneMember` is injected, drops a transaction's range reads on every member
+/// where no client waits for the response. Those members then miss any error that a read would
+/// cause.
 pub(crate) fn skip_ranges(mut branch: Branch<'_>, mode: ResponseMode) -> Branch<'_> {
     let is_range = |operation: &Operation| matches!(operation, Operation::Range(_));
     if mode == ResponseMode::Unwanted
@@ -39,8 +44,10 @@ pub(crate) fn skip_ranges(mut branch: Branch<'_>, mode: ResponseMode) -> Branch<
     branch
 }
 
-/// Makes a restore repeat its last compaction, with an index that lacks the keys whose only row is
-/// a tombstone. Both effects count as one trigger.
+/// Whether `LoneDeletionUnindexed` affects the current load of the store from a checkpoint. If so,
+/// `forget` makes the store repeat its last compaction, and `omit` leaves the keys that have only a
+/// tombstone out of the key index. Deciding this once makes both effects count as one trigger of
+/// the bug.
 #[derive(Clone, Copy)]
 pub(crate) struct LostIndex(bool);
 

@@ -22,13 +22,14 @@ thread_local! {
     static TRIGGER_EVENTS: RefCell<Option<Vec<u64>>> = const { RefCell::new(None) };
 }
 
-/// Whether `bug` is injected on this thread. Does not count as a trigger.
+/// Whether `bug` is injected on this thread. Unlike [`strikes`], this call is not counted toward
+/// the limit of [`with_trigger_limit`].
 pub fn planted(bug: Bug) -> bool {
     BUG.get() == bug as u32 && TRIGGERS_LEFT.get() > 0
 }
 
-/// Whether `bug` is injected on this thread, counting this call as a trigger. Call it only where
-/// the bug would change behavior.
+/// Whether `bug` is injected on this thread. If so, the call counts as one trigger of the bug (see
+/// [`with_trigger_limit`]), so call it only where the bug would change behavior.
 pub fn strikes(bug: Bug) -> bool {
     let strikes = planted(bug);
     if strikes {

@@ -1,10 +1,12 @@
-//! Injected bugs in the watch hub that do not fit in one failpoint.
+//! Injected bugs in watch delivery that are too long to write inside a `failpoint!`.
 
 use super::{Bug, strikes};
 use crate::mvcc::View;
 use crate::watch::{Hub, NO_WATCH, StreamId, watch_response};
 
-/// Mishandles live watchers, if a snapshot has replaced the store since the last dispatch.
+/// Injects the watch bugs that follow a snapshot installation: a synced watcher replays its old
+/// events, starts before its requested revision, or stops receiving events. Does nothing unless a
+/// snapshot has replaced the store since events were last dispatched.
 pub(crate) fn mishandle_snapshot(hub: &mut Hub) {
     if hub.pin.as_ref().is_none_or(|pin| pin.holds()) {
         return;
@@ -26,7 +28,8 @@ pub(crate) fn mishandle_snapshot(hub: &mut Hub) {
     }
 }
 
-/// Sends a progress notification for the store's revision ahead of the queued events.
+/// If `ProgressBeforeEvents` is injected, sends a progress notification for the store's current
+/// revision ahead of the events that are still queued on the stream.
 pub(crate) fn send_early_progress(hub: &mut Hub, id: StreamId, view: &View) {
     if strikes(Bug::ProgressBeforeEvents) {
         let progress = watch_response(NO_WATCH, view.revision().0);

@@ -6,7 +6,8 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-/// The minimum capacity increment. There are many lists, so doubling would waste memory.
+/// The minimum number of elements by which a full list grows. Every index leaf has its own list, so
+/// doubling the capacity would waste memory.
 const GROWTH: usize = 32;
 
 /// The number of abbreviated keys that [`count_below`] scans linearly: four CPU cache lines.
@@ -63,8 +64,8 @@ impl AbbreviatedKeys {
         low..low + equal
     }
 
-    /// Loads the memory that a search reads first into the CPU cache; see
-    /// [`super::index::Index::prefetch`].
+    /// Loads the memory that a search reads first into the CPU cache. Returns a meaningless sum,
+    /// which the caller passes to `black_box` so that the loads are not optimized away.
     pub(super) fn prefetch(&self) -> u64 {
         let ends = self
             .abbrevs
@@ -131,11 +132,12 @@ impl AbbreviatedKeys {
 
 /// Returns the number of elements in the sorted `abbrevs` that are less than `abbrev`.
 ///
-/// Leaves are rarely cached, and a binary search would take one dependent cache miss per step. Two
-/// linear scans let the CPU overlap the loads: one over the last element of each block, and one
-/// within a block.
+/// The list of an index leaf is rarely in the CPU cache, and a binary search would take one
+/// dependent cache miss per step. Two linear scans let the CPU overlap the loads: one over the last
+/// element of each [`BLOCK`], and one within a block.
 fn count_below(abbrevs: &[u64], abbrev: u64) -> usize {
-    // Only the top level of the index is this long. It stays cached, so binary search is fast.
+    // Only the root of the key index has a list this long. Every lookup reads it, so it stays in
+    // the CPU cache and binary search is fast.
     if abbrevs.len() > BLOCK * BLOCK {
         return abbrevs.partition_point(|other| *other < abbrev);
     }

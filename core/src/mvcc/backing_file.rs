@@ -1,8 +1,9 @@
-//! Memory-mapped checkpoints and WAL segments that back large values.
+//! Memory-mapped checkpoints and WAL segments from which the store reads large values.
 //!
-//! At startup, large values are not copied to the heap. They are read from their files until a
-//! [`super::Compressor`] processes them. Incompressible values are then offloaded to files
-//! permanently ([`super::offload`]). Each file-backed value keeps its file mapped.
+//! At startup, large values are not copied to the heap. They are *file-backed*, that is, read from
+//! their files, until a [`super::Compressor`] processes them. Values that turn out to be
+//! incompressible are later made file-backed for good ([`super::offload`]). Each file-backed value
+//! keeps its file mapped.
 
 use std::sync::Arc;
 
@@ -19,8 +20,8 @@ pub(crate) struct BackingFile {
 }
 
 impl BackingFile {
-    /// Creates a backing file whose values still await compression. Pass `content` to allow
-    /// releasing its resident pages as they are read.
+    /// Creates a backing file whose values still await compression. `content` is the file's
+    /// mapping; without it, [`Self::fetch`] and [`Self::release`] do nothing.
     pub(crate) fn new(name: &str, content: Option<Content>) -> Arc<Self> {
         Arc::new(Self {
             name: name.to_owned(),
@@ -38,7 +39,8 @@ impl BackingFile {
         })
     }
 
-    /// Hints that `value`, a slice of this file, is about to be read, without read-ahead.
+    /// Hints to the kernel that `value`, a slice of this file, is about to be read, so that it
+    /// loads only those pages and does not read ahead.
     pub(super) fn fetch(&self, value: &[u8]) {
         if let Some(content) = &self.content {
             content.prefetch(value);

@@ -16,24 +16,24 @@ use super::backing_file::BackingFile;
 
 /// The default zstd level. Higher levels are slower and save almost no space.
 const LEVEL: i32 = 3;
-/// The zstd level for deltas of values up to [`FAST_LEVEL_BYTES_MAX`]. Its match tables are too
-/// small for larger values.
+/// The zstd level for deltas of values up to [`FAST_LEVEL_BYTES_MAX`]. This level's match tables
+/// are too small for larger values.
 const FAST_LEVEL: i32 = 1;
 const FAST_LEVEL_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
-    /// The decompression context for bases. It is larger than most values, so each thread reuses
-    /// one.
+    /// The zstd context for decompressing whole values (a [`Base`]). A context is larger than most
+    /// values, so each thread reuses one.
     static BASE_CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
-    /// A separate context for deltas, because zstd takes a slower path whenever a context switches
-    /// back to a dictionary.
+    /// The zstd context for decompressing deltas. It is separate so that `BASE_CONTEXT` keeps using
+    /// the same dictionary, because zstd takes a slower path after a switch.
     static DELTA_CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
 /// A zstd dictionary, prepared for both compression and decompression.
 pub(super) struct Dictionary {
     encoder: CDict<'static>,
-    /// Shared with every base that was compressed with this dictionary.
+    /// Shared with every value that was compressed with this dictionary.
     decoder: Arc<DDict<'static>>,
 }
 
@@ -47,8 +47,9 @@ impl Dictionary {
     }
 }
 
-/// A complete value, stored outside its record, that deltas can refer to. A base lives as long as
-/// any row refers to it, even after its own row is compacted.
+/// A whole value that is stored apart from the other fields of its `KeyValue`. Later versions of
+/// the key can be encoded as deltas against it. It lives as long as any version refers to it, even
+/// after the version that wrote it is compacted.
 pub(super) enum Base {
     Compressed {
         frame: Box<[u8]>,
@@ -90,12 +91,12 @@ impl Base {
         self.source().is_some()
     }
 
-    /// Returns whether the value is permanently file-backed, because it is incompressible.
+    /// Returns whether the value is read from a file for good, because it is incompressible.
     pub(super) fn is_offloaded(&self) -> bool {
         self.source().is_some_and(|source| source.is_offloaded)
     }
 
-    /// Returns whether the value is file-backed only until the compressor processes it.
+    /// Returns whether the value is read from a file only until the compressor processes it.
     pub(super) fn awaits_compression(&self) -> bool {
         self.source().is_some_and(|source| !source.is_offloaded)
     }
@@ -116,8 +117,8 @@ impl Base {
     /// Decompresses the value, for encoding or decoding deltas against it.
     pub(super) fn decompressed(&self) -> DecompressedBase {
         let mut content = Vec::with_capacity(1 + self.value_len());
-        // A leading zero stops zstd from parsing a value that starts with its dictionary magic
-        // number.
+        // The result is used as a zstd dictionary. The leading zero makes zstd treat it as raw
+        // content even if the value starts with the magic number of a trained dictionary.
         content.push(0);
         self.append_to(&mut content);
         DecompressedBase(content)
@@ -149,7 +150,7 @@ fn decompress(
     result.expect("cannot decompress a stored value");
 }
 
-/// Compresses values into bases and deltas, reusing one zstd context.
+/// Compresses values, either whole or as deltas against an earlier value, reusing one zstd context.
 #[derive(Default)]
 pub(super) struct ZstdEncoder {
     context: CCtx<'static>,

@@ -1,18 +1,18 @@
 //! Incremental mark-and-sweep compaction of the MVCC history.
 //!
-//! The compact revision advances immediately, and rows are removed later in small steps. As in
-//! etcd, each key keeps its newest row at or below the compact revision, unless that row is a
-//! tombstone below it.
+//! The compact revision advances immediately, and rows (versions of keys) are removed later in
+//! small steps. As in etcd, each key keeps its newest row at or below the compact revision, unless
+//! that row is a tombstone below the compact revision.
 //!
-//! ```text
-//! Mark    by key: mark the newest row <= compact revision, and unlink the older rows
-//! Sweep   by history segment: Hash -> Move marked rows out of sparse chunks -> Remove the rest
-//! ```
+//! The mark phase visits every key, marks the row to keep, and unlinks the older rows.
 //!
-//! The sweep also computes etcd's compaction hash, over the rows as they were before removal.
+//! The sweep phase visits the history one segment at a time. It first adds the segment's rows to
+//! etcd's compaction hash. It then moves marked rows out of mostly dead arena chunks, so that those
+//! chunks can be freed, and finally removes the unmarked rows.
 //!
 //! Only the store's writer runs compaction steps, so data read under the read lock is still valid
-//! under the write lock. A reader can add a pin between any two steps, which pauses the compaction.
+//! under the write lock. Between any two steps, a reader can pin an older revision, which pauses
+//! the compaction.
 
 use bytes::Bytes;
 
@@ -25,12 +25,13 @@ use crate::error::RequestError;
 use crate::museum::failpoint;
 use crate::types::Revision;
 
-/// The maximum number of rows moved per lock acquisition.
+/// The maximum number of surviving rows that are checked and moved to another arena chunk per lock
+/// acquisition.
 const MOVE_ROWS: usize = if cfg!(test) { 3 } else { 64 };
 /// The number of recent compaction hashes to keep.
 const HASHES_MAX: usize = 10;
 
-/// The progress of one compaction whose rows are being removed.
+/// The progress of one compaction whose rows (old versions of keys) are being removed.
 #[derive(Debug)]
 pub(super) struct CompactionJob {
     revision: i64,
@@ -64,7 +65,8 @@ struct KeptRows {
 #[derive(Debug)]
 struct Sweep {
     segment: usize,
-    /// The earlier history segment into which the surviving rows are merged, if they fit.
+    /// The index of an earlier history segment. The surviving rows of `segment` are merged into it
+    /// if they fit.
     target: usize,
     stage: Stage,
     kept: KeptRows,
@@ -82,7 +84,7 @@ enum Stage {
 
 /// The result of one compaction step.
 enum Progress {
-    /// A reader has pinned the rows, so the step did nothing.
+    /// The step did nothing, because a reader still needs a revision below the compact revision.
     Pinned,
     /// The step processed this number of rows or keys.
     Rows(usize),
@@ -114,8 +116,8 @@ impl Store {
         !self.jobs.is_empty()
     }
 
-    /// Returns whether a reader's pin blocked the last [`Self::compact_step`], in which case an
-    /// immediate retry is pointless.
+    /// Returns whether the last [`Self::compact_step`] made no progress because a reader still
+    /// needs the compacted revisions. An immediate retry is then pointless.
     pub fn is_compaction_blocked(&self) -> bool {
         self.is_compaction_blocked
     }
@@ -236,8 +238,9 @@ impl CompactionJob {
     }
 }
 
-/// Runs the mark phase on the next index leaf. Returns the number of keys visited, or 0 if no keys
-/// are left.
+/// Marks the row that survives the compaction for each key in the index leaf after the key
+/// `resume`, and unlinks the older rows. Returns the number of keys visited, or 0 if no keys are
+/// left.
 fn mark_leaf(
     state: &mut State,
     compacted: i64,
@@ -324,24 +327,26 @@ impl Sweep {
         }
     }
 
-    /// Adds the current segment to the compaction hash. As in etcd, rows at or below the `previous`
-    /// compact revision are hashed only if they are kept, or if no row at all is kept.
+    /// Adds the rows of the current history segment to the compaction hash. As in etcd, a row at or
+    /// below the `previous` compact revision is hashed only if it survives this compaction, or if
+    /// no row survives at all.
     fn hash(&mut self, state: &State, compacted: i64, previous: i64) {
         for row in state.history.segment(self.segment) {
             let main = state.arena.main(*row);
             if main > compacted {
                 break;
             }
-            let counts = main > previous || !self.kept.any || state.arena.is_kept(*row);
-            if counts && !(main == previous && row.is_tombstone()) {
+            let is_included = main > previous || !self.kept.any || state.arena.is_kept(*row);
+            if is_included && !(main == previous && row.is_tombstone()) {
                 self.hasher.add(&state.arena, *row);
             }
         }
     }
 }
 
-/// Moves a kept row out of a sparse chunk so that the chunk can be freed, and updates all
-/// references to the row. Does nothing for other rows.
+/// If a row survives the compaction but most of its arena chunk does not, moves the row so that the
+/// chunk can be freed, and updates all references to the row. The row is given as an offset
+/// (`number`) in a history `segment`.
 fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
     let (arena, index) = (&mut state.arena, &mut state.index);
     let old = state.history.segment(segment)[number];
@@ -368,8 +373,8 @@ fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
     arena.remove(old);
 }
 
-/// Removes a segment's compacted rows from the arena, and returns the surviving rows. The caller
-/// updates the history.
+/// Frees the compacted rows of one history segment, and returns the rows that survive. The caller
+/// replaces the segment's contents with them.
 fn sweep_segment(state: &mut State, compacted: i64, segment: usize) -> Vec<Location> {
     let rows = state.history.segment(segment).to_vec();
     let mut retained = Vec::with_capacity(rows.len());

@@ -73,8 +73,9 @@ fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
     }
 }
 
-/// Validates the revision of a range request inside a transaction. A negative revision can fail as
-/// compacted here, whereas a standalone range treats it as the current revision.
+/// Validates the revision of a range request inside a transaction. A negative revision fails with
+/// `Compacted` if it is below the compact revision (initially -1), whereas a standalone range
+/// treats every negative revision as the current one.
 pub(super) fn check_range(
     shared: &Shared,
     current: i64,

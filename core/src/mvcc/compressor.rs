@@ -1,17 +1,16 @@
-//! Background compression of large values, one arena chunk at a time.
+//! Background compression of large values, one arena chunk (a buffer of stored key versions) at a
+//! time.
 //!
 //! A driver may call [`Compressor::step`] at any time and on any thread, and may run several
 //! compressors at once. Their progress affects only memory use, never the result of a read. If they
-//! fall too far behind, the writer compresses too, as backpressure ([`catch_up`]).
+//! fall too far behind, the store's writer compresses too, as backpressure ([`catch_up`]).
 //!
-//! The newest chunks stay uncompressed, because watches and updates are about to read them.
-//! File-backed values are compressed first, so that later versions can be deltas against them.
-//! Incompressible values are queued for [`super::offload`].
+//! A step takes the oldest full chunk under the store's lock, and compresses and verifies its
+//! values without the lock. It then locks again and swaps in the result, if the chunk is unchanged.
 //!
-//! ```text
-//! take the oldest full chunk │ compress and verify │ swap it in, if the chunk is unchanged
-//!       under the lock       │  without the lock   │            under the lock
-//! ```
+//! The newest chunks stay uncompressed, because watches and updates are about to read them. Values
+//! that are still read from a checkpoint or WAL file are compressed first, so that later versions
+//! can be deltas against them. Incompressible values are queued for [`super::offload`].
 
 use std::sync::Arc;
 
@@ -23,8 +22,9 @@ use super::state::Shared;
 use super::stored_record::{self, RecordCompressor};
 use super::training::Trainer;
 
-/// The maximum size of the rows that await compression; beyond it, the writer compresses too. This
-/// bounds the extra memory of a write burst. Most stores are smaller, so their writes never wait.
+/// The maximum number of bytes that may await compression. Beyond it, the thread that writes to the
+/// store compresses too, which bounds the extra memory of a write burst. Most stores are smaller
+/// than this limit, so their writes never wait.
 pub const COMPRESSION_BACKLOG_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 512 << 20 };
 
 /// The minimum size of a value that is worth compressing.
@@ -36,20 +36,20 @@ const RELEASE_BYTES: usize = if cfg!(test) { 4 << 10 } else { 16 << 20 };
 /// Settings that select which rows to compress.
 #[derive(Clone, Copy, Debug)]
 struct Policy {
-    /// The number of most recent full chunks that stay uncompressed.
+    /// The number of most recently filled arena chunks that stay uncompressed.
     newest_chunks: usize,
     /// The minimum size of a value to compress.
     value_bytes_min: usize,
     /// Whether to keep a value uncompressed if compression saves too little.
     require_savings: bool,
-    /// The bytes of large values to see before training the first dictionary. The interval then
-    /// grows exponentially.
+    /// The number of bytes of large values after which the first zstd dictionary is trained. The
+    /// interval between trainings then grows exponentially.
     training_bytes: usize,
     /// Whether to treat about half of all records as incompressible, for tests.
     skips_half: bool,
 }
 
-/// The production policy, which compresses only values for which it pays off.
+/// The production policy, which compresses a value only if that saves enough memory.
 const DEFAULT_POLICY: Policy = Policy {
     newest_chunks: if cfg!(test) { 1 } else { 16 },
     value_bytes_min: VALUE_BYTES_MIN,
@@ -71,7 +71,8 @@ const EAGER_POLICY: Policy = Policy {
 pub struct Compressor {
     shared: Arc<Shared>,
     worker: Worker,
-    /// The store's epoch at the last step. When a snapshot changes the epoch, training restarts.
+    /// The number of snapshots that the store had installed at the last step. When it changes,
+    /// dictionary training starts over.
     epoch: u64,
 }
 
@@ -91,8 +92,8 @@ impl Compressor {
         Self { worker, ..self }
     }
 
-    /// Like [`Self::eager`], but treats about half of the rows as incompressible, so that tests
-    /// exercise offloading with any data.
+    /// Like [`Self::eager`], but treats about half of the values as incompressible. Tests use it to
+    /// exercise, with any data, the code that reads such values from files.
     pub fn eager_skipping_half(self) -> Self {
         let skips_half = true;
         let worker = Worker::new(Policy {
@@ -102,8 +103,8 @@ impl Compressor {
         Self { worker, ..self }
     }
 
-    /// Compresses the next chunk, and returns whether there may be more work. Usually takes under 1
-    /// ms, or about 100 ms when it trains a dictionary.
+    /// Compresses the values in the next chunk of the store's memory, and returns whether there may
+    /// be more work. Usually takes under 1 ms, or about 100 ms when it trains a dictionary.
     pub fn step(&mut self) -> bool {
         let (next, epoch) = {
             let mut state = self.shared.write_background();
@@ -134,8 +135,9 @@ pub(super) fn is_behind(arena: &Arena) -> bool {
     arena.backlog_bytes() > COMPRESSION_BACKLOG_BYTES_MAX
 }
 
-/// Compresses chunks on the writer's thread until the backlog is within its limit, which is about
-/// as much as the writer just added. Trains no dictionary, because that would stall all writes.
+/// Compresses chunks on the thread that writes to the store, until the backlog is within its limit.
+/// The work is proportional to what that thread just wrote. Trains no dictionary, because that
+/// would stall all writes.
 pub(super) fn catch_up(shared: &Shared) {
     let mut worker = Worker {
         trainer: None,
@@ -176,8 +178,8 @@ impl Worker {
     }
 
     fn next(&self, arena: &mut Arena) -> NextChunk {
-        // A large in-memory backlog takes priority over file-backed values, because it would soon
-        // slow down the writer.
+        // Normally the values that are still read from files come first. A large backlog of
+        // in-memory values takes priority, because at the limit it would slow down writes.
         if arena.backlog_bytes() > COMPRESSION_BACKLOG_BYTES_MAX / 2
             && let next @ (NextChunk::Chunk(_) | NextChunk::Skipped) = self.next_in_memory(arena)
         {
@@ -201,7 +203,8 @@ impl Worker {
         trainer.train(current, self.policy.require_savings)
     }
 
-    /// Compresses the records of a chunk. Returns `None` if the result is too large for one chunk.
+    /// Compresses the values in an arena chunk. Returns `None` if the result is too large for one
+    /// chunk.
     fn compress_chunk(&mut self, chunk: &FrozenChunk) -> Option<RewriteOutcome> {
         let mut rewritten = RewrittenChunk::default();
         let (mut has_changed, mut incompressible_bytes) = (false, 0);
@@ -242,7 +245,8 @@ impl Worker {
         })
     }
 
-    /// Returns the complete record, reading its value from the backing file.
+    /// Returns the complete encoded `KeyValue`, combining the fields in `record` with the value in
+    /// `file_backed`.
     fn read_file_backed(&mut self, record: &[u8], file_backed: &Base) -> Vec<u8> {
         let mut encoded = Vec::new();
         stored_record::append(record, file_backed, &mut encoded);
@@ -256,7 +260,9 @@ impl Worker {
         encoded
     }
 
-    /// Appends `record` to `out`, compressed if possible. Returns its base if it was compressed.
+    /// Appends the encoded `KeyValue` in `record` to `out`, with its value compressed if possible.
+    /// In that case, returns the [`Base`] needed to decompress it: a new one, or `previous` if the
+    /// value is stored as a delta.
     fn compress_record(
         &mut self,
         record: &[u8],

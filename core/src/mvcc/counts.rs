@@ -12,9 +12,9 @@ pub struct Counts {
     pub put_bytes: u64,
     /// The number of range deletes, including those that matched no key.
     pub deletes: u64,
-    /// The number of transactions with more than one range, put or delete.
+    /// The number of transactions with more than one operation (range, put or delete).
     pub txns: u64,
-    /// The number of rows removed by compaction.
+    /// The number of key versions and tombstones removed by compaction.
     pub rows_compacted: u64,
 }
 

@@ -32,13 +32,14 @@ impl Hasher {
         Self(crc32c::crc32c(b"key"))
     }
 
-    /// Adds a row from the arena to the hash.
+    /// Adds a stored row (one version of a key) to the hash.
     pub(super) fn add(&mut self, arena: &Arena, row: Location) {
         let append = |crc| arena.append_checksum(crc, row);
         self.add_record(arena.revision(row), row.is_tombstone(), append);
     }
 
-    /// Adds a row to the hash. `append` must extend the given CRC with the row's record.
+    /// Adds a row to the hash: first its bbolt key, then its encoded `KeyValue`, with which
+    /// `append` must extend the given CRC.
     fn add_record(
         &mut self,
         (main, sub): (i64, i64),
@@ -60,12 +61,12 @@ impl Hasher {
     }
 }
 
-/// A bitmap of the rows at or below the compact revision that are visible at some revision. Valid
-/// only while the store is pinned, because compaction moves rows.
+/// A bitmap, by arena location, of the rows at or below the compact revision that a read at a given
+/// revision sees. Valid only while a [`Pin`] blocks compaction, because compaction moves rows.
 #[derive(Debug, Default)]
 struct VisibleRows {
     chunks: Vec<Vec<u64>>,
-    /// Whether any key exists at the revision, including keys above the compact revision.
+    /// Whether any key exists at that revision, including keys written after the compact revision.
     any: bool,
 }
 
@@ -130,8 +131,8 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
     if compacted >= 0 {
         visible = find_visible_rows(view, pin, revision, compacted)?;
         if !visible.any {
-            // With no live keys, etcd hashes all of its rows, which are those that survive the
-            // compaction.
+            // If no key exists at `revision`, etcd hashes every row that it still stores. At or
+            // below the compact revision, those are the rows that survive the compaction.
             visible = find_visible_rows(view, pin, compacted, compacted)?;
         }
     }
@@ -167,7 +168,8 @@ fn find_visible_rows(view: &View, pin: &Pin, revision: i64, compacted: i64) -> O
         if !pin.matches_epoch(state) {
             return None;
         }
-        // Start at the empty key, to include the placeholder row that a revision bump writes.
+        // Start at the empty key, to include the placeholder row that
+        // `snapshot restore --bump-revision` writes.
         resume = state.walk(KeyRange::new(&[], &[0]), resume.as_ref(), revision, |row| {
             visible.any = true;
             if state.arena.main(row) <= compacted {

@@ -1,11 +1,9 @@
-//! The revision index: all rows of the store in revision order, as a segmented array.
+//! The revision index: all rows (versions of keys) in revision order, as a segmented array.
 //!
 //! Each segment is a short array of row locations, so appending never reallocates more than one
-//! segment, and compaction can work one segment at a time. Only revisions are read, never records.
-//!
-//! ```text
-//! segments   [(2,0)..] [(900,3)..] [..]     sorted by first revision; may be empty during a sweep
-//! ```
+//! segment, and compaction can work one segment at a time. Segments are sorted by their first
+//! revision, and can be empty while a compaction is running. Searches read only the rows'
+//! revisions, never their keys or values.
 
 use super::arena::{Arena, Location};
 
@@ -38,8 +36,8 @@ impl History {
     pub(super) fn push(&mut self, revision: (i64, i64), location: Location) {
         match self.segments.last_mut() {
             Some(last) if last.rows.is_empty() => {
-                // Compaction may have merged this segment's rows into an earlier one, so reset its
-                // bound.
+                // Compaction emptied this segment, possibly by merging its rows into an earlier
+                // one, so its `first` revision is outdated.
                 last.first = revision;
                 last.rows.push(location);
             }
@@ -61,7 +59,8 @@ impl History {
             .segments
             .partition_point(|segment| segment.first <= from)
             .saturating_sub(1);
-        // Compaction may have merged this segment's rows into an earlier segment.
+        // An empty segment's rows may have been merged into an earlier segment by compaction, so
+        // search that one instead.
         while segment > 0 && self.segments[segment].rows.is_empty() {
             segment -= 1;
         }

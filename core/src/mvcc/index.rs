@@ -1,14 +1,11 @@
-//! The key index: a two-level B+ tree that maps each key to the location of its newest row.
+//! The key index: a two-level B+ tree that maps each key to the location of its newest row
+//! (version).
 //!
-//! Both levels are searched with [`AbbreviatedKeys`], so records are read only to break ties. Each
-//! leaf has a count of its live keys, so counting a range scans only the two boundary leaves. Older
-//! rows of a key are not indexed; they form a linked list from the newest row.
-//!
-//! ```text
-//! separators         "/pods/b.."   "/pods/k.."         lower bound of each leaf but the first
-//! live        403    512           377
-//! leaves      [Location ..] ..
-//! ```
+//! The root holds the lower bound of each leaf but the first, and each leaf holds row locations
+//! sorted by key. Both levels are searched with [`AbbreviatedKeys`], so full keys are read only to
+//! break ties. The root also has each leaf's number of live keys, so counting a range scans only
+//! the two boundary leaves. Older rows of a key are not indexed; they form a linked list from the
+//! newest row.
 
 use std::hint::black_box;
 
@@ -19,7 +16,8 @@ use super::arena::{Arena, Location};
 const LEAF_KEYS_MAX: usize = if cfg!(test) { 8 } else { 512 };
 const LEAF_GROWTH: usize = 32;
 
-/// The number of keys prefetched together: about as many as a CPU's outstanding memory loads.
+/// The number of keys that are prefetched together. A CPU can have about this many memory loads
+/// outstanding.
 pub(crate) const PREFETCHED_KEYS: usize = 16;
 
 #[derive(Debug, Default)]
@@ -30,8 +28,8 @@ struct Leaf {
     main_max: i64,
 }
 
-/// A row with an abbreviated key, so that sorting rarely has to read its record, which would be a
-/// cache miss.
+/// A row's location together with 16 bytes of its key, so that sorting rarely has to read the full
+/// key, which would be a cache miss.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SortableRow {
     /// The 16 key bytes after the prefix common to all keys, big-endian and padded with zeros.
@@ -363,8 +361,8 @@ impl Index {
         let IndexPosition { leaf, row } = position;
         let at_end = leaf + 1 == self.leaves.len() && row == LEAF_KEYS_MAX;
         if at_end {
-            // When appending, start an empty leaf, so that sequential inserts leave full leaves
-            // behind.
+            // The key sorts after all others, so start an empty leaf instead of splitting in the
+            // middle. Sequential inserts then leave full leaves behind.
             self.leaves[leaf].shrink();
             self.insert_separator(leaf + 1, key);
             self.leaves.push(Leaf::default());
@@ -407,16 +405,18 @@ impl Leaf {
         }
     }
 
-    /// Builds a leaf for bulk loading. Where possible, derives the abbreviated keys from those in
-    /// `part` instead of reading every record.
+    /// Builds a leaf for bulk loading. Where possible, derives the leaf's 8-byte abbreviated keys
+    /// from the 16-byte ones in `part`, instead of reading every full key.
     fn from_sorted(arena: &Arena, part: &[SortableRow], prefix_len: usize) -> Self {
         let rows: Vec<_> = part.iter().map(|sortable| sortable.row).collect();
         let [first, .., last] = &rows[..] else {
             return Self::build(arena, rows);
         };
         let prefix = abbreviated_keys::common_prefix(arena.key(*first), arena.key(*last));
-        // The 16-byte abbreviations suffice only if the leaf's prefix is at most 8 bytes longer
-        // than the global prefix. It is shorter if the leaf contains the empty key.
+        // The leaf needs the 8 bytes after its own prefix, and `part` has the 16 bytes after the
+        // global prefix. These suffice only if the leaf's prefix is 0 to 8 bytes longer than the
+        // global one. The leaf's prefix can be shorter, because the global prefix ignores the empty
+        // key.
         let skipped = prefix.len().checked_sub(prefix_len).filter(|len| *len <= 8);
         let Some(skipped) = skipped else {
             return Self::build(arena, rows);

@@ -1,15 +1,12 @@
 //! Incremental encoding of range responses.
 //!
-//! A [`Listing`] holds reference-counted records in their stored, possibly compressed, form. Even a
-//! large response therefore needs little memory, and the sender decompresses rows only as fast as
-//! the client accepts them:
+//! A [`Listing`] holds reference-counted `KeyValue`s in their stored, possibly compressed, form.
+//! Even a large response therefore needs little memory, and the sender decompresses values only as
+//! fast as the client accepts them.
 //!
-//! ```text
-//!   RangeResponse:   header │ 12 length record  12 length record  ..  │ more, count
-//!                    caller │ Listing::write, piece by piece          │ caller
-//! ```
-//!
-//! Records are already encoded `KeyValue` messages, so they are copied without re-encoding.
+//! To send a `RangeResponse`, the caller encodes `header`, calls [`Listing::write`] repeatedly for
+//! the `kvs` field, and finally encodes `more` and `count`. The store keeps `KeyValue`s in protobuf
+//! encoding, so they are copied without re-encoding.
 
 use std::vec::IntoIter;
 
@@ -31,7 +28,8 @@ pub(super) enum Projection {
     Record,
     /// All fields except the value.
     WithoutValue,
-    /// All fields except the value and the lease, as in etcd's index-only `keys_only` reads.
+    /// All fields except the value and the lease. etcd omits the lease from a `keys_only` range
+    /// that it serves from its index alone.
     KeyOnly,
 }
 

@@ -5,22 +5,20 @@
 //! reader-writer lock that is held for one transaction or a few hundred keys. A reader fixes its
 //! revision when it starts and ignores newer rows, so transactions become visible atomically.
 //!
-//! ```text
-//!   index    key -> newest row               history   every row by revision
-//!     |                                         |
-//!     v                                         v
-//!   arena    row -> previous row of the key, main, sub, encoded KeyValue
-//! ```
-//!
 //! A *row* is one version of one key. Its *record* is the `mvccpb.KeyValue` that etcd would store,
-//! encoded once and reused for range responses, watch events, checkpoints and `HashKV`.
+//! encoded once and reused for range responses, watch events, checkpoints and `HashKV`. Three
+//! structures hold the rows:
 //!
-//! Large values can be stored *out of line*, either compressed or file-backed. A background
-//! [`Compressor`] compresses them, and readers decompress them outside the lock. After a restart,
-//! they are read from the checkpoint or WAL until they are compressed. Incompressible values stay
-//! file-backed (see `offload`).
+//! - The *arena* stores each row's record, its revision and a link to the key's previous row.
+//! - The *index* maps each key to its newest row.
+//! - The *history* lists all rows in revision order.
 //!
-//! Unit tests use tiny chunks, leaves, segments and batches, so that they cross every boundary.
+//! Large values can be stored *out of line*, that is, apart from their record: either compressed,
+//! or *file-backed* in a memory-mapped checkpoint or WAL segment. A background [`Compressor`]
+//! compresses them, and readers decompress them outside the lock. After a restart, large values are
+//! file-backed until they are compressed. Incompressible values stay file-backed (see `offload`).
+//!
+//! Unit tests shrink the size constants of all these structures, so that they cross every boundary.
 
 mod abbreviated_keys;
 mod arena;

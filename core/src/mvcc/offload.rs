@@ -1,9 +1,10 @@
 //! Value offloading: replaces large incompressible values in memory with references to the same
 //! bytes in a checkpoint or WAL segment.
 //!
-//! The store performs no file I/O. A [`ValueLocator`] proposes file contents for each value, and
-//! the store compares the bytes before it uses them, so a wrong location costs memory but never
-//! corrupts a read. The lock is held only to take a chunk and to swap in its replacement.
+//! The store performs no file I/O. A [`ValueLocator`] finds the likely place of each value in a
+//! mapped file, and the store compares the bytes before it uses them. A wrong location therefore
+//! leaves the value in memory, but never corrupts a read. The store's lock is held only to take an
+//! arena chunk and to swap in its replacement.
 
 use std::sync::Arc;
 
@@ -26,14 +27,16 @@ pub(crate) trait ValueLocator {
     /// Returns whether values that are backed by `source` should move to a newer file.
     fn is_outdated(&self, source: &Arc<BackingFile>) -> bool;
 
-    /// Looks up the record with this (main, sub) revision in the checkpoint.
+    /// Looks up the encoded `KeyValue` with this (main, sub) revision in the checkpoint.
     fn find_record(&self, revision: (i64, i64)) -> Option<(Bytes, &Arc<BackingFile>)>;
 
-    /// Searches the selected WAL entries for `value`. The caller must verify the returned bytes.
+    /// Searches the WAL entries chosen by [`Self::select_entries`] for `value`. The caller must
+    /// verify the returned bytes.
     fn find_value(&mut self, value: &[u8]) -> Option<(Bytes, &Arc<BackingFile>)>;
 }
 
-/// A handle for offloading a store's values to files; see [`super::View::offload_handle`].
+/// A handle for replacing a store's large incompressible values with references to their copies in
+/// a checkpoint or WAL segment; see [`super::View::offload_handle`].
 #[derive(Debug)]
 pub(crate) struct OffloadHandle {
     pub(super) shared: Arc<Shared>,
@@ -47,18 +50,20 @@ impl OffloadHandle {
         self.shared.read().arena.offload_queue_bytes()
     }
 
-    /// Offloads the oldest queued chunk, unless it has rows from Raft entries after `until`.
-    /// Returns whether it processed a chunk.
+    /// Takes the oldest arena chunk from the offload queue and replaces its large values with
+    /// references to files, unless Raft entries after `until` wrote to the chunk. Returns whether
+    /// it processed a chunk.
     pub(crate) fn offload_next(&self, until: Index, locator: &mut impl ValueLocator) -> bool {
         let next = self.shared.write_background().arena.next_to_offload(until);
         next.inspect(|chunk| self.offload_chunk(chunk, locator))
             .is_some()
     }
 
-    /// Runs one step of a scan over the incompressible chunks with rows up to entry `until`.
-    /// Offloads values that are still in memory, and moves those in outdated files.
+    /// Runs one step of a scan over the arena chunks with incompressible values from Raft entries
+    /// up to `until`. Values that are still in memory are replaced with references to files, and
+    /// references to outdated files are redirected to the current checkpoint.
     ///
-    /// Start with `from` 0. Returns the next value for `from`, or `None` at the end.
+    /// Start with `from` set to 0. Returns the next value for `from`, or `None` at the end.
     pub(crate) fn rescan_step(
         &self,
         from: usize,
@@ -87,7 +92,8 @@ impl OffloadHandle {
         }
     }
 
-    /// Rebuilds a chunk's records with file-backed values. Returns `None` if no record changed.
+    /// Rebuilds an arena chunk so that its large values refer to current files. Returns `None` if
+    /// nothing changed.
     fn rewrite_chunk(
         &self,
         chunk: &IncompressibleChunk,
@@ -119,8 +125,8 @@ impl OffloadHandle {
         has_changed.then(|| rewritten.shrunk())
     }
 
-    /// Returns a file-backed copy of an in-memory record, if its value is large and found in a
-    /// file.
+    /// Returns a copy of the encoded `KeyValue` in `plain` whose value refers to a file, or `None`
+    /// if the value is small or is not found in any file.
     fn offload_record(
         &self,
         plain: &[u8],
@@ -134,7 +140,8 @@ impl OffloadHandle {
         if value.len() < self.value_bytes_min {
             return None;
         }
-        // Prefer the checkpoint, because the WAL segments that it covers are deleted sooner.
+        // Prefer the checkpoint to the WAL, because a WAL segment whose entries are in the
+        // checkpoint is deleted sooner than the checkpoint.
         if let Some((found, source)) = locator.find_record(revision).filter(|it| it.0 == plain) {
             return StoredRecord::file_backed(&found, source);
         }
@@ -143,8 +150,8 @@ impl OffloadHandle {
     }
 }
 
-/// Returns a copy of an offloaded record that refers to the current checkpoint, or `None` if the
-/// record need not or cannot move.
+/// Returns a copy of a stored `KeyValue` whose value refers to the current checkpoint instead of an
+/// outdated file. Returns `None` if the value need not or cannot move.
 fn relocate_record(
     current: &[u8],
     base: &Base,
@@ -158,8 +165,9 @@ fn relocate_record(
         return None;
     }
     let (found, source) = locator.find_record(revision)?;
-    // Besides the value, compare the other fields and the checksum from when the record was
-    // written.
+    // The checkpoint's copy must match in full. The first check compares the value. The last one
+    // compares the other fields and the checksum that was computed when the value was first moved
+    // to a file.
     let is_same = record::parse(&found).is_some_and(|fields| found[fields.value] == *value);
     let stored = is_same.then(|| StoredRecord::file_backed(&found, source))??;
     (stored.bytes == current).then_some(stored)

@@ -45,7 +45,8 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Appends the records of the next batch to `records`, up to a total of `max`.
+    /// Appends the stored `KeyValue`s of the next batch of keys to `records`, until it has at most
+    /// `max` elements.
     pub(super) fn collect(
         &mut self,
         state: &State,
@@ -88,8 +89,8 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Fails if rows at the scan's revision may have been removed. The pin blocks compaction, so
-    /// this happens only if a snapshot replaced the store.
+    /// Fails if compaction may have removed rows at the scan's revision. An unfinished scan blocks
+    /// compaction, so this happens only if a snapshot replaced the store.
     fn check(&self, state: &State) -> Result<(), RequestError> {
         if self.revision < state.floor {
             return Err(RequestError::Compacted);
@@ -97,8 +98,8 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Pins the revision if more batches follow, so that compaction cannot remove their rows. Must
-    /// be called under the lock.
+    /// If more batches follow, registers the scan's revision with the store so that compaction
+    /// cannot remove their rows. The caller must hold the store's lock.
     fn pin_if_unfinished(&mut self) {
         self.started = true;
         if self.resume.is_some() && !self.pinned {
@@ -123,7 +124,8 @@ pub(super) enum TotalCount {
     Optional,
 }
 
-/// Executes a range request. `current` overrides the store's current revision, for transactions.
+/// Executes a range request. A transaction passes its own revision as `current`, to be used instead
+/// of the store's current revision.
 pub(super) fn range(
     shared: &Shared,
     current: Option<i64>,
@@ -206,8 +208,9 @@ pub fn is_in_order(request: &pb::RangeRequest) -> bool {
 
 /// Returns whether the request asks for ascending key order, which needs no sorting.
 ///
-/// With any other sort target, order `NONE` means ascending. etcd applies the limit before it sorts
-/// such a response, and so can miss the first keys; Quorate sorts first.
+/// With a sort target other than the key, order `NONE` means ascending by that target, so sorting
+/// is needed. etcd applies the limit before it sorts such a response, and so can omit keys that
+/// should come first. Quorate sorts before it applies the limit.
 pub(crate) fn is_default_order(request: &pb::RangeRequest) -> bool {
     request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend
 }

@@ -1,13 +1,11 @@
-//! Canonical encoding and zero-copy parsing of records (`mvccpb.KeyValue` messages).
+//! Canonical encoding and zero-copy parsing of *records*, which are encoded `mvccpb.KeyValue`
+//! messages.
 //!
 //! `HashKV` covers the encoded bytes, so a record is never re-encoded. [`decode`] returns the key
 //! and value as slices of the record.
 //!
-//! ```text
-//! 0a key  10 create_revision  18 mod_revision  20 version  2a value  30 lease
-//! ```
-//!
-//! As usual in protobuf, fields that are zero or empty are omitted.
+//! The fields are encoded in this order: `key`, `create_revision`, `mod_revision`, `version`,
+//! `value`, `lease`. As usual in protobuf, fields that are zero or empty are omitted.
 
 use std::ops::Range;
 
@@ -51,7 +49,7 @@ pub(super) fn encode_head(out: &mut Vec<u8>, key: &[u8], metadata: &Fields, valu
     }
 }
 
-/// Appends the part of a record after the value, which is the lease.
+/// Appends the only field that follows the value: the lease ID.
 pub(super) fn encode_tail(out: &mut Vec<u8>, metadata: &Fields) {
     put_number(out, TAG_LEASE, metadata.lease);
 }
@@ -66,8 +64,8 @@ pub(super) fn len_max(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + 2 * 11 + 4 * 11
 }
 
-/// Returns the key of a record. The key is empty in the placeholder row that a revision bump
-/// writes.
+/// Returns the key of an encoded `KeyValue`. The key is empty in the placeholder row that
+/// `snapshot restore --bump-revision` writes.
 pub(super) fn key(encoded: &[u8]) -> &[u8] {
     if encoded.first() != Some(&TAG_KEY) {
         return &[];
@@ -111,8 +109,9 @@ pub(super) fn parse_tail(tail: &[u8], fields: &mut Fields) -> Option<()> {
     Some(())
 }
 
-/// Parses the field at offset `at` into `fields`. For the value field, consumes and returns only
-/// its length. The outer `None` means malformed input.
+/// Parses the field at offset `at` into `fields`, and advances `at`. Returns `None` for malformed
+/// input, and `Some(None)` for any field but the value. For the value, returns `Some(Some(length))`
+/// and leaves `at` at the value's first byte.
 fn parse_field(encoded: &[u8], at: &mut usize, fields: &mut Fields) -> Option<Option<usize>> {
     let first = *at == 0;
     let tag = encoded[*at];

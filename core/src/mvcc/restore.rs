@@ -1,7 +1,7 @@
-//! Bulk-loads a store from the rows of a checkpoint.
+//! Bulk-loads a store from the rows of a checkpoint's `key` bucket.
 //!
 //! Rows are appended in revision order and then sorted once by key to build the index. Large values
-//! stay file-backed until they are compressed.
+//! are not copied: they are read from the checkpoint file until they are compressed.
 
 use std::sync::Arc;
 
@@ -113,8 +113,9 @@ impl Store {
         state.scheduled = number(scheduled);
         state.compacted = number(finished).unwrap_or(-1);
         state.floor = state.compacted;
-        // Compaction may have removed the newest row if it was a tombstone, so the compact
-        // revisions are also lower bounds on the current revision.
+        // The current revision is normally that of the newest row. Compaction may have removed that
+        // row if it was a tombstone, so the current revision is also at least the scheduled and the
+        // finished compact revision.
         let compaction = number(finished.max(scheduled)).unwrap_or(0);
         let from_rows = last.0.max(1);
         state.revision = from_rows.max(compaction);
@@ -145,19 +146,22 @@ fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<BackingFile>>) -> Lo
     })
 }
 
-/// Collects rows for sorting by key. Each key is abbreviated while its record is in the CPU cache.
+/// Collects rows for sorting by key. The 16 key bytes to sort by are extracted as each row is
+/// added, while its key is still in the CPU cache.
 #[derive(Default)]
 struct UnsortedRows {
     rows: Vec<SortableRow>,
     /// The common prefix of all keys so far, or `None` before the first key.
     prefix: Option<Vec<u8>>,
-    /// The number of leading rows that were abbreviated before `prefix` last shrank.
+    /// The number of rows at the start of `rows` that were added before `prefix` last shrank. Their
+    /// abbreviated keys start at the wrong offset and must be recomputed.
     outdated: usize,
 }
 
 impl UnsortedRows {
     fn push(&mut self, key: &[u8], main: i64, row: Location) {
-        // Ignore the empty key that a revision bump writes, which would erase the common prefix.
+        // Ignore the empty key that `snapshot restore --bump-revision` writes, which would make the
+        // common prefix empty.
         if !key.is_empty() {
             let prefix = self.prefix.get_or_insert_with(|| key.to_vec());
             if !key.starts_with(prefix) {
@@ -173,8 +177,8 @@ impl UnsortedRows {
         self.prefix.as_ref().map_or(0, Vec::len)
     }
 
-    /// Recomputes outdated abbreviations, and returns the rows and the length of their common
-    /// prefix.
+    /// Recomputes the abbreviated keys that were taken with a longer prefix. Returns the rows and
+    /// the length of the prefix that their keys share.
     fn finish(mut self, arena: &Arena) -> (Vec<SortableRow>, usize) {
         let prefix_len = self.prefix_len();
         for sortable in &mut self.rows[..self.outdated] {
@@ -205,10 +209,10 @@ fn link_versions(
 }
 
 /// Sorts rows by key with a stable MSD radix sort, so that each key's rows stay in revision order.
-/// The abbreviated keys start at byte `offset`.
+/// Each pass sorts by 16 key bytes (`abbrev`), which here start at byte `offset`.
 ///
-/// Kubernetes keys share prefixes much longer than one 16-byte abbreviation. Comparing full keys
-/// costs two cache misses per comparison, while another radix pass costs one per row.
+/// Kubernetes keys share prefixes much longer than 16 bytes. Comparing full keys costs two cache
+/// misses per comparison, while another radix pass costs one per row.
 fn sort(arena: &Arena, rows: &mut [SortableRow], offset: usize, passes_left: usize) {
     rows.sort_by_key(|sortable| sortable.abbrev);
     let key = |sortable: &SortableRow| arena.key(sortable.row);
@@ -257,8 +261,9 @@ mod tests {
 
     use super::*;
 
-    /// Generates keys from runs of about 16 bytes, the length of an abbreviated key. The runs
-    /// include zeros, which are also used as padding.
+    /// Generates keys that consist of runs of the byte 0 or 1. Most runs are about 16 bytes long,
+    /// the width of one radix sort pass. Zeros matter because short keys are padded with zeros for
+    /// sorting.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         let part = (0..2_u8, prop_oneof![Just(16), Just(1), 14..18_usize]);
         vec(part.prop_map(|(byte, len)| vec![byte; len]), 1..6).prop_map(|parts| parts.concat())

@@ -61,15 +61,16 @@ impl<'a> KeyRange<'a> {
 pub(super) struct Shared {
     state: RwLock<State>,
     /// Prevents writer starvation: the writer holds this lock while it waits for `state`, which
-    /// blocks new readers. Otherwise a long scan reacquires `state` before the writer wakes up, and
-    /// can starve it for 100 ms.
+    /// blocks new readers. Otherwise a long scan reacquires `state` between its batches before the
+    /// writer wakes up, and can starve the writer for 100 ms.
     turnstile: RwLock<()>,
     /// Whether the writer is waiting for `state`. Readers skip `turnstile` when this is false.
     is_writer_waiting: AtomicBool,
     /// The number of pins at each revision. A reader pins its revision to keep compaction from
     /// removing rows while it does not hold the lock.
     pins: RwLock<BTreeMap<i64, usize>>,
-    /// Responses in progress that the relocator has not seen yet.
+    /// Range responses that are being sent to clients, queued for the `Relocator`, which keeps them
+    /// from holding deleted files on disk.
     pub(super) streams: Registry,
     /// A copy of `State::revision` that can be read without the lock.
     revision: AtomicI64,
@@ -98,8 +99,8 @@ impl Shared {
         self.state.read().expect("no writer has panicked")
     }
 
-    /// Acquires the write lock for the store's writer. Waits only for current readers; new readers
-    /// are blocked.
+    /// Acquires the write lock with priority, for the thread that applies requests. It waits only
+    /// for current readers, because new readers are blocked.
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, State> {
         match self.state.try_write() {
             Err(TryLockError::WouldBlock) => {}
@@ -167,8 +168,9 @@ impl Shared {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CompactionHash {
     pub(super) hash: HashKv,
-    /// Whether members can compare this hash. If no live key remained, the hash depends on whether
-    /// the member has compacted yet, as in etcd.
+    /// Whether members can compare this hash. False if the compaction left no live key, because the
+    /// hash at that revision then differs between members that have and have not compacted yet, as
+    /// in etcd.
     pub(super) is_comparable: bool,
 }
 
@@ -180,8 +182,9 @@ pub(super) struct State {
     pub(super) history: History,
     /// The current revision, which is that of the last committed transaction.
     pub(super) revision: i64,
-    /// The main revision of the newest row. It is above `revision` during a transaction, and can be
-    /// below it if the newest row was compacted.
+    /// The main revision of the last row that was written. It is above `revision` during a
+    /// transaction, and can be below `revision` after a restore from a checkpoint whose newest row
+    /// was compacted.
     pub(super) newest: i64,
     /// The compact revision, below which reads fail, or -1 if the store was never compacted.
     pub(super) compacted: i64,
@@ -194,7 +197,7 @@ pub(super) struct State {
     pub(super) finished: Option<i64>,
     /// The hashes of the most recent compactions, oldest first.
     pub(super) hashes: VecDeque<CompactionHash>,
-    /// The total size of all rows in a checkpoint, in bytes.
+    /// The total size that all rows would have in a checkpoint, in bytes.
     pub(super) checkpoint_bytes: u64,
     /// The number of times that a snapshot has replaced the store's contents.
     pub(super) epoch: u64,
@@ -245,7 +248,8 @@ impl State {
         }
     }
 
-    /// Returns the record of `key` at `revision`, or `None` if the key does not exist then.
+    /// Returns the stored `KeyValue` of `key` at `revision`, or `None` if the key does not exist
+    /// then.
     pub(super) fn find(&self, key: &[u8], revision: i64) -> Option<StoredRecord> {
         let row = self.get(key, revision);
         (!row.is_tombstone()).then(|| self.arena.share(row))
@@ -293,8 +297,9 @@ impl State {
         None
     }
 
-    /// Returns the number of live keys at `revision` from the per-leaf counts, or `None` if newer
-    /// rows exist, which requires a scan.
+    /// Returns the number of live keys at `revision` from the counts that the index caches. Those
+    /// counts describe the newest rows, so this returns `None` if the store has rows above
+    /// `revision`.
     pub(super) fn count_without_scan(&self, keys: KeyRange<'_>, revision: i64) -> Option<u64> {
         if self.newest > revision {
             return None;
@@ -303,8 +308,8 @@ impl State {
         Some(self.index.count_live(from, to))
     }
 
-    /// Adds the number of live keys at `revision` to `count`, using the cached count of each leaf
-    /// that has no newer rows.
+    /// Adds the number of live keys at `revision` to `count`. An index leaf with no rows above
+    /// `revision` contributes its cached count; other leaves are scanned.
     ///
     /// Pauses after about [`SCAN_STEPS_MAX`] steps and returns the key to pass as `resume`. Returns
     /// `None` when the count is complete.
@@ -359,8 +364,8 @@ impl State {
         )
     }
 
-    /// Returns the revisions and version for a put of `key` at revision `main`, and the key's
-    /// current lease.
+    /// Returns the create revision, mod revision and version that a put of `key` at revision `main`
+    /// would store, and the key's current lease.
     pub(super) fn next_metadata(&self, key: &[u8], main: i64) -> (Fields, i64) {
         let found = self.index.find(&self.arena, key);
         let newest = found.map_or(Location::NONE, |position| self.index.row(position));
@@ -405,7 +410,7 @@ impl State {
         old_lease
     }
 
-    /// Appends a new version of `key` whose record is already encoded.
+    /// Appends a new version of `key` whose `KeyValue` is already encoded.
     pub(super) fn put_stored(&mut self, revision: (i64, i64), key: &[u8], record: StoredRecord) {
         let found = self.index.find(&self.arena, key);
         let newest = found.map_or(Location::NONE, |position| self.index.row(position));
@@ -414,7 +419,8 @@ impl State {
         self.link(found, key, revision, location);
     }
 
-    /// Appends a tombstone for the key whose newest row is `newest`, and returns that row's record.
+    /// Appends a tombstone for the key whose newest row is `newest`, and returns the deleted
+    /// `KeyValue`.
     pub(super) fn delete(&mut self, revision: (i64, i64), newest: Location) -> StoredRecord {
         let deleted = self.arena.share(newest);
         let key = deleted.key();

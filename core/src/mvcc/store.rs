@@ -30,15 +30,18 @@ pub struct Store {
     pub(super) shared: Arc<Shared>,
     /// Compactions whose rows are still to be removed, oldest first.
     pub(super) jobs: VecDeque<CompactionJob>,
-    /// Whether a reader's pin blocked the last compaction step.
+    /// Whether the last compaction step was blocked by a reader that still needs the compacted
+    /// revisions.
     pub(super) is_compaction_blocked: bool,
     /// Whether the compression backlog exceeded its limit after the last transaction.
     is_compression_behind: bool,
-    /// The mapped file that holds the values of incoming puts, set during WAL replay.
+    /// During WAL replay, the memory-mapped WAL segment that the values of incoming puts are slices
+    /// of.
     source: Option<Arc<BackingFile>>,
     /// The index of the Raft entry that is being applied.
     entry: Index,
-    /// Operation counters. [`Self::replace`] keeps them and ignores those of the other store.
+    /// Operation counters for metrics. They keep counting when a snapshot replaces the store's
+    /// contents.
     pub(super) counts: Counts,
 }
 
@@ -113,8 +116,8 @@ impl Store {
         self.entry = entry;
     }
 
-    /// Loads the index entries and records of `keys` into the CPU cache, before they are written or
-    /// compared.
+    /// Loads the memory that a lookup of `keys` reads into the CPU cache, before the keys are
+    /// written or compared.
     pub(crate) fn prefetch(&self, keys: &[Option<&[u8]>; PREFETCHED_KEYS]) {
         let state = self.shared.read();
         state.index.prefetch(&state.arena, keys);
@@ -233,8 +236,8 @@ impl<'a> WriteTxn<'a> {
         LeaseId(self.state().put(revision, key, value, lease.0))
     }
 
-    /// Like [`Self::put`], but references a large value in its backing file instead of copying it;
-    /// see [`Store::set_backing_file`].
+    /// Like [`Self::put`], but if `value` is large and lies in the file given to
+    /// [`Store::set_backing_file`], stores a reference to it instead of a copy.
     pub(crate) fn put_shared(&mut self, key: &[u8], value: &Bytes, lease: LeaseId) -> LeaseId {
         let is_large = value.len() >= compressor::VALUE_BYTES_MIN;
         let Some(source) = self.source.filter(|_| is_large) else {
@@ -275,7 +278,7 @@ impl<'a> WriteTxn<'a> {
             if resume.is_none() {
                 return count;
             }
-            self.guard = None; // Let readers run between batches. The new tombstones are above their revision.
+            self.guard = None; // Unlock between batches. Readers ignore uncommitted tombstones.
         }
     }
 
@@ -290,7 +293,8 @@ impl<'a> WriteTxn<'a> {
         self.txn_counts.put_bytes += (key.len() + value.len()) as u64;
     }
 
-    /// Writes a key with a large record, which `encode` builds while the lock is released.
+    /// Writes a key with a large value. `encode` builds the stored `KeyValue` while the write lock
+    /// is released, so that it does not block readers.
     fn put_large(
         &mut self,
         key: &[u8],

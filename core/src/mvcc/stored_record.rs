@@ -1,13 +1,15 @@
-//! The format of out-of-line records, whose large value is compressed or file-backed.
+//! The format of *out-of-line* records: encoded `KeyValue`s whose large value is stored separately,
+//! either compressed or in a memory-mapped file.
 //!
-//! The value is kept in a separate [`Base`], optionally with a delta, and the other fields stay
-//! inline. The key, revisions, lease and checksum can therefore be read without decompression.
-//! Every reassembled record is verified against the checksum of the original.
+//! The value is kept in a [`Base`], so the key, revisions, lease and checksum can be read without
+//! decompression. Every reassembled record is verified against the checksum of the original.
 //!
-//! ```text
-//! head                                          delta            tail      trailer
-//! 0a key  10 create  18 modified  .. 2a length  empty if none    30 lease  tail length, CRC-32C
-//! ```
+//! An out-of-line record has four consecutive parts:
+//!
+//! - The *head* is the original encoding up to the value's bytes, including the value's length.
+//! - The *delta* turns the base into this record's value. It is empty if the two are equal.
+//! - The *tail* is the original encoding after the value, which is the lease.
+//! - The *trailer* holds the length of the tail and the CRC-32C of the original record.
 
 use std::sync::Arc;
 
@@ -19,18 +21,21 @@ use super::checksum;
 use super::codec::{Base, Dictionary, ZstdEncoder};
 use super::record::{self, Fields};
 
-/// The size of the trailer: one byte for the tail's length and four for the CRC-32C.
+/// The size of the trailer that ends an out-of-line record: one byte for the length of the fields
+/// after the value, and four for the CRC-32C.
 const TRAILER_BYTES: usize = 5;
 
-/// A delta must be at least this many times smaller than its compressed base; otherwise the value
-/// becomes a new base. This also bounds the overhead of a base whose own row was compacted.
+/// A delta must be at least this many times smaller than the compressed value that it refers to
+/// (its base). Otherwise the new value is compressed whole. This also bounds the memory wasted by a
+/// base that only deltas still refer to.
 const DELTA_RATIO_MIN: usize = 3;
 
-/// After this many consecutive oversized deltas, delta encoding is tried only once per this many
-/// values.
+/// After this many consecutive deltas were rejected as too large, delta encoding is tried for only
+/// one value in this many.
 const MISSES_MAX: usize = 8;
 
-/// A record in its stored form. It is reference-counted, so it can be decoded outside the lock.
+/// An encoded `KeyValue` in the form in which the store holds it, possibly with a compressed value.
+/// It is reference-counted, so it can be decoded outside the store's lock.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredRecord {
     pub(super) bytes: Bytes,
@@ -39,8 +44,8 @@ pub(crate) struct StoredRecord {
 }
 
 impl StoredRecord {
-    /// Creates a record whose value points into `encoded`, a record in the file `source`. Returns
-    /// `None` if the record's layout does not allow an out-of-line value.
+    /// Creates a record whose value refers to the file `source`, of which `encoded` is a slice.
+    /// Returns `None` if the value cannot be separated from the other fields.
     pub(super) fn file_backed(encoded: &Bytes, source: &Arc<BackingFile>) -> Option<Self> {
         let plain = InlineParts::parse(encoded)?;
         let value = encoded.slice_ref(plain.value);
@@ -129,8 +134,9 @@ impl StoredRecord {
         }
     }
 
-    /// Decodes the record. A file-backed value is read without disk read-ahead, unlike in
-    /// [`Self::into_encoded`] and [`Self::append_to`], which serve scans.
+    /// Decodes the record. If the value is in a file, only its own pages are read from disk.
+    /// [`Self::into_encoded`] and [`Self::append_to`] serve scans, so they allow read-ahead
+    /// instead.
     pub(super) fn decode(self) -> KeyValue {
         if let Some(Base::FileBacked { value, source }) = self.base.as_deref() {
             source.fetch(value);
@@ -166,7 +172,8 @@ impl StoredRecord {
     }
 }
 
-/// The parsed sections of a record whose value is stored out of line.
+/// The parts of a stored record whose value is compressed or in a file: the encoded fields before
+/// the value (`head`) and after it (`tail`), and an optional delta.
 struct OutOfLineParts<'a> {
     /// All fields except the value.
     fields: Fields,
@@ -215,8 +222,8 @@ pub(super) fn record_len(stored: &[u8]) -> usize {
     OutOfLineParts::parse(stored).record_len()
 }
 
-/// Extends `crc` with the CRC-32C of the original record, using the checksum in the trailer of the
-/// out-of-line record `stored`.
+/// Extends `crc` with the CRC-32C of the original `KeyValue` without reading its value, by using
+/// the checksum at the end of `stored`.
 pub(super) fn append_checksum(crc: u32, stored: &[u8]) -> u32 {
     let parts = OutOfLineParts::parse(stored);
     checksum::combine(crc, parts.checksum, parts.record_len())
@@ -228,8 +235,8 @@ fn reassemble(stored: &[u8], base: &Base) -> Bytes {
     Bytes::from(record)
 }
 
-/// Reassembles the original record from an out-of-line record and its base, and appends it to
-/// `out`.
+/// Reassembles the original encoded `KeyValue` from `stored` and the separately stored value
+/// `base`, and appends it to `out`.
 ///
 /// # Panics
 /// If the checksum does not match. The member has then lost data and must not continue.
@@ -269,7 +276,7 @@ fn assemble(
     (out.len() - start, crc32c::crc32c(&out[start..])) == (parts.record_len(), parts.checksum)
 }
 
-/// An encoded `KeyValue`, split around its value so that the value can be moved out of line.
+/// An encoded `KeyValue`, split around its value so that the value can be stored separately.
 struct InlineParts<'a> {
     encoded: &'a [u8],
     head: &'a [u8],
@@ -282,8 +289,9 @@ impl<'a> InlineParts<'a> {
     fn parse(encoded: &'a [u8]) -> Option<Self> {
         let value = record::fields(encoded).value;
         let (_, start, len) = record::parse_head(encoded)?;
-        // A record from another writer may repeat the value field. The last one wins in protobuf,
-        // and moving it out of line would lose the first.
+        // A `KeyValue` that Quorate did not encode may repeat the value field, in which case
+        // protobuf uses the last one. Leave such a record whole, because splitting it would lose
+        // the first value.
         if value != (start..start + len) {
             return None;
         }
@@ -297,8 +305,8 @@ impl<'a> InlineParts<'a> {
         })
     }
 
-    /// Appends the out-of-line form of the record to `out`, and asserts that it decodes back to the
-    /// original.
+    /// Appends the record to `out` with `delta` in place of its value, followed by a checksum.
+    /// Asserts that the original can be reassembled, using `append_value` to produce the value.
     fn write_out_of_line(
         &self,
         delta: &[u8],
@@ -319,13 +327,14 @@ impl<'a> InlineParts<'a> {
     }
 }
 
-/// Compresses the values of records, choosing between a new base and a delta.
+/// Compresses the values of `KeyValue`s, either whole or as a delta against an earlier version.
 #[derive(Debug)]
 pub(super) struct RecordCompressor {
     compressor: ZstdEncoder,
     value_bytes_min: usize,
     require_savings: bool,
-    /// The number of updates since the last one that was stored as a delta.
+    /// The number of consecutive updates for which no delta was stored, although an earlier version
+    /// was available.
     misses: usize,
 }
 
@@ -341,8 +350,9 @@ impl RecordCompressor {
         }
     }
 
-    /// Appends the compressed record to `out` and returns its base: `previous_base` if the value is
-    /// stored as a delta against it, otherwise a new base.
+    /// Appends the compressed record to `out`, and returns the [`Base`] needed to decompress it.
+    /// That is `previous_base` if the value is stored as a delta against it, and otherwise the
+    /// newly compressed value.
     ///
     /// Returns `None` and appends nothing if the record should stay uncompressed.
     pub(super) fn compress(
@@ -354,8 +364,8 @@ impl RecordCompressor {
     ) -> Option<Arc<Base>> {
         let plain =
             InlineParts::parse(encoded).filter(|it| it.value.len() >= self.value_bytes_min)?;
-        // Skip a base that is over 25% larger than the value. The delta would keep it in memory,
-        // and every read would have to decompress it.
+        // Do not encode a delta against a base that is over 25% larger than the value. The delta
+        // would keep the base in memory, and every read would have to decompress the base.
         let fits = |base: &Arc<Base>| base.value_len() * 4 <= plain.value.len() * 5;
         if let Some(base) = previous_base.filter(fits) {
             let should_try = self.misses < MISSES_MAX || self.misses.is_multiple_of(MISSES_MAX);
@@ -454,7 +464,7 @@ mod tests {
     }
 
     /// Compresses successive versions of a key. Returns, for each version after the first, whether
-    /// it was stored as a delta against the previous version's base.
+    /// it was stored as a delta.
     fn delta_flags(versions: &[Vec<u8>]) -> Vec<bool> {
         let mut encoder = RecordCompressor::new(1, true);
         let mut bases: Vec<Arc<Base>> = Vec::new();

@@ -1,13 +1,15 @@
-//! Keeps slow readers from holding deleted files on disk.
+//! Keeps slow clients of range responses from holding deleted files on disk.
 //!
-//! A [`Listing`] refers to file-backed values where they were when the range was read. If its
-//! client stalls, those references would keep a replaced checkpoint allocated, one per client. The
-//! [`Relocator`] therefore revisits every response that stays open:
+//! Large values in a [`Listing`] can be references into the checkpoint or WAL segment that held
+//! them when the range was read. If the client stalls, those references keep a deleted checkpoint
+//! allocated on disk, possibly a different one for each client. The [`Relocator`] therefore
+//! revisits the unsent rows of every response that stays open:
 //!
-//! 1. A row that the store still has is replaced by the store's row, which is in a current file.
-//! 2. Rows that were compacted in the meantime are copied to memory, up to [`COPY_BYTES_MAX`].
-//! 3. Larger remainders may hold their files until the second checkpoint after the range was read.
-//!    Then they are copied too if the client is still reading. If not, the response is canceled.
+//! - A row that the store still has is replaced by the store's row, which is in a current file.
+//! - Rows that were compacted in the meantime are copied to memory, up to [`COPY_BYTES_MAX`].
+//! - If the compacted rows exceed that limit, they may hold their files until the second checkpoint
+//!   after the range was read. They are then copied anyway if the client is still reading.
+//!   Otherwise the response is canceled.
 //!
 //! The bytes of a response never change, and a client that keeps reading always gets all of them.
 
@@ -20,20 +22,21 @@ use super::listing::{Listing, Projection};
 use super::state::Shared;
 use super::stored_record::{self, StoredRecord};
 
-/// The maximum size of the compacted values that one response may copy to memory, regardless of its
-/// client's progress.
+/// The maximum size of the compacted values that one response copies to memory right away. Larger
+/// amounts are copied only later, and only if the client is still reading.
 const COPY_BYTES_MAX: usize = if cfg!(test) { 16 << 10 } else { 16 << 20 };
 
-/// The number of checkpoints after which a response must release its files. The first checkpoint
-/// only replaces the file that the response started with, so stalled clients together retain one
-/// old checkpoint.
+/// The number of checkpoints after which a range response must stop referring to deleted files. One
+/// checkpoint is tolerated, because it only replaces the file that the responses started with, so
+/// all stalled clients together retain a single old checkpoint.
 const CHECKPOINTS_MAX: u32 = 2;
 
-/// The number of ticks without progress after which a client is stalled: ten seconds in the server.
+/// The number of [`Relocator::tick`] calls without progress after which a client counts as stalled.
+/// This is ten seconds in the server.
 const STALLED_TICKS: u32 = 40;
 
-/// The number of ticks between relocation passes over a response. Most responses finish before
-/// their first pass.
+/// The number of [`Relocator::tick`] calls between two passes over a response's unsent rows. Most
+/// responses finish before their first pass.
 const PASS_TICKS: u32 = 20;
 
 /// The number of rows relocated per step, which bounds how long the response and store are locked.
@@ -49,7 +52,8 @@ pub struct StreamedListing {
 /// The unsent rows, or `None` once the response is canceled.
 type Rows = RwLock<Option<Listing>>;
 
-/// The client stopped reading while its response held deleted files.
+/// The error for a range response that was canceled because its client stopped reading while the
+/// unsent values kept deleted files on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the response was canceled because the client stopped reading it and its revision has been \
@@ -72,8 +76,8 @@ impl StreamedListing {
         lock(&self.rows).as_mut().map(write).ok_or(Canceled)
     }
 
-    /// Registers the response with the store that it was read from. Call it before waiting for the
-    /// client; repeated calls do nothing.
+    /// Registers the response with the store that it was read from, so that its values can be moved
+    /// out of deleted files. Call it before waiting for the client; repeated calls do nothing.
     pub fn track(&mut self, view: &View) {
         if !std::mem::replace(&mut self.is_tracked, true) {
             lock(&view.shared.streams.0).push(Arc::downgrade(&self.rows));
@@ -81,11 +85,12 @@ impl StreamedListing {
     }
 }
 
-/// A queue of newly tracked responses, which the [`Relocator`] drains on every tick.
+/// The responses that [`StreamedListing::track`] has registered since the last [`Relocator::tick`].
 #[derive(Debug, Default)]
 pub(super) struct Registry(RwLock<Vec<Weak<Rows>>>);
 
-/// Moves the rows of open responses out of old files, in small steps.
+/// Redirects the unsent values of open range responses from deleted files to current files or to
+/// memory, in small steps.
 #[derive(Debug)]
 pub(crate) struct Relocator {
     shared: Arc<Shared>,
@@ -99,28 +104,29 @@ struct OpenResponse {
     unsent: usize,
     ticks: u32,
     idle_ticks: u32,
-    /// The number of checkpoints since a pass last found all of the response's file-backed rows in
-    /// the store.
+    /// The number of checkpoints written since the last pass that found no compacted row referring
+    /// to a file.
     checkpoints: u32,
     /// Whether the last pass left compacted rows that keep their old files on disk.
     holds_files: bool,
     pass: Option<Pass>,
 }
 
-/// One relocation pass over a response's rows. It runs from the last row to the first, because the
-/// sender removes rows at the front.
+/// One pass over a response's unsent rows, which moves their values out of old files. It runs from
+/// the last row to the first, because the sender removes rows at the front.
 #[derive(Debug, Default)]
 struct Pass {
     visited: usize,
-    /// Whether compacted rows are copied to memory, or only counted.
-    copies: bool,
+    /// Whether rows that the store has compacted are copied to memory. Otherwise their size is only
+    /// added to `compacted_bytes`.
+    should_copy: bool,
     compacted_bytes: usize,
 }
 
 impl Pass {
     fn copying() -> Self {
         Self {
-            copies: true,
+            should_copy: true,
             ..Self::default()
         }
     }
@@ -134,7 +140,7 @@ impl Relocator {
         }
     }
 
-    /// Whether no response was open at the last tick.
+    /// Whether no response was open at the last [`Self::tick`].
     pub(crate) fn is_idle(&self) -> bool {
         self.responses.is_empty()
     }
@@ -155,16 +161,16 @@ impl Relocator {
         }
     }
 
-    /// Starts a pass over every response. Call it once the store's own rows refer to the newest
-    /// checkpoint.
+    /// Starts moving the unsent rows of every response to current files. Call it once the store's
+    /// own values refer to the newest checkpoint.
     pub(crate) fn on_store_moved(&mut self) {
         for response in &mut self.responses {
             response.pass.get_or_insert_default();
         }
     }
 
-    /// Visits a few rows of each response. Returns whether there is more to do before the next
-    /// tick.
+    /// Relocates a few rows of each response. Returns whether there is more to do before the next
+    /// [`Self::tick`].
     pub(crate) fn step(&mut self) -> bool {
         let mut has_more = false;
         for response in &mut self.responses {
@@ -188,8 +194,9 @@ impl OpenResponse {
         }
     }
 
-    /// Updates the client's progress, then starts a pass or cancels the response if needed. Returns
-    /// `None` once the response has finished or is canceled.
+    /// Records whether the client has read anything since the last call. If needed, starts a pass
+    /// that moves the unsent rows out of old files, or cancels the response. Returns `None` once
+    /// the response has finished or is canceled.
     fn tick(&mut self) -> Option<()> {
         let rows = self.rows.upgrade()?;
         let unsent = lock(&rows).as_ref()?.len();
@@ -213,7 +220,8 @@ impl OpenResponse {
         Some(())
     }
 
-    /// Advances the current pass, and returns the pass to continue with.
+    /// Moves the next few unsent rows out of old files. Returns the pass that the next step should
+    /// continue, or `None` if no work is left.
     fn step(&mut self, shared: &Shared) -> Option<Pass> {
         let mut pass = self.pass.take()?;
         let rows = self.rows.upgrade()?;
@@ -231,7 +239,7 @@ impl OpenResponse {
         };
         pass.visited += STEP_ROWS;
         for (from_end, row) in &file_backed {
-            let Some(relocated) = relocate(shared, row, projection, pass.copies) else {
+            let Some(relocated) = relocate(shared, row, projection, pass.should_copy) else {
                 pass.compacted_bytes += row.record_len();
                 continue;
             };
@@ -255,12 +263,13 @@ impl OpenResponse {
 }
 
 /// Returns an equivalent of `row` that refers only to memory or to files that the store still uses.
-/// Returns `None` for a compacted row unless `copies` is set.
+/// If the store has compacted the row, returns an in-memory copy if `should_copy` is set, and
+/// otherwise `None`.
 fn relocate(
     shared: &Shared,
     row: &StoredRecord,
     projection: Projection,
-    copies: bool,
+    should_copy: bool,
 ) -> Option<StoredRecord> {
     let in_memory = |bytes| StoredRecord { bytes, base: None };
     if projection != Projection::Record {
@@ -274,10 +283,11 @@ fn relocate(
         let state = shared.read();
         state.find(row.key(), modified(row).max(state.compacted))
     };
-    // A key and a revision identify a record. The checksum only guards against a bug.
+    // The same key and mod revision already imply the same contents. The length and checksum are
+    // compared only to guard against a bug.
     let identity = |row: &StoredRecord| (modified(row), row.record_len(), row.append_checksum(0));
     let current = current.filter(|current| identity(current) == identity(row));
-    current.or_else(|| copies.then(|| in_memory(row.clone().into_encoded())))
+    current.or_else(|| should_copy.then(|| in_memory(row.clone().into_encoded())))
 }
 
 fn lock<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {

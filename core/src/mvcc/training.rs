@@ -19,7 +19,8 @@ const DICTIONARY_BYTES_MAX: usize = 112 << 10;
 #[derive(Debug)]
 pub(super) struct Trainer {
     samples: Samples,
-    /// The bytes of values observed since the last training. The next one runs at `due_bytes`.
+    /// The bytes of values observed since the last training. The next training runs when this count
+    /// reaches `due_bytes`.
     seen_bytes: usize,
     due_bytes: usize,
 }

@@ -1,4 +1,5 @@
-//! Concurrent read handles of the MVCC store, and pins that delay compaction.
+//! Handles for reading the MVCC store from other threads ([`View`]), and guards that delay
+//! compaction while a reader needs old revisions ([`Pin`]).
 
 use std::sync::Arc;
 
@@ -55,7 +56,8 @@ impl View {
         found.map(StoredRecord::decode)
     }
 
-    /// Executes a range request, with all of etcd's options. Only the header's revision is set.
+    /// Executes a range request, with all of etcd's options. The response header contains only the
+    /// revision.
     pub fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, RequestError> {
         range::range(&self.shared, None, request)
     }
@@ -73,8 +75,8 @@ impl View {
             .map(Listing::with_encoded_len)
     }
 
-    /// Executes a read-only transaction, whose operations must all be ranges. Only the header's
-    /// revision is set.
+    /// Executes a read-only transaction, whose operations must all be ranges. The response header
+    /// contains only the revision.
     pub fn read_txn(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, RequestError> {
         let pin = self.pin_current();
         let revision = pin.revision.0;
@@ -144,9 +146,9 @@ impl View {
         decode_rows(self.stored_history(from, limit))
     }
 
-    /// Returns the first revision, at or above the compact revision, whose key is missing from the
-    /// index, which indicates a bug. For the simulator only: it scans all those rows under the
-    /// lock.
+    /// Returns the first revision, at or above the compact revision, that changed a key which is
+    /// missing from the key index. Any such revision indicates a bug. Only the simulator should
+    /// call this, because it scans the history while holding the lock.
     pub fn first_unindexed(&self) -> Option<Revision> {
         let state = self.shared.read();
         let rows = committed_rows(&state, (state.compacted, 0), usize::MAX);
@@ -159,8 +161,8 @@ impl View {
         committed_rows(&self.shared.read(), from, limit)
     }
 
-    /// Returns whether any value was ever compressed or file-backed. Reading such a value takes a
-    /// few microseconds.
+    /// Returns whether any value was ever compressed or left in a memory-mapped file. Reading such
+    /// a value takes a few microseconds.
     pub fn has_out_of_line_values(&self) -> bool {
         self.shared.read().arena.has_out_of_line_values
     }
@@ -170,7 +172,8 @@ impl View {
         Compressor::new(Arc::clone(&self.shared))
     }
 
-    /// Returns a handle for offloading this store's incompressible values to files.
+    /// Returns a handle for replacing this store's incompressible values with references to their
+    /// copies in a checkpoint or WAL segment.
     pub(crate) fn offload_handle(&self) -> OffloadHandle {
         OffloadHandle {
             shared: Arc::clone(&self.shared),
@@ -178,8 +181,9 @@ impl View {
         }
     }
 
-    /// Simulates bit rot by flipping one bit in a value that is backed by the checkpoint or WAL at
-    /// `path`. Returns whether such a value exists. Reading the value afterward panics.
+    /// Simulates bit rot by flipping one bit in a value that the store reads from the checkpoint or
+    /// WAL segment at `path`. Returns whether such a value exists. Reading the value afterward
+    /// panics.
     pub fn corrupt_file_backed_value(
         &self,
         path: &str,
@@ -248,7 +252,8 @@ pub struct Pin {
 
 impl Pin {
     /// Returns up to `limit` rows in revision order, from the (main, sub) revision `from` up to the
-    /// pinned revision. Returns `None` if a snapshot has replaced the store.
+    /// store's revision when this `Pin` was created. Returns `None` if a snapshot has replaced the
+    /// store.
     pub fn history(&self, from: (i64, i64), limit: usize) -> Option<Vec<Row>> {
         self.stored_history(from, limit).map(decode_rows)
     }
@@ -265,8 +270,8 @@ impl Pin {
         Some(rows.take_while(|row| row.main <= self.revision.0).collect())
     }
 
-    /// Returns up to `limit` rows in revision order, including rows above the pinned revision.
-    /// Returns `None` if a snapshot has replaced the store.
+    /// Returns up to `limit` rows in revision order, including rows written after this `Pin` was
+    /// created. Returns `None` if a snapshot has replaced the store.
     pub(super) fn read_batch(&self, from: (i64, i64), limit: usize) -> Option<RowBatch> {
         let state = self.view.shared.read();
         if !self.matches_epoch(&state) {
@@ -277,8 +282,8 @@ impl Pin {
         Some(state.arena.read_batch(rows))
     }
 
-    /// Returns whether the pinned rows are still readable, which is false once a snapshot has
-    /// replaced the store.
+    /// Returns whether the rows that this `Pin` protects from compaction are still readable, which
+    /// is false once a snapshot has replaced the store.
     pub fn holds(&self) -> bool {
         self.matches_epoch(&self.view.shared.read())
     }

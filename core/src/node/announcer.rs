@@ -9,7 +9,7 @@ use crate::apply::State;
 use crate::boundary::Output;
 use crate::types::{MemberId, Revision};
 
-/// The parts of the applied state that the driver last saw.
+/// Reports changes of the applied state to the driver, and remembers what it last reported.
 #[derive(Debug)]
 pub(super) struct Announcer {
     /// The (revision, compact revision) at the last [`Output::StoreAdvanced`].
@@ -17,7 +17,8 @@ pub(super) struct Announcer {
     lists: Lists,
 }
 
-/// The lists in a [`Status`](super::Status), cached and rebuilt on each change.
+/// The member and alarm lists for [`Status`](super::Status). They are rebuilt when they change, so
+/// that each status only clones the `Arc`s.
 #[derive(Debug, Default)]
 pub(super) struct Lists {
     pub(super) members: Arc<Vec<pb::Member>>,
@@ -26,7 +27,7 @@ pub(super) struct Lists {
 }
 
 impl Announcer {
-    /// Creates the announcer and announces the initial peers.
+    /// Creates the announcer and emits the initial [`Output::Peers`].
     pub(super) fn new(cx: &mut Context) -> Self {
         let mut announcer = Self {
             revisions: revisions(&cx.state),
@@ -55,7 +56,8 @@ impl Announcer {
         self.lists.alarms = Arc::new(alarms.collect());
     }
 
-    /// Wakes the watches if the store has advanced since the last call.
+    /// Emits [`Output::StoreAdvanced`], which wakes the watches, if the revision or compact
+    /// revision has changed since the last call.
     pub(super) fn announce_store(&mut self, cx: &mut Context) {
         let current = revisions(&cx.state);
         if current != self.revisions {

@@ -22,7 +22,8 @@ impl Node {
             return;
         };
         self.cx.metrics.begin_batch(last > self.cx.recovered_last);
-        // Entries replayed at startup point into memory-mapped WAL segments.
+        // The payloads of entries replayed at startup are slices of memory-mapped WAL segments.
+        // Tell the store, so that it references large values instead of copying them.
         let is_replayed = self.cx.state.index < self.cx.recovered_last;
         let source = is_replayed.then(|| BackingFile::new("member/wal", None));
         self.cx.state.store.set_backing_file(source);
@@ -34,8 +35,8 @@ impl Node {
                 return self.cx.lifecycle.stop(error.to_string(), &mut self.cx.out);
             }
         }
-        // A sole member has no followers to cache entries for. A new member catches up from the
-        // WAL.
+        // A sole member has no followers to cache entries for. A member that is added later catches
+        // up from the WAL.
         let cache_bytes_max = match self.cx.state.membership.members().count() {
             0 | 1 => 0,
             _ => self.cx.config.log_bytes_in_memory_max,
@@ -43,8 +44,9 @@ impl Node {
         self.cx.consensus.on_applied(last, cache_bytes_max);
     }
 
-    /// Applies the next entry, unless the checkpoint contains it. The checkpoint may be ahead of
-    /// the WAL's snapshot record.
+    /// Applies the next committed entry, unless the applied state already includes it. That happens
+    /// after a restart if the checkpoint is newer than the last snapshot record in the WAL, where
+    /// replay starts.
     fn apply_or_skip(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {
         let (state, index) = (&mut self.cx.state, Index(entry.index));
         if index <= state.index {
@@ -61,8 +63,9 @@ impl Node {
         self.apply_entry(entry)
     }
 
-    /// Applies an entry to the membership only: etcd had applied it to the store before its WAL
-    /// recorded it as committed.
+    /// Applies an entry to the membership only, because the store already includes it. This happens
+    /// with a `db` file from etcd, which can apply an entry to its store before its WAL records the
+    /// entry as committed.
     fn catch_up_membership(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {
         let is_normal = entry.get_entry_type() == eraftpb::EntryType::EntryNormal;
         let data = is_normal.then_some(&entry.data);
@@ -78,8 +81,8 @@ impl Node {
     fn apply_v2(&mut self, data: &Bytes) {
         if let Some(member) = self.cx.state.apply_v2(data) {
             self.announcer.on_members_changed(&mut self.cx);
-            // A replayed entry was written by etcd, and may list different client URLs than this
-            // process has.
+            // Only a new entry shows that this process has published its attributes. A v2 entry
+            // replayed from the WAL was written by etcd, and may list other client URLs.
             let is_new = self.cx.state.index > self.cx.recovered_last;
             if is_new && member == self.cx.config.member {
                 self.upkeep.on_published();
@@ -152,7 +155,8 @@ impl Node {
         Ok(())
     }
 
-    /// Passes on what an applied request changed outside the store: alarms, tokens and members.
+    /// Reports the effects of an applied request on alarms, auth tokens and member attributes to
+    /// the driver and to the node's other components.
     fn announce_effects(&mut self, request: &pb::InternalRaftRequest) {
         let cx = &mut self.cx;
         if request.alarm.is_some() {
@@ -162,7 +166,8 @@ impl Node {
             }
         }
         let changes = cx.state.auth.take_token_changes();
-        // During WAL replay, emitting the changes would extend the lifetime of old tokens.
+        // Discard the token changes of entries that are replayed from the WAL at startup. Emitting
+        // them would extend the lifetime of old tokens.
         if cx.state.index > cx.recovered_last {
             cx.out.extend(changes.into_iter().map(Output::Token));
         }
@@ -191,7 +196,8 @@ impl Node {
         let ticket = Ticket(change.id.unwrap_or_default());
         let result = cx.state.membership.apply(&change, cx.config.learners_max);
         if result.is_err() {
-            // Raft must still see the change complete. A change for member 0 is a no-op.
+            // The change was rejected, but raft-rs must still see it complete. Substitute a change
+            // for member ID 0, which raft-rs treats as a no-op.
             let kind = raftpb::ConfChangeType::ConfChangeAddNode;
             change = raftpb::ConfChange::new(0, kind, 0, Bytes::new());
         }

@@ -1,5 +1,5 @@
-//! Checkpoint scheduling, and the steps after a checkpoint: the WAL record, the purge and the
-//! replies.
+//! Checkpoint scheduling. Once a checkpoint is written, this module also records it in the WAL,
+//! lets the WAL be purged and replies to the waiting requests.
 
 use std::time::Duration;
 
@@ -10,13 +10,15 @@ use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
 use crate::types::{Index, Ticket, Time};
 
-/// How long a small store may have changes that are not in its checkpoint. Operators copy that
-/// file for disaster recovery, so it must not stay stale on a quiet cluster.
+/// How long a small store may have changes that are not in its checkpoint. Operators copy the
+/// checkpoint file for disaster recovery, so it must not stay stale on a quiet cluster.
 const AGE_MIN: Duration = Duration::from_secs(30);
-/// A larger store waits longer, so that checkpoints due to age write at most this much on average.
+/// The limit on the average write rate of checkpoints that are triggered by the age of unsaved
+/// changes. A large store waits longer than [`AGE_MIN`] to stay within it.
 const AGE_BYTES_PER_SECOND: u64 = 256 << 10;
-/// The delay after a failed checkpoint doubles from the first value to the second. Each attempt may
-/// fill the disk, so only an explicit request skips the delay.
+/// The delay before a failed checkpoint is retried. It doubles after each failure, up to
+/// [`RETRY_DELAY_MAX`]. Each attempt may fill the disk, so only an explicit checkpoint request
+/// skips the delay.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
@@ -24,12 +26,13 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     /// The applied index of the latest durable checkpoint.
-    last: Index,
+    durable_index: Index,
     /// The bytes of entries applied since the latest checkpoint started.
     bytes_since: u64,
     /// The store's size when the latest checkpoint started.
     data_bytes: u64,
-    /// The snapshot record of the latest durable checkpoint, or `None` if there is none to send.
+    /// The index, term and membership of the latest durable checkpoint, or `None` if there is no
+    /// checkpoint that can be sent to a follower.
     record: Option<SnapshotRecord>,
     /// The time of the oldest change that no finished or running checkpoint includes.
     stale_since: Option<Time>,
@@ -40,7 +43,7 @@ pub(super) struct Checkpoints {
     downgrade_index: Option<Index>,
     /// The requests that wait for the next checkpoint.
     waiting: Vec<Ticket>,
-    /// The requests that wait for a pinned view of the state, for a backup.
+    /// The backup requests that wait for a consistent view of the applied state.
     backup_requests: Vec<Ticket>,
     /// If the last attempt failed: when, and how long to wait before the next one.
     backoff: Option<(Time, Duration)>,
@@ -49,7 +52,8 @@ pub(super) struct Checkpoints {
 impl Checkpoints {
     /// Creates the schedule for a state that was just loaded from its checkpoint, or is empty.
     pub(super) fn new(cx: &mut Context, reconciliation: Option<&Reconciliation>) -> Self {
-        // No `.snap` file describes etcd's `db` file, so a follower must get a new checkpoint.
+        // `reconciliation` is set if etcd wrote the `db` file. No `.snap` file describes such a
+        // file, so it cannot be sent as a snapshot, and a follower must wait for a new checkpoint.
         let can_send = cx.state.index > Index(0) && reconciliation.is_none();
         let is_stale = reconciliation.is_some_and(|it| it.is_file_stale);
         let mut checkpoints = Self::default();
@@ -57,7 +61,8 @@ impl Checkpoints {
         checkpoints
     }
 
-    /// Records that a received snapshot has replaced the checkpoint. It will be on disk before this
+    /// Records that a received snapshot has replaced the checkpoint. The snapshot is offered to
+    /// followers at once, although its installation is not durable yet: it will be before this
     /// member can become leader and send it.
     pub(super) fn on_installed(&mut self, cx: &mut Context, is_stale: bool) {
         assert!(
@@ -67,10 +72,12 @@ impl Checkpoints {
         self.adopt(cx, true, is_stale);
     }
 
-    /// Restarts the schedule from the file that the current state was loaded from. If that file has
-    /// a stale membership, a checkpoint is due as soon as one more entry is applied.
+    /// Restarts the schedule after the state was loaded from a checkpoint or snapshot file.
+    /// `can_send` says whether followers may get that file as a snapshot. `is_stale` means that the
+    /// file has an outdated membership, which makes a checkpoint due as soon as one more entry is
+    /// applied.
     fn adopt(&mut self, cx: &mut Context, can_send: bool, is_stale: bool) {
-        self.last = cx.state.index;
+        self.durable_index = cx.state.index;
         self.record = can_send.then(|| snapshot_record(&cx.state));
         self.bytes_since = if is_stale { u64::MAX } else { 0 };
         self.stale_since = None;
@@ -84,7 +91,8 @@ impl Checkpoints {
 
     /// Whether the cluster version was lowered after the latest durable checkpoint.
     pub(super) fn is_behind_downgrade(&self) -> bool {
-        self.downgrade_index.is_some_and(|index| index > self.last)
+        self.downgrade_index
+            .is_some_and(|index| index > self.durable_index)
     }
 
     pub(super) fn request_checkpoint(&mut self, ticket: Ticket) {
@@ -99,8 +107,9 @@ impl Checkpoints {
         self.bytes_since = self.bytes_since.saturating_add(payload_bytes as u64 + 64);
     }
 
-    /// Requires a checkpoint that includes `index`, where the cluster version was lowered, so that
-    /// an older binary finds no data from the newer version at the next start.
+    /// Records that the entry at `index` lowered the cluster version, which forces a new
+    /// checkpoint. An older binary that starts from that checkpoint finds no data from the newer
+    /// version.
     pub(super) fn on_downgrade(&mut self, index: Index) {
         self.downgrade_index = Some(index);
     }
@@ -109,8 +118,8 @@ impl Checkpoints {
         if self.is_writing() || !is_state_stable(cx) || cx.consensus.is_sending_checkpoint() {
             return;
         }
-        if cx.state.index <= self.last {
-            return self.reply_to_waiting(cx, &Ok(Response::Checkpointed(self.last)));
+        if cx.state.index <= self.durable_index {
+            return self.reply_to_waiting(cx, &Ok(Response::Checkpointed(self.durable_index)));
         }
         if self.is_due(cx) {
             self.stale_since = None;
@@ -123,7 +132,8 @@ impl Checkpoints {
         }
     }
 
-    /// Whether to checkpoint the unsaved changes now. Starts their age timer if it is not running.
+    /// Whether to start a checkpoint now. Called only while some applied entries are not in the
+    /// checkpoint. The first such call sets `stale_since`, from which their age is measured.
     fn is_due(&mut self, cx: &Context) -> bool {
         let is_requested = !self.waiting.is_empty();
         if let Some((failed_at, delay)) = self.backoff
@@ -135,14 +145,16 @@ impl Checkpoints {
         let stale_since = *self.stale_since.get_or_insert(cx.now);
         let size_estimate = self.data_bytes.saturating_add(self.bytes_since);
         let is_old = cx.now >= stale_since.after(age_max(size_estimate));
-        // Compare with the data size at the last checkpoint. In an insert-only workload, the
-        // current size grows as fast as the log, so the threshold would never be reached.
+        // Checkpoint once the entries since the last checkpoint are as large as the store was at
+        // that time. The store's current size would not work as the threshold: in an insert-only
+        // workload, it grows as fast as the Raft log.
         let is_log_long = self.bytes_since >= self.data_bytes.max(cx.config.checkpoint_bytes_min);
         let is_needed = cx.consensus.wants_checkpoint() || self.is_behind_downgrade();
         is_requested || is_old || is_log_long || is_needed
     }
 
-    /// Replies to backup requests with a pinned view of the state.
+    /// Replies to the waiting backup requests with a consistent view of the applied state, once
+    /// that state can be captured.
     pub(super) fn serve_backups(&mut self, cx: &mut Context) {
         if !self.backup_requests.is_empty() && is_state_stable(cx) {
             let job = SharedJob::new(cx.state.checkpoint());
@@ -156,7 +168,7 @@ impl Checkpoints {
     pub(super) fn on_written(&mut self, cx: &mut Context, index: Index, purge_before: Index) {
         let record = self.take_in_flight(index);
         self.backoff = None;
-        self.last = index;
+        self.durable_index = index;
         self.record = Some(record.clone());
         cx.consensus
             .write_snapshot_record(record, purge_before, &mut cx.out);
@@ -188,11 +200,14 @@ impl Checkpoints {
 
     pub(super) fn check(&self, cx: &Context) {
         let applied = cx.state.index;
-        // A checkpoint ahead of its WAL record puts the state ahead of the commit index for a
-        // while.
-        let known_committed = cx.consensus.committed().max(self.last);
+        // After a restart, the checkpoint can be ahead of the commit index in the WAL. Its entries
+        // are committed too, so use the higher of the two indexes.
+        let known_committed = cx.consensus.committed().max(self.durable_index);
         assert!(applied <= known_committed, "applied_not_beyond_committed");
-        assert!(self.last <= applied, "checkpoint_not_beyond_applied");
+        assert!(
+            self.durable_index <= applied,
+            "checkpoint_not_beyond_applied"
+        );
         if let Some(record) = &self.in_flight {
             assert!(record.index <= applied, "checkpoint_not_beyond_applied");
         }

@@ -23,9 +23,10 @@ pub(super) struct Context {
     /// The time of the latest input. Never decreases.
     pub(super) now: Time,
     pub(super) consensus: Consensus,
-    /// The replicated state, built by applying the log.
+    /// The replicated state, built by applying the Raft log.
     pub(super) state: State,
-    /// The last index that was already in the log at startup.
+    /// The last index that was already in the Raft log at startup. Applying entries up to it counts
+    /// as WAL replay.
     pub(super) recovered_last: Index,
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
@@ -41,8 +42,8 @@ impl Context {
     /// Starts Raft from the recovered log. For a new cluster, also emits the bootstrap write.
     pub(super) fn new(config: Config, recovered: Recovered, now: Time) -> Self {
         let Recovered { log, state, .. } = recovered;
-        // Use the last index, because the commit index on disk can lag behind the committed
-        // entries.
+        // Treat the whole recovered log as replay. The commit index on disk cannot mark the end of
+        // replay, because it can lag behind the entries that were applied before the restart.
         let recovered_last = log.last_index();
         let bootstrap = recovered
             .is_bootstrap
@@ -81,8 +82,8 @@ impl Context {
         from == sender.0 && !self.state.membership.is_removed(sender)
     }
 
-    /// Whether an internal proposal can succeed: this member is not removed, a leader is known, and
-    /// no transfer is in progress.
+    /// Whether a proposal that the node makes itself can succeed: this member is not removed, a
+    /// leader is known, and no leadership transfer is in progress.
     pub(super) fn can_propose_internal(&self) -> bool {
         !self.lifecycle.is_removed()
             && self.consensus.leader().is_some()

@@ -1,15 +1,15 @@
 //! Periodic corruption checks: the leader compares the members' hashes and raises the CORRUPT alarm
 //! on a mismatch.
 //!
-//! As in etcd, a full check hashes all data at the latest revision, and a compaction check compares
-//! the hashes computed during compactions. Only one check runs at a time. [`crate::corruption`]
-//! interprets the hashes.
+//! As in etcd, there are two kinds of check:
 //!
-//! ```text
-//!   full:        own and peer hashes ─► linearizable read ─► own hash again ─► compare
-//!   compaction:  peer hashes of newest unverified ─► compare ─► all present: verified
-//!                                                       └─► some missing: try the previous
-//! ```
+//! - A full check hashes all data at the latest revision. The leader collects its own hash and its
+//!   peers' hashes, performs a linearizable read, hashes its store again and compares the results.
+//! - A compaction check compares the hashes that the members computed while compacting. It starts
+//!   with the newest compaction that is not verified yet, and moves to the previous compaction if
+//!   some members have no hash.
+//!
+//! Only one check runs at a time. [`crate::corruption`] interprets the hashes.
 
 use std::time::Duration;
 
@@ -45,8 +45,9 @@ enum Stage {
     ReadIndex(InitialHash, Vec<PeerHash>),
     /// Full check: waiting for the second local hash.
     SecondHash(InitialHash, Vec<PeerHash>),
-    /// Compaction check: holds the unverified local hashes, oldest first, while peers are queried
-    /// for the last.
+    /// Compaction check: waiting for the peers' hashes of one compaction. The vector holds this
+    /// member's hashes of the unverified compactions, oldest first, and the peers were asked about
+    /// its last element.
     Compactions(Vec<HashKv>),
 }
 

@@ -10,10 +10,8 @@
 //! entries beyond it may be the only copy of acknowledged writes. The exception is an uncommitted
 //! removal of this member, where the log is truncated.
 //!
-//! ```text
-//!   usually:                  checkpoint | log ... last | promote? remove remove
-//!   checkpoint ahead of log:  log ... | checkpoint | promote? remove remove
-//! ```
+//! The conf changes normally follow the last log entry. If the checkpoint is ahead of the log, the
+//! log is discarded and they follow the checkpoint's index instead.
 
 use quorate_proto::raftpb::{Entry, HardState};
 
@@ -36,25 +34,25 @@ pub struct ForcedNewCluster {
 }
 
 impl Recovered {
-    /// Removes every member except `own` from the cluster. `learners_max` must be the limit that
-    /// the log was originally applied with.
+    /// Removes every member except `member_id` from the cluster. `learners_max` must be the limit
+    /// that the log was originally applied with.
     ///
     /// # Errors
-    /// Fails if `own` has been removed from the cluster or has not joined it yet.
+    /// Fails if `member_id` has been removed from the cluster or has not joined it yet.
     pub fn force_new_cluster(
         &mut self,
-        own: MemberId,
+        member_id: MemberId,
         learners_max: usize,
     ) -> Result<ForcedNewCluster, RecoverError> {
-        let (members, kept) = self.membership_at_log_end(own, learners_max);
-        let Some(record) = members.member(own) else {
-            return Err(RecoverError::NotAMember(own));
+        let (members, kept) = self.membership_at_log_end(member_id, learners_max);
+        let Some(record) = members.member(member_id) else {
+            return Err(RecoverError::NotAMember(member_id));
         };
         let ids = members.members().map(|member| member.id);
-        let removed: Vec<_> = ids.filter(|id| *id != own).collect();
+        let removed: Vec<_> = ids.filter(|id| *id != member_id).collect();
         let mut changes = Vec::new();
         if record.is_learner {
-            changes.push(MembersChange::Promote(own));
+            changes.push(MembersChange::Promote(member_id));
         }
         changes.extend(removed.iter().copied().map(MembersChange::Remove));
         if changes.is_empty() {
@@ -69,32 +67,37 @@ impl Recovered {
         })
     }
 
-    /// Restarts the log at the checkpoint if that is ahead of it and `own` is the only voter. etcd
-    /// can leave this behind after a power loss. No leader would send the missing entries, and new
-    /// ones would reuse their indexes and be skipped as already applied.
+    /// Restarts the Raft log at the checkpoint's index, if the log ends before that index and
+    /// `member_id` is the only voter. etcd can leave such a gap after a power loss. A sole voter
+    /// has no leader to send it the missing entries, so its new entries would reuse their indexes
+    /// and be skipped as already applied.
     ///
-    /// Returns what to append and sync before the member starts; usually nothing.
-    pub fn close_log_gap(&mut self, own: MemberId, learners_max: usize) -> Vec<Write> {
+    /// Returns the WAL writes to append and sync before the member starts. Usually there are none.
+    pub fn close_log_gap(&mut self, member_id: MemberId, learners_max: usize) -> Vec<Write> {
         if self.log.last_index() >= self.state.index {
             return Vec::new();
         }
-        let (members, _) = self.membership_at_log_end(own, learners_max);
-        if members.conf_state().voters != [own.0] {
+        let (members, _) = self.membership_at_log_end(member_id, learners_max);
+        if members.conf_state().voters != [member_id.0] {
             return Vec::new();
         }
         self.append_committed(members, &[])
     }
 
     /// Returns the membership after applying the whole log, and the number of entries to keep.
-    /// Stops at an uncommitted removal of `own`.
-    fn membership_at_log_end(&self, own: MemberId, learners_max: usize) -> (Membership, usize) {
+    /// Stops at an uncommitted removal of `member_id`.
+    fn membership_at_log_end(
+        &self,
+        member_id: MemberId,
+        learners_max: usize,
+    ) -> (Membership, usize) {
         let mut members = self.state.membership.clone();
         for (at, entry) in self.log.entries.iter().enumerate() {
             let is_new = entry.index > self.state.membership_index().0;
             let Some(change) = change_in(entry).filter(|_| is_new) else {
                 continue;
             };
-            if is_removal_of(&change, own) && entry.index > self.log.hard_state.commit {
+            if is_removal_of(&change, member_id) && entry.index > self.log.hard_state.commit {
                 return (members, at);
             }
             // An invalid conf change is a no-op, as it is in a running node.
@@ -118,7 +121,8 @@ impl Recovered {
             ..Write::default()
         };
         if last_index < self.state.index {
-            // The log is about to be discarded, so adopt the membership that its entries lead to.
+            // The log ends before the checkpoint and is about to be discarded. Keep the effect of
+            // its conf changes by adopting `members`.
             self.state.membership = members;
             self.state.membership_index = None;
             self.state.term = self.state.term.max(Term(last_term));

@@ -1,4 +1,5 @@
-//! Tracks leader changes, and handles leadership transfers and the campaign on restart.
+//! Tracks leader changes, and handles leadership transfers and the early election that a restarted
+//! member may start.
 
 use super::context::Context;
 use super::nanos;
@@ -6,8 +7,8 @@ use crate::boundary::Response;
 use crate::error::RequestError;
 use crate::types::{MemberId, Ticket, Time};
 
-/// A sole voter delays its campaign while more entries than this are unapplied, because raft-rs
-/// copies all of them when it campaigns.
+/// A sole voter delays its campaign while more than this many committed entries are unapplied,
+/// because raft-rs copies all of them when it campaigns.
 const CAMPAIGN_UNAPPLIED_MAX: u64 = 10_000;
 
 /// This member's view of the cluster's leadership.
@@ -25,7 +26,8 @@ pub(super) struct Leadership {
 /// The state of the early campaign, in which a restarted member skips its first election timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum RestartCampaign {
-    /// The early campaign is disabled or finished.
+    /// The member will not campaign early: the option is off, a leader is known, or its last vote
+    /// was not for itself.
     #[default]
     None,
     Due,
@@ -116,7 +118,8 @@ impl Leadership {
         let me = cx.config.member;
         if !cx.consensus.is_leader() {
             let result = match target {
-                // The caller only wants this member not to lead, which is already true.
+                // Without a target, the caller only wants this member to give up leadership. It is
+                // not the leader, so the request succeeds.
                 None => Ok(cx.consensus.leader().unwrap_or(me)),
                 Some(_) => Err(RequestError::NotLeader),
             };
@@ -134,8 +137,9 @@ impl Leadership {
         self.transfers.push((ticket, target, deadline));
     }
 
-    /// Chooses a proposal's timeout error as etcd does: one that started shortly before the last
-    /// election is blamed on the leader failure.
+    /// Chooses the error for a proposal that timed out, as etcd does. If the proposal started
+    /// within two election timeouts before the current leader was elected, the error blames the
+    /// previous leader's failure.
     pub(super) fn timeout_error(&self, cx: &Context, started: Time) -> RequestError {
         let window = 2 * nanos(cx.config.election_timeout());
         let lost_at = Time(self.elected_at.0.saturating_sub(window));

@@ -1,10 +1,11 @@
-//! The leader's lease duties: it proposes expirations and serves renewals.
+//! The leader's lease duties: it proposes the revocation of expired leases and serves renewals.
 //!
 //! A renewal is served only after a ReadIndex round confirms leadership. A deposed leader would
 //! otherwise acknowledge a renewal that its successor never sees, and the lease would expire early
 //! (etcd#15247). A renewal therefore waits, together with the reads, for a heartbeat round that
-//! started after it arrived. It then also waits for any checkpoint or revocation of its lease that
-//! is in flight. The lessor makes all decisions about the lease itself.
+//! started after it arrived. It then also waits for any revocation of its lease, or lease
+//! checkpoint (a replicated remaining TTL), that is in flight. The lessor makes all decisions about
+//! the lease itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,19 +42,22 @@ struct PendingRenewal {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Waiting in the read queue, under the same ticket, for a quorum to confirm leadership.
+    /// Waiting for a quorum to confirm leadership. The renewal is also queued as a linearizable
+    /// read with the same ticket.
     Unconfirmed,
     /// Leadership was confirmed after the renewal arrived.
     Confirmed,
-    /// Confirmed, and waiting for the proposal that clears the lease's checkpointed TTL.
+    /// Leadership was confirmed, but a lease checkpoint has replicated a shorter remaining TTL. The
+    /// renewal waits for the proposal that clears that TTL.
     Clearing,
 }
 
 impl Leases {
-    /// Starts lease expiration on a new leader. The first empty entry of a term is the leader's
-    /// no-op, so all earlier terms are applied by then. Later empty entries replace conf changes
-    /// that raft-rs rejected. They are ignored, because restarting the lease timers again would
-    /// revive expired leases.
+    /// Starts lease expiration when a new leader applies the first empty entry of its term. That
+    /// entry is the leader's no-op, so all earlier terms are applied by then.
+    ///
+    /// raft-rs also turns the conf changes that it rejects into empty entries. Those later entries
+    /// are ignored, because restarting the lease timers again would revive expired leases.
     pub(super) fn on_empty_entry(&mut self, cx: &mut Context, term: Term) {
         let is_leader = cx.consensus.is_leader() && cx.consensus.term() == term;
         if is_leader && self.promoted_term != Some(term) {
@@ -73,8 +77,8 @@ impl Leases {
         }
     }
 
-    /// Proposes revocations of expired leases and any lease checkpoints that are due. They take
-    /// effect only when applied.
+    /// Proposes revocations of expired leases, and any lease checkpoints (replicated remaining
+    /// TTLs) that are due. The proposals take effect only when applied.
     pub(super) fn propose_expirations(cx: &mut Context) {
         if cx.now < cx.state.lessor.deadline() {
             return;
@@ -114,7 +118,8 @@ impl Leases {
         renewal.expect("a confirmed renewal is pending").stage = Stage::Confirmed;
     }
 
-    /// Attempts each confirmed renewal, and keeps those that must wait for a log entry. After a
+    /// Attempts each renewal for which a quorum has confirmed leadership. A renewal stays pending
+    /// while it waits for its lease to be revoked or for a checkpointed TTL to be cleared. After a
     /// loss of leadership, fails all renewals with `NotLeader`.
     pub(super) fn retry_renewals(&mut self, cx: &mut Context) {
         let (is_leader, term) = (cx.state.lessor.is_leader(), cx.consensus.term());
@@ -149,7 +154,8 @@ impl Leases {
                     self.renewals.insert(ticket, renewal);
                 }
                 Renewal::ClearFirst(checkpoint) => {
-                    // This repeats if a newer checkpoint follows the proposal.
+                    // Clear the lease's checkpointed TTL, then retry the renewal. If a newer lease
+                    // checkpoint sets a TTL in the meantime, the retry ends up here again.
                     propose_checkpoints(cx, vec![checkpoint]);
                     renewal.stage = Stage::Clearing;
                     self.renewals.insert(ticket, renewal);
@@ -164,8 +170,8 @@ impl Leases {
         cx.reply(ticket, Err(RequestError::Timeout));
     }
 
-    /// Times out the confirmed renewals that arrived at or before `cutoff`. Unconfirmed ones time
-    /// out with the reads.
+    /// Times out the renewals that arrived at or before `cutoff` and have passed the leadership
+    /// check. The other renewals are still in the read queue, which times them out.
     pub(super) fn expire_renewals(&mut self, cx: &mut Context, cutoff: Time) {
         let expired = self.renewals.extract_if(.., |_, renewal| {
             renewal.stage != Stage::Unconfirmed && renewal.arrived_at <= cutoff
@@ -177,7 +183,9 @@ impl Leases {
 
     pub(super) fn check(&self, cx: &Context, has_leader: bool) {
         if cx.state.lessor.is_leader() {
-            // After a step-down the lessor stays promoted until the next flush, but is inactive.
+            // A lessor in the leader role implies that the last flush saw a leader. `is_leader` on
+            // Raft cannot be asserted, because after a step-down the lessor is demoted only by the
+            // next flush.
             assert!(has_leader, "only_the_leader_expires_leases");
             assert!(
                 self.promoted_term.is_some(),

@@ -11,8 +11,8 @@ use crate::apply;
 use crate::boundary::Response;
 use crate::mvcc;
 
-/// The number of bounded buckets in [`Counts::lease_ttls`]. Their bounds are powers of two, in
-/// seconds.
+/// The number of buckets in [`Counts::lease_ttls`], not counting the final overflow bucket. Their
+/// upper bounds are powers of two, in seconds.
 pub const LEASE_TTL_BOUNDS: usize = 24;
 
 /// A node's counters since startup. All are monotonic, except [`Counts::is_compacting`].
@@ -56,8 +56,8 @@ pub struct Applied {
 pub(super) struct NodeMetrics {
     pub(super) counts: Counts,
     stopwatch: Option<fn() -> Duration>,
-    /// The end time of the previous request in this batch, reused as the next start time. Reading
-    /// the clock costs a tenth as much as applying a put.
+    /// When the previous request in this batch finished applying. It doubles as the next request's
+    /// start time, because reading the clock costs a tenth as much as applying a put.
     previous_end: Option<Duration>,
     applied: Vec<Applied>,
     /// Whether timing is disabled for the current batch.
@@ -73,8 +73,8 @@ impl NodeMetrics {
         self.applied.drain(..)
     }
 
-    /// Starts a batch of entries. Replayed batches are not timed, because the previous process
-    /// already measured them.
+    /// Starts a batch of committed entries. `is_timed` is `false` for entries replayed from the WAL
+    /// at startup, because the previous process already measured them.
     pub(super) fn begin_batch(&mut self, is_timed: bool) {
         (self.previous_end, self.is_untimed) = (None, !is_timed);
     }

@@ -1,4 +1,4 @@
-//! Membership changes: etcd's checks before proposing one.
+//! The checks that etcd runs before it proposes a membership change.
 //!
 //! These checks run on the member that received the request, using its own view of its peers.
 //! `crate::member` validates the change again, deterministically, when it is applied.
@@ -37,7 +37,8 @@ impl Reconfiguration {
         }
     }
 
-    /// Proposes a change on this member's own initiative. Returns `false` if the checks reject it.
+    /// Proposes a change that a leader policy decided on, so no client waits for a reply. Returns
+    /// `false` if the safety checks reject the change.
     pub(super) fn propose_internal(&self, cx: &mut Context, change: &MembersChange) -> bool {
         let is_safe = self.check(cx, change).is_ok();
         if is_safe {
@@ -131,14 +132,14 @@ impl Reconfiguration {
 }
 
 fn check_promotion(cx: &Context, id: MemberId) -> Result<(), RequestError> {
-    let own = cx.consensus.matched(cx.config.member);
-    let own = own.ok_or(RequestError::NotLeader)?;
+    let leader_matched = cx.consensus.matched(cx.config.member);
+    let leader_matched = leader_matched.ok_or(RequestError::NotLeader)?;
     let matched = cx.consensus.matched(id);
     let matched = matched.ok_or(RequestError::MemberNotFound)?;
-    if !is_ready(matched, own) {
+    if !is_ready(matched, leader_matched) {
         return Err(RequestError::LearnerNotReady);
     }
-    // The learner counts as started.
+    // Check the quorum as it will be after the promotion, counting the learner as a started voter.
     let voters = cx.state.membership.voters().count() + 1;
     let is_strict = cx.config.strict_reconfig_check;
     if is_strict && started_voters(cx, None) + 1 < quorum(voters) {

@@ -1,18 +1,19 @@
 //! The node: one member's sans-IO state machine, which turns inputs into outputs.
 //!
 //! [`Node`] ties together Raft, the applied state and the pending requests, and decides the order
-//! of all work. Outputs are released only by [`Node::flush`], and stay safe however slowly the
-//! driver executes them.
+//! of all work. [`Node::handle`] queues proposals and reads, and passes peer messages to Raft.
+//! [`Node::flush`] then repeats these steps until Raft has no more work:
 //!
-//! ```text
-//!   handle(now, input)* ──► proposals, reads, Raft
-//!   flush(out)          ──► loop: upkeep · propose · start a ReadIndex round · step Raft
-//!                                 └─ committed entries ─► apply ─► replies
-//!                                 └─ log changes ───────► Write ... Written ─► held messages
-//! ```
+//! - Run background work, such as timeouts, compaction and checkpoints.
+//! - Submit the queued proposals, and start a ReadIndex round for the queued reads.
+//! - Step Raft, which emits messages and WAL writes. A message that depends on a write is held
+//!   until the driver reports [`Input::Written`].
+//! - Apply the committed entries and reply to their requests.
+//!
+//! Outputs are released only by `flush`, and stay safe however slowly the driver executes them.
 //!
 //! The node mostly routes. Each of its fields is a component that keeps its own state private, and
-//! whose methods receive the shared `Context`. Three files implement `Node` beyond this one:
+//! whose methods receive the shared `Context`. Three other files implement parts of `Node`:
 //! `applying.rs` routes committed entries, and `status.rs` and `check.rs` only read.
 //!
 //! Invariant: the node's only clock is the `now` passed to `handle`. After the driver stalls, the
@@ -103,8 +104,9 @@ impl Node {
     /// timeout is shortened.
     pub fn new(config: Config, recovered: Recovered, now: Time) -> Self {
         let mut node = Self::without_tick_advance(config, recovered, now);
-        // The member heard from no leader while it was down. Pre-vote keeps an early campaign from
-        // disrupting one.
+        // Advance the election timer to one tick before the election timeout, because the member
+        // has already heard from no leader while it was down. This needs pre-vote, which keeps an
+        // early campaign from disrupting an existing leader.
         if node.cx.config.pre_vote {
             for _ in 1..node.cx.config.election_ticks {
                 node.cx.consensus.tick();
@@ -145,12 +147,14 @@ impl Node {
         }
     }
 
-    /// Sets the policies that this member follows while it is the leader. A new node has none.
+    /// Sets the policies for automatic cluster management, such as learner promotion, that this
+    /// member follows while it is the leader. A new node has none.
     pub fn set_policies(&mut self, policies: Policies) {
         self.automation.set_policies(policies, &self.cx.config);
     }
 
-    /// Drains the automatic actions taken since the last call, each with its reason.
+    /// Drains the actions that the [`Policies`] have caused since the last call, each with its
+    /// reason.
     pub fn take_decisions(&mut self) -> impl Iterator<Item = Decision> + '_ {
         self.automation.take_decisions()
     }
@@ -209,7 +213,8 @@ impl Node {
     pub fn flush(&mut self, out: &mut Vec<Output>) {
         while !self.cx.lifecycle.is_stopped() {
             self.run_background_work();
-            // Release reads first, so that a waiting promotion is proposed in this iteration.
+            // Release reads before submitting proposals. A learner promotion waits in the read
+            // queue, and this order lets it be proposed in the same iteration.
             self.release_reads();
             let cx = &mut self.cx;
             cx.proposals.submit(&mut cx.consensus);
@@ -244,11 +249,13 @@ impl Node {
         if cx.lifecycle.is_stopped() {
             return Time::NEVER;
         }
-        // A compaction that is blocked by a reader is retried on the next tick, to avoid spinning.
+        // Wake up soon for the next compaction step. If a reader blocks the compaction, wait for
+        // the next Raft tick instead, to avoid spinning.
         if cx.state.store.is_compacting() && !cx.state.store.is_compaction_blocked() {
             return cx.now.after(COMPACT_INTERVAL);
         }
-        // While nothing can be proposed, ignore lease expirations. A later tick handles them.
+        // While this member cannot propose, do not wake up for expired leases, because it could not
+        // revoke them. A later Raft tick handles them.
         let leases = if cx.can_propose_internal() {
             cx.state.lessor.deadline()
         } else {
@@ -297,9 +304,9 @@ impl Node {
         }
     }
 
-    /// Runs the Raft ticks that are due. After a stall, at most one election timeout of ticks is
-    /// run. Leases are extended by the rest of the stall, because their clients could not renew
-    /// them.
+    /// Runs the Raft ticks that are due. After the process has stalled, runs at most one election
+    /// timeout of ticks and skips the remaining time. Leases are extended by the skipped time,
+    /// because their clients could not renew them.
     fn run_ticks(&mut self) {
         let cx = &mut self.cx;
         let is_late = self.tick_due.after(cx.config.tick) <= cx.now;
@@ -389,7 +396,8 @@ impl Node {
         let cx = &mut self.cx;
         let is_stale = self.snapshots.restore(cx);
         self.checkpoints.on_installed(cx, is_stale);
-        // The pending compactions are logically complete, because their store was replaced.
+        // Reply to the requests that wait for a physical compaction. The snapshot replaced the
+        // store that was being compacted, so nothing is left to remove.
         self.upkeep.on_compaction_finished(cx);
         self.announcer.on_alarms_changed(cx);
         self.announcer.on_members_changed(cx);

@@ -1,5 +1,5 @@
-//! Executes the leader's automatic actions, which [`crate::policy`] decides. They pass the same
-//! checks and use the same log entries as an operator's requests.
+//! Executes the automatic actions that [`crate::policy`] chooses for the leader. The actions pass
+//! the same checks and produce the same Raft entries as an operator's requests.
 
 use super::context::Context;
 use super::membership::Reconfiguration;
@@ -7,7 +7,8 @@ use crate::boundary::{Config, MembersChange};
 use crate::policy::{Decision, MemberSample, Policies, PolicyMonitor, Step};
 use crate::types::{Index, MemberId};
 
-/// The state of the leader policies.
+/// Runs the leader's automatic cluster management, and collects its decisions for the driver to
+/// log.
 #[derive(Debug, Default)]
 pub(super) struct Automation {
     /// `None` if all policies are disabled.
@@ -31,7 +32,8 @@ impl Automation {
         }
     }
 
-    /// Updates the policy monitor for one tick and executes its decision, if any.
+    /// Updates the members' health statistics on each Raft tick, and executes the automatic action
+    /// that they call for, if any.
     pub(super) fn on_tick(&mut self, cx: &mut Context, reconfiguration: &Reconfiguration) {
         let Some(monitor) = &mut self.monitor else {
             return;
@@ -62,7 +64,8 @@ fn member_samples(cx: &Context) -> Vec<MemberSample> {
     samples.collect()
 }
 
-/// Starts `step`. Returns `false` if the checks that apply to an operator's request reject it.
+/// Starts the leadership transfer or membership change that `step` names. Returns `false` if it
+/// fails the checks that also apply to an operator's request.
 fn execute(cx: &mut Context, reconfiguration: &Reconfiguration, step: Step) -> bool {
     let change = match step {
         Step::HandOver(to) => {

@@ -10,8 +10,8 @@ use crate::types::{Ticket, Time};
 /// The proposals that have been requested but not yet applied.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
-    /// Proposals not yet submitted to Raft, because there is no leader or the batch is still
-    /// filling.
+    /// Proposals not yet submitted to Raft. They wait for the next flush, or for a leader that can
+    /// accept them.
     queued: VecDeque<(Ticket, Proposal)>,
     /// The arrival time of each proposal that a client is waiting for.
     open: BTreeMap<Ticket, Time>,
@@ -29,13 +29,13 @@ impl Proposals {
         self.queued.push_back((ticket, proposal));
     }
 
-    /// Queues an internal proposal, which gets no reply.
+    /// Queues a proposal that the node makes itself, which gets no reply.
     pub(super) fn queue(&mut self, ticket: Ticket, proposal: Proposal) {
         self.queued.push_back((ticket, proposal));
     }
 
-    /// Drops the queued proposals that no client waits for. A former leader must not forward its
-    /// own proposals: the new leader may have renewed a lease that they revoke.
+    /// Drops the queued proposals that the node made itself. A former leader must not forward them,
+    /// because they may revoke a lease that the new leader has since renewed.
     pub(super) fn drop_internal(&mut self) {
         let open = &self.open;
         self.queued.retain(|(ticket, _)| open.contains_key(ticket));
@@ -54,8 +54,8 @@ impl Proposals {
         }
     }
 
-    /// Returns the next batch to submit, in order. It includes at most one conf change, because
-    /// Raft drops a second one, and none unless `may_change` is set.
+    /// Returns the next batch to submit, in order. The batch includes at most one conf change,
+    /// because raft-rs would drop a second change, and no conf change unless `may_change` is set.
     fn queued(&self, may_change: bool) -> Vec<Proposal> {
         if self.queued.is_empty() {
             return Vec::new(); // Fast path for the common case.

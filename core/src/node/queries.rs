@@ -1,9 +1,9 @@
-//! Linearizable queries of the node's state: lease TTL, the lease list and learner promotion.
+//! Requests that need the node's up-to-date state: lease TTL, the lease list and learner promotion.
 //!
 //! A response must reflect every write acknowledged before the query arrived. Even the leader's
 //! state can lag, because its followers may commit an entry before its own disk has it. Queries
-//! therefore wait in the read queue under their tickets. Lease queries also need a ReadIndex round,
-//! so that a deposed leader never reports the TTL of a lease that its successor has revoked.
+//! therefore wait in the same queue as linearizable reads. Lease queries also need a ReadIndex
+//! round, so that a deposed leader never reports the TTL of a lease that its successor has revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,8 @@ use crate::boundary::{MembersChange, Response};
 use crate::error::RequestError;
 use crate::types::{LeaseId, MemberId, Ticket};
 
-/// A request that is served from the applied state once that has caught up.
+/// A request that is served once this member has applied every entry that was committed when the
+/// request arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Query {
     /// Returns a lease's remaining TTL, and its keys if `keys` is set.
@@ -27,7 +28,7 @@ pub(super) enum Query {
     Promotion(MemberId),
 }
 
-/// The pending queries. Each also has an entry in the read queue.
+/// The pending queries. Each also waits, under the same ticket, in the queue of linearizable reads.
 #[derive(Debug, Default)]
 pub(super) struct Queries {
     pending: BTreeMap<Ticket, Query>,
@@ -50,7 +51,8 @@ impl Queries {
         assert!(previous.is_none(), "ticket {} is used twice", ticket.0);
     }
 
-    /// Serves the query for `ticket`, for which the applied state has caught up.
+    /// Serves the query for `ticket`. Called once this member has applied the entries that the
+    /// query waited for.
     pub(super) fn serve(&mut self, cx: &mut Context, ticket: Ticket, members: &Reconfiguration) {
         match self.pending.remove(&ticket).expect("the query is pending") {
             Query::TimeToLive { id, keys } => {
@@ -67,8 +69,8 @@ impl Queries {
         cx.reply(ticket, Err(RequestError::Timeout));
     }
 
-    /// Serves lease listings from local state while there is no leader, so that an operator can
-    /// still see them. etcd always serves them locally.
+    /// Serves the pending `LeaseLeases` requests from local state while there is no leader, so that
+    /// an operator can still list the leases. etcd always serves this request locally.
     pub(super) fn list_leases_without_leader(&mut self, cx: &mut Context) {
         if self.pending.is_empty() || cx.consensus.leader().is_some() {
             return;

@@ -21,7 +21,7 @@ pub(super) enum ReadPurpose {
     Read,
     /// A lease renewal.
     Renewal,
-    /// The leader's full corruption check.
+    /// The leader's periodic corruption check of all data.
     CorruptionCheck,
     /// A lease query or learner promotion.
     Query,
@@ -35,8 +35,8 @@ pub(super) struct PendingRead {
     arrived_at: Time,
 }
 
-/// The maximum number of unconfirmed ReadIndex rounds. Beyond this, the oldest round is abandoned
-/// and its reads move to the next one.
+/// The maximum number of ReadIndex rounds that await a quorum's confirmation. Beyond this, the
+/// oldest round is abandoned and its reads join the second oldest.
 const ROUNDS_MAX: usize = 32;
 
 /// One ReadIndex request with a unique context. It holds the reads that arrived since the previous
@@ -50,11 +50,13 @@ pub(crate) struct ReadRound {
     reads: Vec<PendingRead>,
 }
 
-/// Batches linearizable reads into ReadIndex rounds.
+/// Batches linearizable reads into ReadIndex rounds, each of which is one ReadIndex request to
+/// Raft.
 ///
-/// A read that arrives during a round waits for the next one, because a round that started earlier
-/// does not prove that the read is current. An unconfirmed round is followed by a retry, but a late
-/// response to it still counts, so reads succeed on high-latency links.
+/// A read that arrives during a round waits for the next round, because an earlier round could
+/// return a read index that is too old for it. If a round gets no response in time, another round
+/// is started. A late response to the first round still counts, so reads succeed on high-latency
+/// links.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     arrived: Vec<PendingRead>,
@@ -111,8 +113,9 @@ impl Reads {
         }
     }
 
-    /// Whether to start a round: either reads are waiting and no round is active, or the newest
-    /// round started at or before `retry_cutoff` or in another term.
+    /// Whether to start a ReadIndex round. If no round is pending, a round starts as soon as a read
+    /// is waiting. Otherwise the new round is a retry, which is due if the newest round started at
+    /// or before `retry_cutoff`, or in another term.
     fn may_begin(&self, retry_cutoff: Option<Time>, term: Term) -> bool {
         match self.rounds.back() {
             None => !self.arrived.is_empty(),
@@ -175,8 +178,8 @@ impl Reads {
         self.extract(|read| read.arrived_at <= cutoff)
     }
 
-    /// Removes and returns the matching reads. Drops all rounds if none has a read left, so that
-    /// they are not retried.
+    /// Removes and returns the reads for which `matches` is true. If that leaves every pending
+    /// ReadIndex round empty, drops the rounds so that they are not retried.
     fn extract(&mut self, matches: impl Fn(&PendingRead) -> bool) -> Vec<PendingRead> {
         let in_rounds = self.rounds.iter_mut().map(|round| &mut round.reads);
         let confirmed = self.confirmed.iter_mut().map(|(_, reads)| reads);

@@ -22,18 +22,21 @@ pub struct Recovered {
     /// Whether the entries and hard state belong to a new cluster and still have to be written to
     /// the WAL.
     pub(super) is_bootstrap: bool,
-    /// Set if the state comes from a file of etcd whose membership had to be verified.
+    /// Set if the state comes from a `db` file that etcd wrote, and its membership had to be
+    /// checked against the Raft log. Describes any corrections.
     pub(super) reconciliation: Option<Reconciliation>,
 }
 
 impl LogContents {
-    /// Whether the member crashed before its bootstrap entries were durable, so the hard state that
-    /// follows them is missing. It has sent no messages yet, and can bootstrap again on this WAL.
+    /// Whether the member crashed while it wrote the first entries of a new cluster, which shows as
+    /// a WAL without the hard state that follows those entries. Such a member has sent no messages
+    /// yet, and can bootstrap again on this WAL.
     pub fn is_incomplete_bootstrap(&self) -> bool {
         self.hard_state.is_empty() && self.snapshot_index == Index(0)
     }
 
-    /// Checks that this log can continue a checkpoint at index `applied`.
+    /// Checks that this log is consistent with a checkpoint at index `applied`: no entries are
+    /// missing between the two, and the commit index lies within the log.
     pub(crate) fn check_against(&self, applied: Index) -> Result<(), RecoverError> {
         if applied < self.snapshot_index {
             return Err(RecoverError::Mismatch(format!(
@@ -58,8 +61,8 @@ impl LogContents {
         Ok(())
     }
 
-    /// Like [`Recovered::request_ids_begin_ms`], which scans every entry, but usable while the
-    /// checkpoint is still loading.
+    /// Does the same as [`Recovered::request_ids_begin_ms`]. The computation scans every entry, and
+    /// calling it here lets it run while the checkpoint is still loading.
     pub fn request_ids_begin_ms(&self, member: MemberId, unix_ms: u64, entropy: u64) -> u64 {
         request_ids::begin_ms(member, unix_ms, entropy, &self.entries)
     }
@@ -96,7 +99,8 @@ impl Recovered {
         (self.log.hard_state, self.log.entries, self.state)
     }
 
-    /// How the membership in etcd's `db` file was corrected; `None` if the file could be trusted.
+    /// Returns how the membership in a `db` file from etcd was corrected to match the Raft log, or
+    /// `None` if the file needed no such check.
     pub fn reconciliation(&self) -> Option<&Reconciliation> {
         self.reconciliation.as_ref()
     }
@@ -134,8 +138,8 @@ impl Recovered {
         Self::from_files(checkpoint, log, None, lease)
     }
 
-    /// Like [`Self::from_disk`], with the Raft snapshot that the WAL continues from, if it was
-    /// read.
+    /// Like [`Self::from_disk`], but also takes `base`, the Raft snapshot that the WAL continues
+    /// from. It is needed to verify the membership in a `db` file that etcd wrote.
     pub(crate) fn from_files(
         checkpoint: Option<Content>,
         log: LogContents,

@@ -1,14 +1,13 @@
 //! Snapshot transfer: sends the checkpoint to a follower that needs purged entries, and installs a
 //! snapshot from the leader.
 //!
-//! ```text
-//!   SnapshotReceived ─► wait for running checkpoint ─► Raft accepts ─► state replaced
-//!                                    └ Raft ignores: Discard └─► Write{install, record} ─► Written
-//! ```
+//! A received snapshot waits until no local checkpoint is being written, and is then passed to
+//! Raft. If Raft ignores it, the file is discarded. If Raft accepts it, it replaces the applied
+//! state, and one WAL write installs the file and records it.
 //!
 //! The in-memory state is replaced immediately, because the snapshot holds only committed data. The
-//! acknowledgment waits until the write is durable. Store views stay valid, so watches resume from
-//! their current revision.
+//! acknowledgment to the leader waits until the write is durable. Read handles for the store stay
+//! valid, so watches resume from their current revision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,8 +23,8 @@ use crate::consensus::convert::sorted;
 use crate::museum::failpoint;
 use crate::types::{Index, MemberId, Term, Time};
 
-/// How long the entries after a snapshot are retained once it is sent, so that the receiver can
-/// catch up from them, as in etcd.
+/// How long the WAL keeps the entries that follow a snapshot after the snapshot has been sent, so
+/// that the receiver can catch up from them, as in etcd.
 const WAL_RETENTION_AFTER_SEND: Duration = Duration::from_secs(30);
 
 /// The snapshot transfers to and from this member.
@@ -75,8 +74,8 @@ impl Snapshots {
         }
     }
 
-    /// Passes the queued snapshot to Raft. Waits for a running checkpoint, which would otherwise
-    /// overwrite the installed file.
+    /// Passes the queued snapshot to Raft. Does nothing while a local checkpoint is being written,
+    /// because that checkpoint would overwrite the installed snapshot file.
     pub(super) fn pass_to_raft(&mut self, cx: &mut Context, is_checkpointing: bool) {
         if self.incoming.is_none() || cx.consensus.is_restoring() {
             return;
@@ -86,8 +85,9 @@ impl Snapshots {
             return;
         };
         let (state, install, is_stale) = (received.state, received.install, received.is_stale);
-        // A crash during an installation can leave the state ahead of the log. Discard an older
-        // snapshot, but accept one at the same index, because the log still needs it.
+        // A crash during an earlier installation can leave the applied state ahead of the Raft log,
+        // so Raft might accept a snapshot that is older than the state. Discard such a snapshot. A
+        // snapshot at the state's own index is accepted, because it brings the log up to date.
         if state.index < cx.state.index {
             return cx.out.push(Output::Discard(install));
         }
@@ -104,13 +104,14 @@ impl Snapshots {
         let accepted = self.accepted.take().expect("a snapshot was accepted");
         let mut state = accepted.state;
         assert!(state.index >= cx.state.index, "the snapshot is outdated");
-        // Replace the contents of the store and the auth store in place, so existing views stay
-        // valid.
+        // Move the snapshot's data into the existing store and auth store, and carry those two
+        // objects over into the new state, so that read handles held by other threads stay valid.
         cx.state.store.replace(std::mem::take(&mut state.store));
         std::mem::swap(&mut cx.state.store, &mut state.store);
         if state.auth.rules() != cx.state.auth.rules() {
             cx.state.auth.replace(state.auth.export());
-            // The skipped entries may have revoked any token.
+            // Invalidate all auth tokens: the entries that the snapshot replaces may have revoked
+            // any of them.
             cx.out.push(Output::Token(TokenChange::AllVoid));
         }
         std::mem::swap(&mut cx.state.auth, &mut state.auth);
@@ -118,7 +119,8 @@ impl Snapshots {
         accepted.is_stale
     }
 
-    /// Records each snapshot in `outputs`, so that the WAL is retained for its receiver.
+    /// Records each snapshot that `outputs` sends, so that the WAL keeps the entries that the
+    /// receiver will need after it.
     pub(super) fn track_outgoing(&mut self, outputs: &[Output]) {
         for output in outputs {
             if let Output::SendSnapshot { to, message } = output {
@@ -142,8 +144,8 @@ impl Snapshots {
         cx.consensus.report_snapshot(to, done);
     }
 
-    /// Returns the first index to retain after a checkpoint at `index`, allowing for recent
-    /// snapshot transfers.
+    /// Returns the first index that the WAL must keep after a checkpoint at `index`. It is lowered
+    /// to cover the entries that follow any snapshot that is being sent or was sent recently.
     pub(super) fn purge_before(&mut self, cx: &Context, index: Index) -> Index {
         let is_recent = |finished: Time| cx.now < finished.after(WAL_RETENTION_AFTER_SEND);
         let is_leader = cx.consensus.is_leader();

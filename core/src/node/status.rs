@@ -45,7 +45,8 @@ pub struct Status {
     pub is_ready_for_downgrade: bool,
     /// Bytes counted against the quota.
     pub size_bytes: u64,
-    /// Always equal to `size_bytes`, because the store has no free pages.
+    /// The counterpart of etcd's `dbSizeInUse`. Always equal to `size_bytes`, because the store has
+    /// no free pages.
     pub size_in_use_bytes: u64,
     /// The number of proposals that await a reply.
     pub proposals_pending: usize,

@@ -13,12 +13,13 @@ use crate::checkpoint::MemberRecord;
 use crate::consensus::Proposal;
 use crate::types::{Ticket, Time};
 
-/// The delay before an internal proposal that had no effect is retried.
+/// How long the node waits for one of its own proposals to take effect before it proposes it again.
 pub(super) const PROPOSAL_RETRY: Duration = Duration::from_secs(2);
-/// The number of rows that one compaction step removes, which takes about a millisecond.
+/// The number of rows (key revisions) that one compaction step removes, which takes about a
+/// millisecond.
 const COMPACT_ROWS_PER_FLUSH: usize = 2000;
-/// The interval between compaction steps on an idle node. It leaves half of the CPU to other
-/// threads.
+/// The interval between compaction steps on an idle node. A step takes about half of this time,
+/// which leaves the rest to other threads.
 pub(super) const COMPACT_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The flags and retry timers of the background work. Proposals can be lost, so each is retried
@@ -29,12 +30,14 @@ pub(super) struct Upkeep {
     publish_due: Time,
     wants_no_space_alarm: bool,
     alarm_due: Time,
-    /// The replies to physical compactions, held until their rows are removed.
+    /// The replies to compaction requests with `physical` set, held until the compacted revisions
+    /// are removed.
     compactions: Vec<(Ticket, Response)>,
 }
 
 impl Upkeep {
-    /// Whether this process's name and client URLs have been applied.
+    /// Whether the entry that publishes this member's name and client URLs has been applied since
+    /// startup.
     pub(super) fn is_published(&self) -> bool {
         self.is_published
     }
@@ -50,7 +53,9 @@ impl Upkeep {
         }
         self.publish_due = cx.now.after(PROPOSAL_RETRY);
         let (name, client_urls) = (cx.config.name.clone(), cx.config.client_urls.clone());
-        // etcd 3.4 panics on the v3 request. Version 3.0 only means that the leader is undecided.
+        // etcd 3.4 panics on `ClusterMemberAttrSetRequest`, so use the v2 request if the cluster
+        // version is below 3.5. Version 3.0 is excluded: it is the placeholder that the leader sets
+        // while some member's version is unknown.
         if cluster_version(&cx.state).is_some_and(|version| ((3, 1)..(3, 5)).contains(&version)) {
             let member = MemberRecord {
                 id: cx.config.member,
@@ -74,8 +79,8 @@ impl Upkeep {
         self.wants_no_space_alarm = true;
     }
 
-    /// Records that NOSPACE is active, which covers all earlier rejections. A leftover request
-    /// would raise the alarm again after an operator has freed space and disarmed it.
+    /// Cancels the plan to raise NOSPACE, because the alarm is now active. Otherwise this member
+    /// would raise it again after an operator has freed space and disarmed it.
     pub(super) fn on_no_space_alarm(&mut self) {
         self.wants_no_space_alarm = false;
     }
@@ -87,8 +92,9 @@ impl Upkeep {
         }
     }
 
-    /// Holds the reply to a physical compaction. The compaction is applied, so it must not time
-    /// out, however long removing its rows takes.
+    /// Holds the reply to a compaction request with `physical` set until the compacted revisions
+    /// are removed. The request is already applied, so it must not time out, however long the
+    /// removal takes.
     pub(super) fn reply_after_compaction(&mut self, ticket: Ticket, response: Response) {
         self.compactions.push((ticket, response));
     }

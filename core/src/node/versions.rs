@@ -24,7 +24,8 @@ const CLUSTER_VERSION_MIN: MajorMinor = (3, 0);
 pub(super) struct Versions {
     /// Each member's version, as reported by the driver. `None` for an unreachable member.
     members: BTreeMap<MemberId, Option<MajorMinor>>,
-    /// The earliest time for the next proposal.
+    /// The earliest time at which the leader may next propose a cluster version or the end of a
+    /// downgrade.
     proposal_due: Time,
 }
 

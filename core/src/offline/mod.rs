@@ -5,12 +5,9 @@
 //! invalid, the resulting directory cannot be started, and the caller removes it. The caller must
 //! also check for existing data in the target directory.
 //!
-//! A restore writes:
-//!
-//! ```text
-//! member/snap/db, .snap      the backup's state, at the index where the new WAL starts
-//! <wal>/restoring -> <wal>   metadata | one conf change per member, term 1 | snapshot record
-//! ```
+//! A restore first writes the backup's state to `member/snap/db`, with a `.snap` file. It then
+//! builds a new WAL in the `restoring` subdirectory of the WAL directory. That WAL holds the member
+//! and cluster IDs, one conf change per member in term 1, and a snapshot record.
 //!
 //! The WAL is moved into place last. An interrupted restore therefore leaves a `db` file without a
 //! WAL, which a member refuses to start from.
@@ -80,7 +77,7 @@ pub enum OfflineError {
     /// This version cannot apply an entry.
     #[error(transparent)]
     Apply(#[from] ApplyError),
-    /// Entries are missing.
+    /// Raft entries are missing between the applied state and the next entry.
     #[error("gap in the Raft log: found entry {}, expected entry {}", .found.0, .expected.0)]
     Gap {
         /// The index that should have come next.
@@ -101,11 +98,11 @@ pub enum OfflineError {
 pub struct Status {
     /// CRC-32C of the buckets' names, keys and values, in order.
     pub hash: u32,
-    /// The last revision that has a row.
+    /// The highest revision in the file's `key` bucket.
     pub revision: i64,
     /// The number of live keys at that revision.
     pub keys: usize,
-    /// The bytes in use.
+    /// The number of bytes in use, which excludes preallocated space at the end of the file.
     pub bytes: u64,
     /// The storage version, which is empty in files from etcd 3.5 or older.
     pub version: String,
@@ -148,10 +145,10 @@ pub fn status(db: Bytes) -> Result<Status, DatabaseError> {
     Ok(status)
 }
 
-/// An opened backup whose key-value rows have not been read yet.
+/// An opened backup whose key-value data has not been read yet.
 #[derive(Debug)]
 pub struct Backup {
-    image: Bytes,
+    db: Bytes,
     loaded: Loaded,
 }
 
@@ -164,8 +161,9 @@ pub struct RestorePlan {
     pub own: Metadata,
     /// The location and segment size of the new WAL.
     pub log: wal::Options,
-    /// If set, the new cluster starts at this revision, above the backup's last one. All earlier
-    /// revisions count as compacted, so clients cannot resume from revisions that the backup lacks.
+    /// If set, the new cluster starts at this revision, which is above the backup's last revision.
+    /// All earlier revisions count as compacted, so clients cannot resume from revisions that the
+    /// backup lacks.
     pub bumped: Option<Revision>,
 }
 
@@ -180,17 +178,17 @@ pub trait RestoreObserver {
 }
 
 impl Backup {
-    /// Loads everything except the key-value rows, and verifies the checksum if Quorate wrote the
+    /// Loads everything except the key-value data, and verifies the checksum if Quorate wrote the
     /// file.
     pub fn open(db: Bytes, observer: &mut impl RestoreObserver) -> Result<Self, DatabaseError> {
         let loaded = checkpoint::load_with_progress(db.clone(), |bytes| observer.on_read(bytes))?;
-        Ok(Self { image: db, loaded })
+        Ok(Self { db, loaded })
     }
 
-    /// Returns the last revision that has a row. Scans all rows.
+    /// Returns the highest revision in the backup's `key` bucket. Scans the whole bucket.
     pub fn revision(&self) -> Result<Revision, DatabaseError> {
         let mut revision = 0;
-        for row in checkpoint::load(self.image.clone())?.rows {
+        for row in checkpoint::load(self.db.clone())?.rows {
             revision = row?.main;
         }
         Ok(Revision(revision))
@@ -202,20 +200,23 @@ impl Backup {
         (contents.consistent_index, contents.term)
     }
 
-    /// See [`Replay::fingerprint`]. `revision` is the result of [`Backup::store_revision`].
+    /// Returns the same hash of the backup's state as [`Replay::fingerprint`]. `revision` must be
+    /// the result of [`Backup::store_revision`].
     pub fn fingerprint(&self, revision: Revision) -> u64 {
         fingerprint(&self.loaded.contents, revision)
     }
 
-    /// The revision at which a member restored from the backup starts. Scans all rows.
+    /// Returns the revision at which a member restored from the backup starts. Scans all key-value
+    /// data.
     pub fn store_revision(
         &self,
         observer: &mut impl RestoreObserver,
     ) -> Result<Revision, DatabaseError> {
-        // An empty store is at revision 1, and a compaction may have removed the newest rows.
+        // Start from the compact revision, because a compaction may have removed the newest
+        // revisions from the file. The minimum is 1, the revision of an empty store.
         let compacted = self.loaded.contents.scheduled_compact;
         let mut revision = compacted.unwrap_or_default().0.max(1);
-        for row in checkpoint::load_unchecked(self.image.clone())?.rows {
+        for row in checkpoint::load_unchecked(self.db.clone())?.rows {
             let row = row?;
             observer.on_read(row.key_value.len());
             revision = revision.max(row.main);
@@ -223,11 +224,11 @@ impl Backup {
         Ok(Revision(revision))
     }
 
-    /// Writes a data directory with the backup's data and the plan's members. The new WAL holds
+    /// Writes a data directory with the backup's data and the members in `plan`. The new WAL holds
     /// only the conf changes that add those members.
     ///
     /// # Panics
-    /// Panics if the plan has no members.
+    /// Panics if `plan` has no members.
     pub fn restore<D: Disk + Clone>(
         self,
         disk: D,
@@ -279,7 +280,8 @@ fn write_new_cluster<D: Disk + Clone, E: Into<OfflineError>>(
     if plan.bumped.is_some() {
         contents.scheduled_compact = plan.bumped;
     }
-    // A row without a key, whose only purpose is to record the bumped revision.
+    // If the revision is bumped, add a row with no key at that revision, so that the restored store
+    // starts there.
     let revision_marker = plan.bumped.map(|Revision(main)| {
         Ok(Row {
             main,
@@ -350,7 +352,8 @@ fn write_initial_wal<D: Disk + Clone>(
     })?;
     log.sync()?;
     drop(log);
-    // Newest first: the segment with the snapshot record is the one that makes the WAL valid.
+    // Move the newest segment first. It holds the snapshot record, which is what makes the WAL
+    // valid.
     for name in disk.list(&staging.directory)?.iter().rev() {
         let staged = format!("{}/{name}", staging.directory);
         disk.rename(&staged, &format!("{directory}/{name}"))?;
@@ -409,11 +412,11 @@ pub fn set_storage_version<D: Disk>(
     Ok(())
 }
 
-/// Corrects the membership in a `db` file that etcd wrote, as a start would, and rewrites the file
-/// if it was wrong. Returns `None` if the file can be trusted.
+/// Corrects the membership in a `db` file that etcd wrote, as a member does at startup, and
+/// rewrites the file if it was wrong. Returns `None` if the file's membership needs no check.
 ///
 /// # Errors
-/// If a member could not start on the directory, which is then unchanged.
+/// Fails, without changing the directory, if a member could not start from it.
 pub fn reconcile_membership<D: Disk + Clone>(
     disk: &mut D,
     log: &wal::Options,
@@ -517,7 +520,8 @@ fn pairs(
     }))
 }
 
-/// Decodes a row's key, which is empty for the row that only records a bumped revision.
+/// Decodes a row's key. The key is empty in the marker row that a restore adds to bump the
+/// revision.
 fn key_of(row: &Row) -> Result<Bytes, DatabaseError> {
     let decoded: Result<KeyValue, _> = prost::Message::decode(row.key_value.clone());
     Ok(decoded.map_err(|_| invalid_row_error(row))?.key)

@@ -16,8 +16,8 @@ use crate::wal::Metadata;
 pub enum Evidence {
     /// Every address refused the connection, or the operator confirmed that the member is down.
     Down,
-    /// No address accepted a connection, but some did not refuse it: the host may be gone, or may
-    /// be serving behind a partition.
+    /// No address accepted a connection, but at least one failed without an explicit refusal, for
+    /// example by timing out. The host may be gone, or may be serving behind a partition.
     Unreachable,
     /// A process accepted a connection but did not report its status.
     Listening,
@@ -29,7 +29,8 @@ pub enum Evidence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerStatus {
-    /// The server's member and cluster IDs, which need not be the expected ones.
+    /// The server's member and cluster IDs. They differ from the expected IDs if another server now
+    /// uses the address.
     pub identity: Metadata,
     /// The leader that the server reports.
     pub leader: Option<MemberId>,
@@ -64,11 +65,13 @@ impl PeerStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// A different cluster or member, with the given IDs, is running at this member's address.
+    /// Another server is running at the given member's address. The second field holds the member
+    /// and cluster IDs that it reported.
     Replaced(MemberId, Metadata),
-    /// The running voters and this member form a quorum.
+    /// The running voters and the member being recovered form a quorum, so the cluster needs no
+    /// recovery.
     QuorumIntact {
-        /// Running voters, counting this member.
+        /// The number of running voters, counting the member being recovered if it is a voter.
         available: usize,
         /// The size of a quorum.
         quorum: usize,
@@ -114,8 +117,9 @@ pub fn check_recovery(
         return Err(Refusal::QuorumIntact { available, quorum });
     }
 
-    // A learner keeps reporting a dead leader, so a known member counts as leader only if it says
-    // so itself.
+    // Refuse if a running member reports itself as the leader, or reports a leader that is not in
+    // the member list. A report about another listed member proves nothing, because a learner keeps
+    // reporting a dead leader.
     let is_known =
         |id: MemberId| id == summary.own.member || others.iter().any(|(other, _)| *other == id);
     for (id, status) in &running {
@@ -159,7 +163,8 @@ mod tests {
         }
     }
 
-    /// Checks member 1 of cluster 7, whose log ends at term 3, index 100. The others are 2, 3, ...
+    /// Runs the check for member 1 of cluster 7, whose log ends at term 3, index 100. `others` is
+    /// the evidence about members 2, 3 and so on.
     fn check(others: &[Evidence]) -> Result<(), Refusal> {
         let record = |id| MemberRecord {
             id: MemberId(id),
@@ -184,7 +189,8 @@ mod tests {
         Evidence::Running(status)
     }
 
-    /// Checks a cluster of five in which members 3, 4 and 5 are down.
+    /// Runs the check in a cluster of five, where `second` is the evidence about member 2, and
+    /// members 3, 4 and 5 are down.
     fn check_second(second: Evidence) -> Result<(), Refusal> {
         check(&[second, Evidence::Down, Evidence::Down, Evidence::Down])
     }

@@ -14,7 +14,8 @@ use crate::lease::{self, Lessor};
 use crate::mvcc::View;
 use crate::types::{Index, Revision, Term, Time};
 
-/// Disables the quota, which affects only responses and never the state.
+/// The quota value that disables the check. Replay needs no quota, because the quota affects only
+/// responses and never the stored state.
 const NO_QUOTA: i64 = -1;
 
 /// A state machine that applies log entries offline.
@@ -59,8 +60,9 @@ impl Replay {
         self.state.store.revision()
     }
 
-    /// Hashes the revisions, lease IDs and auth revision, to distinguish states of one cluster that
-    /// clients could tell apart. Elections and restarts do not change the hash.
+    /// Returns a hash of the revision, the compact revision, the lease IDs and the auth revision.
+    /// It distinguishes states of one cluster that clients could tell apart. Elections and restarts
+    /// do not change the hash.
     pub fn fingerprint(&self) -> u64 {
         super::fingerprint(self.state.checkpoint().contents(), self.revision())
     }
@@ -113,8 +115,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Executes an entry's request or conf change. One that was rejected originally is rejected the
-    /// same way here, so the results are ignored.
+    /// Executes an entry's request or conf change. The result is ignored: an operation that the
+    /// cluster rejected is rejected in the same way here, and leaves the same state.
     fn execute(&mut self, entry: &Entry) -> Result<(), ApplyError> {
         let (state, index) = (&mut self.state, entry.index);
         match entry.kind() {
@@ -144,8 +146,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies an entry to the membership only, because etcd's store can be ahead of its commit
-    /// index.
+    /// Applies an entry to the membership only, because the store already includes it. This happens
+    /// with a `db` file from etcd, whose store can be ahead of the commit index in its WAL.
     fn catch_up_membership(&mut self, entry: &Entry) {
         let (index, term) = (Index(entry.index), Term(entry.term));
         let change = apply::reconcile::conf_change(entry);
@@ -162,7 +164,7 @@ impl Replay {
     /// Fails on a disk error, or if `observer` rejects the restore.
     ///
     /// # Panics
-    /// Panics if the plan has no members.
+    /// Panics if `plan` has no members.
     pub fn restore<D: Disk + Clone>(
         self,
         disk: D,

@@ -62,11 +62,11 @@ impl Survivor {
         let Opened::Ready(found) = replica::open(disk, log)? else {
             return Err(OfflineError::NoMember);
         };
-        let own = found.replica.metadata();
+        let identity = found.replica.metadata();
         let (recovered, _) = found.recover(lease)?;
         let (hard_state, entries, state) = recovered.into_parts();
         let mut replay = Replay::from_state(state, learners_max);
-        let record = |replay: &Replay| replay.state.membership.member(own.member).cloned();
+        let record = |replay: &Replay| replay.state.membership.member(identity.member).cloned();
         let mut latest = record(&replay);
         let mut others: BTreeMap<MemberId, MemberRecord> = BTreeMap::new();
         for entry in &entries {
@@ -77,7 +77,8 @@ impl Survivor {
                 others.extend(replay.members().into_iter().map(|it| (it.id, it)));
             }
             replay.apply(entry)?;
-            // Ignore a removal of this member that may never have been committed.
+            // Track this member's entry in the member list. A removal counts only if it is known to
+            // be committed, so beyond the commit index, keep the last entry that was seen.
             if entry.index <= hard_state.commit {
                 latest = record(&replay);
             } else {
@@ -85,10 +86,10 @@ impl Survivor {
             }
         }
         let Some(record) = latest else {
-            return Err(OfflineError::NotAMember(own.member));
+            return Err(OfflineError::NotAMember(identity.member));
         };
         let summary = DiskSummary {
-            own,
+            own: identity,
             term: Term(hard_state.term),
             committed: Index(hard_state.commit),
             last: replay.index(),
@@ -97,7 +98,7 @@ impl Survivor {
             members: replay.members(),
         };
         others.extend(replay.members().into_iter().map(|it| (it.id, it)));
-        others.remove(&own.member);
+        others.remove(&identity.member);
         Ok(Self {
             summary,
             own: record,
@@ -116,7 +117,7 @@ impl Survivor {
         self.replay.state.checkpoint()
     }
 
-    /// Returns this member's record in the old cluster.
+    /// Returns the surviving member as the old cluster's member list describes it.
     pub fn own(&self) -> &MemberRecord {
         &self.own
     }
@@ -132,8 +133,8 @@ impl Survivor {
     /// Fails on a disk error.
     ///
     /// # Panics
-    /// Panics if the plan reuses the old cluster ID or an old member ID, which would let old
-    /// members rejoin.
+    /// Panics if `plan` reuses the old cluster ID or an old member ID, which would let old members
+    /// rejoin.
     pub fn restore<D: Disk + Clone>(
         self,
         disk: D,

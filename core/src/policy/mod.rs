@@ -1,11 +1,9 @@
 //! Automatic cluster management by the leader: learner promotion, dead voter replacement, and
 //! leadership transfer away from a slow disk.
 //!
-//! Everything is disabled unless an operator sets [`Policies`].
-//!
-//! ```text
-//!   each tick: peer messages, match indexes ─► PolicyMonitor ─► member health ─► one step at most
-//! ```
+//! Everything is disabled unless an operator sets [`Policies`]. On each Raft tick, `PolicyMonitor`
+//! derives each member's health from its messages and its match index, and chooses at most one
+//! action.
 //!
 //! Time is counted in the leader's own ticks, so a stalled leader does not mistake its peers for
 //! dead. All counters reset when leadership changes. The membership changes only while every voter
@@ -19,14 +17,16 @@ use crate::member::quorum;
 use crate::types::{Index, MemberId};
 
 /// The minimum time between automatic leadership transfers, in election timeouts. A new leader also
-/// observes its peers' disks for this long first.
+/// waits this long before its first transfer, while it measures its peers' lag.
 const TRANSFER_COOLDOWN_TIMEOUTS: u64 = 30;
 /// The minimum time between automatic membership changes, in election timeouts.
 const CHANGE_COOLDOWN_TIMEOUTS: u64 = 2;
-/// The minimum silence before a member counts as dead, in election timeouts. A stalled leader may
-/// run one timeout's worth of ticks at once.
+/// The minimum silence before a member counts as dead, in election timeouts. It exceeds one
+/// timeout, because a leader that resumes from a stall may run that many ticks before it reads any
+/// message.
 const DEAD_TIMEOUTS_MIN: u64 = 3;
-/// A transferee's disk must have been at least this many times as fast as the leader's.
+/// Leadership moves away from a slow disk only if the leader's lag is at least this many times the
+/// transferee's recent peak lag.
 const SPEEDUP_MIN: u64 = 2;
 
 /// The thresholds for the leader's automatic actions. Zero disables an action.
@@ -60,18 +60,19 @@ pub struct Decision {
     pub reason: String,
 }
 
-/// The leader's view of a member at one tick.
+/// The leader's view of a member at one Raft tick.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberSample {
     pub(crate) id: MemberId,
     pub(crate) is_voter: bool,
-    /// Whether the member has ever published its name.
+    /// Whether the member has ever started, which shows in its name having been published to the
+    /// cluster.
     pub(crate) is_started: bool,
     /// The member's match index: the last entry known to be on its disk.
     pub(crate) matched: Index,
 }
 
-/// A member's health statistics, measured in ticks.
+/// A member's health statistics, measured in Raft ticks (heartbeat intervals).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct MemberHealth {
     is_voter: bool,
@@ -82,7 +83,8 @@ struct MemberHealth {
     lag_ticks: u64,
     /// How long the member has been continuously healthy.
     healthy_ticks: u64,
-    /// The maximum of `lag_ticks` in the current and the previous observation period.
+    /// The maximum of `lag_ticks` in the current period and in the previous period. Each period
+    /// lasts [`TRANSFER_COOLDOWN_TIMEOUTS`] election timeouts.
     peak_lag: [u64; 2],
 }
 
@@ -95,14 +97,16 @@ struct Limits {
     election: u64,
 }
 
-/// Tracks the members' health during one leadership and decides on automatic actions.
+/// Tracks the members' health for as long as this member is the leader, and decides on automatic
+/// actions.
 #[derive(Debug)]
 pub(crate) struct PolicyMonitor {
     me: MemberId,
     tick: Duration,
     limits: Limits,
     members: BTreeMap<MemberId, MemberHealth>,
-    /// The leader's last log index at each recent tick, oldest first.
+    /// The leader's last log index at each recent Raft tick, oldest first. It converts a member's
+    /// match index into a lag in ticks.
     last_index_history: VecDeque<Index>,
     /// The ticks since this member became leader.
     leader_ticks: u64,
@@ -212,8 +216,8 @@ impl PolicyMonitor {
     fn successor(&self) -> Option<MemberId> {
         let (transfer, election) = (self.limits.transfer?, self.limits.election);
         let cooldown = TRANSFER_COOLDOWN_TIMEOUTS * election;
-        let own = self.members.get(&self.me)?;
-        if own.lag_ticks < transfer
+        let leader = self.members.get(&self.me)?;
+        if leader.lag_ticks < transfer
             || self.leader_ticks < cooldown
             || self.ticks_since_step < cooldown
         {
@@ -223,15 +227,15 @@ impl PolicyMonitor {
         let candidates = others.filter(|(_, health)| {
             health.is_voter
                 && health.is_healthy(election)
-                && health.peak_lag() * SPEEDUP_MIN <= own.lag_ticks
+                && health.peak_lag() * SPEEDUP_MIN <= leader.lag_ticks
         });
         let best = candidates.min_by_key(|(id, health)| (health.peak_lag(), **id));
         best.map(|(id, _)| *id)
     }
 
-    /// Returns the next membership change. With an even number of voters, a dead voter is removed
-    /// first; with an odd number, a learner is promoted first. Neither step reduces the number of
-    /// healthy voters.
+    /// Returns the next automatic membership change, if any. With an even number of voters, a dead
+    /// voter is removed before any learner is promoted. With an odd number, a learner is promoted
+    /// first. Neither change reduces the number of healthy voters.
     fn membership_change(&self) -> Option<Step> {
         let election = self.limits.election;
         if self.ticks_since_step < CHANGE_COOLDOWN_TIMEOUTS * election {

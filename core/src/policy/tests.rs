@@ -60,7 +60,8 @@ impl Leader {
         self.members.insert(id, behavior);
     }
 
-    /// Runs `ticks` ticks, executes the decided steps and returns them.
+    /// Runs `ticks` ticks, applies the membership changes that the monitor decides on, and returns
+    /// all of its actions.
     fn run(&mut self, ticks: u64) -> Vec<Step> {
         let mut steps = Vec::new();
         for _ in 0..ticks {
@@ -217,7 +218,8 @@ fn stalled_leader_does_not_declare_peers_dead() {
     for id in 2..=4 {
         leader.set(id, SILENT);
     }
-    // The leader catches up on its missed ticks before it hears from its peers, one by one.
+    // A leader that resumes from a stall runs one election timeout of ticks before it reads any
+    // message, and then hears from its peers one by one. It must remove none of them.
     assert_eq!(leader.run(u64::from(ELECTION)), []);
     for id in 2..=4 {
         leader.set(id, HEALTHY);

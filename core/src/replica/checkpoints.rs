@@ -10,9 +10,9 @@ use crate::lease;
 use crate::node::{ReceivedSnapshot, RecoverError};
 use crate::types::{Index, Term};
 
-/// Writes a checkpoint. Returns the result and the input for the node, which then records the
-/// checkpoint and purges the WAL. A failure is not fatal: the WAL is still complete, and the node
-/// retries later.
+/// Writes a checkpoint. Returns the result, and the [`Input::Checkpointed`] to pass to the node,
+/// which then records the checkpoint and purges the WAL. A failure is not fatal: the WAL is still
+/// complete, and the node retries later.
 pub fn write_checkpoint<D: Disk>(
     disk: &mut D,
     job: Job,

@@ -24,8 +24,8 @@ impl<D: Disk> ReadDisk for D {
     }
 }
 
-/// A [`Disk`] that discards all changes, such as the repair of a torn WAL tail. This is safe for
-/// WAL recovery, which reads only the intact part of each segment.
+/// A [`Disk`] that discards all changes, such as the repair of a torn WAL tail. WAL recovery still
+/// gives the right result, because it reads only the intact part of each segment.
 #[derive(Debug)]
 pub struct DryRun<D>(D);
 

@@ -1,16 +1,18 @@
 //! A member's durable storage: WAL appends with group commit, purges and snapshot installation.
 //!
 //! This module owns the WAL and the checkpoint files, and the order of all changes to them. A
-//! driver (the server, the simulator or the embedded cluster) passes in the [`Work`] that the node
-//! requests and returns the results to the node. The driver decides when each step runs and how to
-//! handle a failure, but never the order of the steps.
+//! driver (the server, the simulator or an in-process test cluster) passes in the [`Work`] that the
+//! node requests and returns the results to the node. The driver decides when each operation runs
+//! and how to handle a failure, but never the order of the steps within it:
 //!
-//! ```text
-//!   open        directories | recover WAL | finish interrupted install | read checkpoint
-//!   append      install snapshot | append | ... | write to the file            not yet durable
-//!   finish      fsync | Written | purge | read entries | discard snapshots     durable
-//!   checkpoint  write db.tmp, fsync, rename ► Checkpointed ► snapshot record ► purge
-//! ```
+//! - [`open`](fn@open) creates the directories, recovers the WAL, finishes any interrupted snapshot
+//!   installation and reads the checkpoint.
+//! - [`Replica::append`] writes a batch to the WAL file, installing any received snapshot before
+//!   the write that refers to it. The batch is not durable yet.
+//! - [`Replica::finish`] fsyncs the WAL and reports [`Input::Written`]. It then purges old
+//!   segments, reads the requested entries and deletes discarded snapshots.
+//! - [`write_checkpoint`] writes `db.tmp`, fsyncs it and renames it. The node then records the
+//!   checkpoint in the WAL, which allows the next purge.
 //!
 //! Failures are permanent: after a failed write or fsync the state of the files is unknown, and
 //! every later call returns the same error. The node decides what to write and when to checkpoint.
@@ -100,17 +102,18 @@ pub struct Batch {
     pub purge_before: Option<Index>,
     /// The number of WAL segments purged or handed to the driver for removal.
     pub purged: usize,
-    /// The error from deleting a discarded snapshot file, if any. The next startup deletes the
-    /// file.
+    /// The error from deleting a discarded snapshot file, if that failed. The file is left on disk
+    /// until the next startup deletes it.
     pub left: Option<DiskError>,
     /// The results of [`Work::Copy`] operations.
     pub copied: Vec<Copied>,
-    /// The latency of the file write, or zero without a stopwatch.
+    /// The latency of the file write, or zero unless [`Replica::set_stopwatch`] has set a clock.
     pub write_took: Duration,
     /// The latency of the fsync.
     pub sync_took: Duration,
-    /// The number of the batch's last write, until it is acknowledged.
-    last: Option<WriteNumber>,
+    /// The sequence number of the batch's last write. Cleared once it is reported with
+    /// [`Input::Written`].
+    last_write: Option<WriteNumber>,
 }
 
 /// A member's open WAL and checkpoint directory. Each batch of work goes through
@@ -120,7 +123,8 @@ pub struct Replica<D: Disk> {
     disk: D,
     metadata: Metadata,
     wal: Wal<D>,
-    /// The Raft snapshot that the WAL continued from when it was opened, if recovery needs it.
+    /// The Raft snapshot that the WAL continued from at startup. Set only if it may be needed to
+    /// verify the membership in a `db` file that etcd wrote.
     base: Option<BaseSnapshot>,
     batch: Batch,
     /// The node's WAL reads in the current batch, as (first, last, size limit). Empty between
@@ -174,7 +178,7 @@ impl<D: Disk> Replica<D> {
     pub fn append(&mut self, work: &mut Vec<Work>) -> Result<(), WalError> {
         self.wal.check_failed()?;
         assert!(
-            self.batch.last.is_none() && self.reads.is_empty() && self.discards.is_empty(),
+            self.batch.last_write.is_none() && self.reads.is_empty() && self.discards.is_empty(),
             "the previous batch must be finished first"
         );
         self.batch = Batch::default();
@@ -199,9 +203,9 @@ impl<D: Disk> Replica<D> {
         std::mem::take(&mut self.batch.copied)
     }
 
-    /// Returns a request to preallocate the next WAL segment, once per segment, for the driver to
-    /// run in the background. Otherwise the WAL allocates the segment on demand, which blocks
-    /// writes.
+    /// Returns a request to preallocate the next WAL segment, at most once per segment. The driver
+    /// should run it in the background. If it does not, the WAL allocates the segment when it needs
+    /// it, which blocks writes.
     pub fn needs_segment(&mut self) -> Option<SegmentRequest> {
         self.wal.needs_segment()
     }
@@ -212,7 +216,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Reports that preallocating a segment failed. The WAL then allocates that segment itself, and
-    /// requests the following one as usual.
+    /// requests preallocation of the following segment as usual.
     pub fn on_segment_failed(&mut self) {
         self.wal.on_segment_failed();
     }
@@ -269,7 +273,7 @@ impl<D: Disk> Replica<D> {
         self.wal.append(write)?;
         let batch = &mut self.batch;
         batch.writes += 1;
-        batch.last = Some(write.number);
+        batch.last_write = Some(write.number);
         batch.must_sync |= write.must_sync;
         batch.purge_before = write.purge_before.or(batch.purge_before);
         Ok(())
@@ -282,7 +286,7 @@ impl<D: Disk> Replica<D> {
             self.wal.sync()?;
             self.batch.sync_took = (self.stopwatch)().saturating_sub(started_at);
         }
-        results.extend(self.batch.last.take().map(Input::Written));
+        results.extend(self.batch.last_write.take().map(Input::Written));
         if let Some(index) = self.batch.purge_before {
             self.batch.purged = if self.defers_purges {
                 let purge = self.wal.detach_before(index, EXTRA_SEGMENTS_RETAINED)?;
@@ -292,8 +296,9 @@ impl<D: Disk> Replica<D> {
             };
         }
         if self.reads.is_empty() {
-            // Unmap the segments: by now the node has applied the recovered entries and served its
-            // followers.
+            // Release the WAL segments that recovery or earlier reads mapped. A batch without reads
+            // means that no follower is catching up from them, and the recovered entries are
+            // applied by now.
             self.wal.release_read();
         }
         for (first, last, bytes_max) in self.reads.drain(..) {
@@ -320,8 +325,9 @@ impl<D: Disk> Replica<D> {
     }
 }
 
-/// Copies payloads out of their mapped segments. The entries may wait indefinitely for a slow
-/// follower or backup target, and a single slice would keep a whole purged segment allocated.
+/// Copies the entries' payloads out of the memory-mapped WAL segments. The entries may wait
+/// indefinitely for a slow follower or backup target, and a single reference into a segment would
+/// keep its disk space allocated after it is purged.
 fn copy_out(mut entries: Vec<Entry>) -> Vec<Entry> {
     for data in entries.iter_mut().filter_map(|entry| entry.data.as_mut()) {
         *data = Bytes::copy_from_slice(data);

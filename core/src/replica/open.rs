@@ -16,7 +16,8 @@ use crate::wal::{self, Metadata, Repair, Wal, WalError};
 pub enum Opened<D: Disk> {
     /// The disk has no data, so the member must bootstrap or join a cluster.
     Empty(EmptyDisk<D>),
-    /// Bootstrap was interrupted before its entries were durable, and must be repeated on this WAL.
+    /// The member crashed before the first entries of its new cluster were durable, and must
+    /// bootstrap again on the existing WAL.
     Begun(ExistingData<D>),
     /// The disk holds a member that has run before.
     Ready(ExistingData<D>),
@@ -48,15 +49,16 @@ pub struct PreloadedCheckpoint(pub(super) State);
 /// Returns `None` if the checkpoint is missing, unreadable, or may still be replaced by a received
 /// snapshot. [`ExistingData::recover`] then loads it or reports the error.
 ///
-/// `join` must run two closures, in parallel if possible: one verifies the checksum, and the other
-/// loads the rows.
+/// `join` must run the two closures that it receives, in parallel if possible. The first verifies
+/// the checksum, and the second loads the data.
 pub fn preload_checkpoint<D: Disk>(
     disk: &mut D,
     lease: lease::Config,
     join: impl FnOnce(&mut (dyn FnMut() + Send), &mut dyn FnMut()),
 ) -> Option<PreloadedCheckpoint> {
     let is_final = checkpoint::has_no_pending_snapshot(disk).ok()?;
-    // Map the file once per closure, because each releases the pages that it has read.
+    // Map the file twice, once for the checksum and once for loading. Each reader releases the
+    // pages that it has passed, which the other reader may still need.
     let mut checked = read_checkpoint(disk).ok()?.filter(|_| is_final)?;
     let read = read_checkpoint(disk).ok()??;
     let (mut is_intact, mut state) = (false, None);
@@ -109,7 +111,9 @@ impl OpenError {
 /// durable.
 pub fn prepare<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
     disk.make_directory(DIRECTORY)?;
-    let (parent, _) = DIRECTORY.rsplit_once('/').expect("it is in `member`");
+    let (parent, _) = DIRECTORY
+        .rsplit_once('/')
+        .expect("the snapshot directory has a parent");
     disk.sync_directory(parent)?;
     disk.sync_directory("")
 }
@@ -128,11 +132,11 @@ pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>
     let mut recovered = wal::recover(disk.clone(), log)?;
     let (log, _) = take_log(&mut recovered);
     checkpoint::recover_snapshots(&mut disk, log.snapshot_index)?;
-    let image = read_checkpoint(&mut disk)?;
+    let checkpoint_file = read_checkpoint(&mut disk)?;
     let is_unfinished = log.is_incomplete_bootstrap();
     let found = ExistingData {
         log,
-        image,
+        image: checkpoint_file,
         repair: recovered.repair,
         replica: Replica {
             base,
@@ -172,7 +176,8 @@ impl<D: Disk> ExistingData<D> {
     }
 }
 
-/// Takes the Raft log out of a recovered WAL. Also returns the snapshot record that it starts from.
+/// Moves the Raft log out of a recovered WAL. Also returns the snapshot record that the log starts
+/// from.
 pub(super) fn take_log<D: Disk>(wal: &mut wal::Recovered<D>) -> (LogContents, SnapshotRecord) {
     let record = wal.snapshots.pop().expect("recovery found a record");
     let log = LogContents {

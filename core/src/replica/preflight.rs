@@ -17,17 +17,18 @@ use crate::disk::{Disk, DiskError};
 use crate::types::Index;
 use crate::wal;
 
-/// A directory that passed the check.
+/// The result of checking a data directory that a member can start from.
 pub(crate) struct Preflight {
     /// The Raft snapshot that the WAL continues from.
     pub(crate) base: BaseSnapshot,
-    /// The verified membership, or `None` if a trusted received snapshot is about to replace the
-    /// `db` file.
+    /// The membership after it was verified against the Raft log. `None` if a received snapshot,
+    /// whose membership needs no verification, is about to replace the `db` file.
     pub(crate) reconciled: Option<Reconciled>,
 }
 
-/// Checks that a member can start. Returns `None` for a `db` file that needs no reconciliation, or
-/// that is missing or damaged: recovery handles those.
+/// Checks that a member can start from this directory, without changing any file. Returns `None` if
+/// the membership in the `db` file needs no verification, or if the file is missing or damaged.
+/// Normal recovery handles those cases.
 pub(crate) fn preflight<D: Disk + Clone>(
     disk: &mut D,
     options: &wal::Options,
@@ -45,8 +46,8 @@ pub(crate) fn preflight<D: Disk + Clone>(
         return Ok(None);
     }
     if contents.consistent_index < record.index {
-        // etcd logs a received snapshot before it installs the file. Recovery finishes the
-        // installation.
+        // The WAL is ahead of the `db` file. etcd records a received snapshot in the WAL before it
+        // installs the file, so check the received file, which recovery will install.
         let received = format!("{DIRECTORY}/{:016x}.snap.db", record.index.0);
         contents = read_contents(disk, &received)?.unwrap_or(contents);
     }
@@ -61,7 +62,8 @@ pub(crate) fn preflight<D: Disk + Clone>(
     let unapplied = stored.index().0 + 1..=commit.0;
     let entries = log.entries.iter();
     let mut replayed = entries.filter(|entry| unapplied.contains(&entry.index));
-    // An empty member list means that etcd has never run on this file.
+    // Check that the entries to replay are supported. Skip that if the member list is empty, which
+    // means that etcd has never run on this file.
     if !contents.members.is_empty() {
         replayed.try_for_each(check_entry)?;
     }
@@ -73,7 +75,8 @@ fn read_contents<D: Disk>(disk: &mut D, path: &str) -> Result<Option<Contents>, 
         return Ok(None);
     };
     let bytes = file.bytes().clone();
-    // A damaged checkpoint must be reported as damaged, not as a conflict or an unknown version.
+    // Verify the checksum before acting on a suspicious membership or an unknown version. If the
+    // file is damaged, return `None`, so that recovery reports the damage instead.
     let mut is_damaged =
         || checkpoint::verify_checksum(bytes.clone(), |n| file.on_read(n)).is_err();
     match checkpoint::load_membership(bytes.clone()) {
@@ -106,7 +109,8 @@ fn check_entry(entry: &Entry) -> Result<(), RecoverError> {
     if entry.kind() != Ok(EntryType::EntryNormal) || data.is_empty() {
         return Ok(());
     }
-    // Skip a deeply nested transaction: decoding it needs a larger stack than this thread has.
+    // Accept a deeply nested transaction unchecked: decoding it needs a larger stack than this
+    // thread has.
     let request = decode::<InternalRaftRequest>(data.clone());
     if matches!(request, Err(ReadError::TooDeep)) {
         return Ok(());

@@ -55,7 +55,7 @@ fn copy(first: u64, last: u64) -> Work {
     }
 }
 
-/// Builds a write of the entries `last - 1` and `last`, which commits all earlier entries.
+/// Builds a WAL write with the two entries `last - 1` and `last`, and a commit index of `last - 2`.
 fn write(last: u64) -> Write {
     let entry = |index| Entry::normal(TERM, index, Bytes::from(vec![b'x'; 200]));
     Write {
@@ -151,16 +151,17 @@ fn run_sequentially(check: &mut (dyn FnMut() + Send), read: &mut dyn FnMut()) {
 fn corrupt_checkpoint_is_not_preloaded() {
     let mut disk = TestDisk::default();
     run_workload(&disk, &mut 0).unwrap();
-    let is_read = |disk: &mut TestDisk| {
+    let can_preload = |disk: &mut TestDisk| {
         preload_checkpoint(disk, lease::Config::default(), run_sequentially).is_some()
     };
-    assert!(is_read(&mut disk));
+    assert!(can_preload(&mut disk));
     let mut file = disk.open(DATABASE).unwrap();
     let original = file.read().unwrap();
-    // Flip bits throughout the file, except in the two meta pages.
+    // Any single flipped bit must prevent the preload. Skip the first 8 KiB, which are bbolt's two
+    // meta pages.
     for at in (8192..original.len()).step_by(7) {
         file.write_at(at as u64, &[original[at] ^ 1]).unwrap();
-        assert!(!is_read(&mut disk), "byte {at}");
+        assert!(!can_preload(&mut disk), "byte {at}");
         file.write_at(at as u64, &[original[at]]).unwrap();
     }
 }
@@ -276,9 +277,9 @@ fn purge_retains_one_extra_segment() {
     let Ok(Opened::Ready(found)) = opened(&disk) else {
         panic!("the disk must hold a member after the workload");
     };
-    let log = disk.list("member/wal").unwrap();
+    let segments = disk.list("member/wal").unwrap();
     assert_eq!(found.log.snapshot_index, Index(40));
-    assert!(log.len() <= 3, "{log:?}");
+    assert!(segments.len() <= 3, "{segments:?}");
 }
 
 #[test]

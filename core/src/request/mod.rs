@@ -35,7 +35,7 @@ pub fn check_range(request: &pb::RangeRequest) -> Result<(), RequestError> {
 /// Validates a `RangeStream` request, which supports neither custom sorting nor revision filters.
 pub fn check_range_stream(request: &pb::RangeRequest) -> Result<(), RequestError> {
     check_range(request)?;
-    // With sort order `NONE`, etcd accepts any sort target.
+    // As in etcd, sort order `NONE` is accepted with any sort target.
     if request.sort_order() != SortOrder::None && !is_default_order(request) {
         return Err(RequestError::Unimplemented(
             "RangeStream does not support custom sort orders".into(),
@@ -131,9 +131,9 @@ pub fn put_cost_bytes(request: &pb::PutRequest) -> u64 {
 /// Returns the cost of a transaction against the storage quota: that of its more expensive branch,
 /// including nested transactions.
 pub fn txn_cost_bytes(request: &pb::TxnRequest) -> u64 {
-    let list =
+    let branch_cost =
         |operations: &[pb::RequestOp]| operations.iter().map(operation_cost_bytes).sum::<u64>();
-    list(&request.success).max(list(&request.failure))
+    branch_cost(&request.success).max(branch_cost(&request.failure))
 }
 
 fn operation_cost_bytes(operation: &pb::RequestOp) -> u64 {

@@ -2,8 +2,8 @@
 //!
 //! Two puts of one key, or a put within a deleted range, are rejected, even across nested
 //! transactions. The two branches of a nested transaction may put the same key, because only one of
-//! them runs. As in etcd, a nested delete of a key that an earlier nested transaction puts is not
-//! detected.
+//! them runs. As in etcd, one overlap is not detected: a nested transaction may delete a key that
+//! an earlier nested transaction puts.
 //!
 //! A delete with no upper bound covers all keys from its start key. etcd 3.7 misses this case and
 //! accepts a later put that its members cannot apply correctly: a put with `ignore_value` or
@@ -68,8 +68,9 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Adds the writes of both branches of a nested transaction. Always merges the smaller set into
-    /// the larger, so that keys are not moved and rechecked at every nesting level.
+    /// Adds the writes of a nested transaction, whose two branches are `nested` and `other`. Always
+    /// merges the smaller set into the larger, so that keys are not moved and rechecked at every
+    /// nesting level.
     fn add_nested(&mut self, mut nested: Self, other: Self) -> Result<(), RequestError> {
         merge(&mut nested.puts, other.puts);
         nested.deletes.add_all(other.deletes);

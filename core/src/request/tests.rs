@@ -47,7 +47,7 @@ fn invalid_sort_options_are_rejected() {
     assert_eq!(check_range(&range(2, 4)), Ok(()));
     assert_eq!(check_range(&range(3, 0)), Err(InvalidSortOption));
     assert_eq!(check_range(&range(0, 5)), Err(InvalidSortOption));
-    // Sort order NONE accepts any target.
+    // The arguments are (sort order, sort target). Order 0, `NONE`, is accepted with any target.
     assert_eq!(check_range_stream(&range(0, 4)), Ok(()));
     assert_eq!(check_range_stream(&range(1, 0)), Ok(()));
     let error = |request| check_range_stream(&request).unwrap_err();
@@ -92,8 +92,8 @@ fn nested_txns_share_the_operation_limit_with_their_parent() {
     assert_eq!(check(vec![], gets(5)), Err(TooManyOps));
     assert_eq!(check(nested_gets(3), vec![]), Ok(()));
     assert_eq!(check(nested_gets(4), vec![]), Err(TooManyOps));
-    // The parent uses up as many operations as its longest list has, even if that is the other
-    // branch.
+    // The outer transaction's longer branch uses 2 of the 4 allowed operations. That leaves too few
+    // for the 3 nested gets, even though they are in the other branch.
     assert_eq!(check(nested_gets(3), gets(2)), Err(TooManyOps));
 }
 
@@ -115,7 +115,7 @@ fn put_must_not_overlap_another_put_or_a_delete() {
 
 #[test]
 fn overlap_check_includes_nested_txns() {
-    // Only one branch runs.
+    // Both branches may put the same key, because only one of them runs.
     assert_eq!(check(vec![nested(vec![put("a")], vec![put("a")])]), Ok(()));
     for operations in [
         vec![inner(put("a")), put("a")],
@@ -154,9 +154,11 @@ fn unbounded_delete_overlaps_all_keys_from_its_start() {
         );
     }
     assert_eq!(check(vec![delete("c", "\0"), put("b")]), Ok(()));
-    // An end before the first key is an empty range.
+    // This `range_end` is not the special `\0`. It sorts before the start key, so the delete covers
+    // nothing.
     assert_eq!(check(vec![delete("a", "\0\u{1}"), put("b")]), Ok(()));
-    // This put would crash etcd members, because it keeps the value of a deleted key.
+    // `touch` is a put with `ignore_value`. After the delete, it would crash etcd members, because
+    // the key has no value to keep.
     assert_eq!(check(vec![delete("a", "\0"), op::touch("b")]), duplicate);
 }
 
@@ -231,14 +233,17 @@ fn txn_is_read_only_if_its_top_level_has_only_ranges() {
 
 #[test]
 fn txn_with_only_compares_is_not_serializable() {
-    let local = || {
+    let serializable = || {
         let mut range = range_request("a", "");
         range.serializable = true;
         op::of(Request::RequestRange(range))
     };
-    assert!(is_serializable(&txn(vec![local()], vec![local()])));
-    assert!(is_serializable(&txn(vec![], vec![local()])));
-    assert!(!is_serializable(&txn(vec![local()], vec![get("a")])));
+    assert!(is_serializable(&txn(
+        vec![serializable()],
+        vec![serializable()]
+    )));
+    assert!(is_serializable(&txn(vec![], vec![serializable()])));
+    assert!(!is_serializable(&txn(vec![serializable()], vec![get("a")])));
     // A transaction without ranges has no `serializable` flag, so it is linearizable.
     let empty = txn(vec![], vec![]);
     assert!(is_read_only(&empty) && !is_serializable(&empty));

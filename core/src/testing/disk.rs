@@ -21,9 +21,10 @@ struct State {
     root: Directory,
     /// The number of mutating operations so far.
     operations: usize,
-    /// The number of the operation from which all operations fail.
+    /// If set, every mutating operation fails once `operations` has reached this count.
     fail_from: Option<usize>,
-    /// The number of a single operation that fails with a disk-full error.
+    /// If set, one mutating operation fails with a disk-full error when `operations` equals this
+    /// count.
     fail_once: Option<usize>,
     /// Whether creating a file fails with a disk-full error.
     is_full: bool,
@@ -31,7 +32,8 @@ struct State {
     fail_sync: Option<Random>,
     /// How many retries [`Disk::wait_for_space`] allows.
     retries_max: u32,
-    /// The buffers that reads have returned, which model memory maps.
+    /// The buffers that file reads have returned. They stand for memory maps, so that tests can
+    /// count how many are still referenced.
     maps: Vec<Bytes>,
 }
 
@@ -65,7 +67,8 @@ impl TestDisk {
         self.copy_with_survivors(&mut |_, changes| random.below(changes + 1))
     }
 
-    /// Returns a copy of the disk after a power loss of the given kind.
+    /// Returns a copy of the disk after a power loss that destroys the unsynced changes selected by
+    /// `loss`.
     pub fn after_loss(&self, loss: Loss) -> Self {
         self.copy_with_survivors(&mut |part, changes| if loss.destroys(part) { 0 } else { changes })
     }
@@ -75,12 +78,14 @@ impl TestDisk {
         self.0.borrow().operations
     }
 
-    /// Makes the operation with this number and all later ones fail, without effect.
+    /// Makes every mutating operation fail, without effect, once [`TestDisk::operations`] has
+    /// reached `operation`. `None` removes the fault.
     pub fn fail_from(&self, operation: Option<usize>) {
         self.0.borrow_mut().fail_from = operation;
     }
 
-    /// Makes only the operation with this number fail, as on a full disk.
+    /// Makes one mutating operation fail with a disk-full error, when [`TestDisk::operations`]
+    /// equals `operation`.
     pub fn fail_once(&self, operation: usize) {
         self.0.borrow_mut().fail_once = Some(operation);
     }
@@ -90,8 +95,8 @@ impl TestDisk {
         self.0.borrow_mut().is_full = true;
     }
 
-    /// Makes the next file sync fail. The dirty sectors are then marked clean, even if they were
-    /// not written.
+    /// Makes the next file sync fail. `random` chooses which unsynced writes still become durable.
+    /// All sectors are then marked clean, so a later sync does not write the others.
     pub fn fail_sync(&self, random: Random) {
         self.0.borrow_mut().fail_sync = Some(random);
     }
@@ -101,7 +106,8 @@ impl TestDisk {
         self.0.borrow_mut().retries_max = retries;
     }
 
-    /// Returns the number of buffers from earlier reads that are still referenced.
+    /// Returns how many buffers from earlier file reads are still referenced. On a real disk, each
+    /// would keep a memory map alive.
     pub fn live_maps(&self) -> usize {
         let maps = &mut self.0.borrow_mut().maps;
         maps.retain(|map| !map.is_unique());
@@ -115,7 +121,8 @@ impl TestDisk {
         state.file(inode).bytes.clone()
     }
 
-    /// Returns the content of each file in `directory`, by path. It must have no subdirectories.
+    /// Returns the content of each file in `directory`, by path. The directory must have no
+    /// subdirectories.
     pub fn files(&self, directory: &str) -> BTreeMap<String, Vec<u8>> {
         let names = self.list(directory).unwrap().into_iter();
         let paths = names.map(|name| format!("{directory}/{name}"));
@@ -291,11 +298,11 @@ impl TestFile {
     fn change(
         &mut self,
         operation: &'static str,
-        with: impl FnOnce(&mut File),
+        mutate: impl FnOnce(&mut File),
     ) -> Result<(), DiskError> {
         let mut state = self.disk.0.borrow_mut();
         state.step(operation, &self.path)?;
-        with(state.file(self.inode));
+        mutate(state.file(self.inode));
         Ok(())
     }
 }

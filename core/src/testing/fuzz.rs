@@ -16,13 +16,12 @@ use crate::checkpoint::bolt::{Bucket, Database, Item, MemoryFile, fix_meta_check
 use crate::checkpoint::{DatabaseError, load, write_database};
 use crate::wal::{Options, WalError, recover};
 
-/// Recovers a WAL from arbitrary segment files. A WAL that is accepted must be consistent and must
-/// accept a further append.
+/// Recovers a WAL from arbitrary segment files. If recovery succeeds, the WAL must be consistent
+/// and must accept a further append.
 ///
-/// ```text
-/// input = flags, then segments: first index, length u16, bytes
-/// flags   bit 0: fix the checksums, so that the fuzzer reaches the record contents
-/// ```
+/// `input` starts with a flags byte. If its bit 0 is set, the record checksums are recomputed, so
+/// that the fuzzer reaches the record contents. Any number of segments follow, each encoded as its
+/// first entry index (`u8`), its length (little-endian `u16`) and its bytes.
 pub fn wal_recover(input: &[u8]) {
     let Some((&flags, mut rest)) = input.split_first() else {
         return;
@@ -84,18 +83,19 @@ pub(crate) fn check_wal_recovery(disk: TestDisk, segment_bytes: u64) {
     assert_eq!((reopened.entries, reopened.repair), (entries, None));
 }
 
-/// Parses arbitrary bytes as a checkpoint. Parsing must terminate, a file that passes the integrity
-/// check must be readable, and its rows must survive a round trip.
+/// Parses arbitrary bytes as a checkpoint (`db` file). Parsing must terminate, a file that passes
+/// the bbolt consistency check must be readable, and its MVCC rows must be unchanged after they are
+/// written and loaded again.
 pub fn image(input: &[u8]) {
     let mut bytes = input.to_vec();
     fix_meta_checksums(&mut bytes);
     for bytes in [Bytes::copy_from_slice(input), Bytes::from(bytes)] {
-        let Ok(image) = Database::open(bytes.clone()) else {
+        let Ok(database) = Database::open(bytes.clone()) else {
             continue;
         };
-        let walked = walk(&image.root(), 0);
+        let walked = walk(&database.root(), 0);
         assert!(
-            walked.is_ok() || image.check().is_err(),
+            walked.is_ok() || database.check().is_err(),
             "the integrity check accepts a file that the reader rejects"
         );
         let Ok(loaded) = load(bytes) else { continue };
@@ -150,8 +150,9 @@ fn round_trip<M: Message + Default + PartialEq>(bytes: Bytes) -> Option<M> {
     Some(message)
 }
 
-/// Returns `segment` with a valid rolling CRC in each frame. Bytes from the first unparsable frame
-/// onward are copied unchanged.
+/// Returns a copy of the WAL `segment` with a correct running CRC in each record. `checksum`
+/// carries that CRC from one segment to the next. Bytes from the first unparsable frame onward are
+/// copied unchanged.
 fn with_valid_checksums(segment: &[u8], checksum: &mut u32) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut rest = segment;

@@ -24,19 +24,20 @@ impl Random {
     }
 }
 
-/// The unsynced state that a power loss destroys, for extreme cases that a random one rarely hits.
+/// Selects the unsynced changes that a simulated power loss destroys. These are extreme cases,
+/// which a random power loss rarely produces.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Loss {
-    /// All unsynced changes.
+    /// All unsynced changes are lost.
     Everything,
-    /// No change.
+    /// All unsynced changes survive.
     Nothing,
-    /// The writes to every second sector.
+    /// Unsynced writes to odd-numbered sectors are lost.
     OddSectors,
-    /// The changes to directories.
+    /// Unsynced changes to directories (creations, renames and removals) are lost.
     NamesOnly,
-    /// The changes to files.
+    /// Unsynced changes to the content and length of files are lost.
     BytesOnly,
 }
 
@@ -61,7 +62,8 @@ impl Loss {
     }
 }
 
-/// A part of the disk that reverts independently of the others.
+/// A part of the disk that a power loss reverts independently of other parts: a directory's
+/// entries, a file's length, or one sector of a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
     Names,
@@ -69,7 +71,9 @@ pub(super) enum Part {
     Sector(usize),
 }
 
-/// Given a part and its number of unsynced changes, chooses how many of the oldest ones survive.
+/// A callback that decides the outcome of a power loss. Given a [`Part`] of the disk and the number
+/// of unsynced changes to it, the callback returns how many of them survive, counted from the
+/// oldest.
 pub(super) type Survivors<'a> = dyn FnMut(Part, usize) -> usize + 'a;
 
 #[derive(Clone, Debug, Default)]
@@ -93,7 +97,8 @@ impl Directory {
         self.removed.extend(self.names.remove_entry(name));
     }
 
-    /// Renames an entry atomically, so no version has both names or neither.
+    /// Renames a directory entry atomically: after a power loss, the file has either its old or its
+    /// new name.
     pub(super) fn rename(&mut self, from: &str, to: &str) {
         self.versions.push(self.names.clone());
         let inode = self.names.remove(from).expect("the entry exists");
@@ -125,11 +130,11 @@ impl Directory {
 pub(super) struct File {
     pub(super) bytes: Vec<u8>,
     synced_length: usize,
-    /// The earlier versions of each sector written since the last sync, starting with the synced
-    /// one.
+    /// For each sector written since the last sync, its earlier contents, starting with the synced
+    /// content.
     versions: BTreeMap<usize, Vec<Vec<u8>>>,
-    /// The durable content of the sectors that a failed fsync did not write. The page cache holds
-    /// newer data for them, but considers it clean.
+    /// The on-disk content of each sector that a failed fsync did not write. `bytes`, which models
+    /// the page cache, has newer data for these sectors, but a later fsync will not write it.
     unwritten: BTreeMap<usize, Vec<u8>>,
 }
 
@@ -152,7 +157,8 @@ impl File {
         self.synced_length = self.bytes.len();
     }
 
-    /// Marks all sectors clean, although only a random part of their changes reaches the disk.
+    /// Simulates a failed fsync: marks all sectors clean, although only a random part of the
+    /// unsynced writes reaches the disk.
     pub(super) fn fail_to_sync(&mut self, random: &mut Random) {
         self.write_back(&mut |_, changes| random.below(changes + 1));
     }
@@ -170,7 +176,8 @@ impl File {
         self.sync();
     }
 
-    /// Decides which version of each dirty sector is durable.
+    /// Lets `survivors` choose which version of each dirty sector is on disk. If that is not the
+    /// latest version, it is recorded in `unwritten`.
     fn write_back(&mut self, survivors: &mut Survivors<'_>) {
         for (sector, mut versions) in std::mem::take(&mut self.versions) {
             let reached = survivors(Part::Sector(sector), versions.len());

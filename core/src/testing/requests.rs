@@ -105,7 +105,8 @@ pub(crate) mod op {
     }
 }
 
-/// Whether `other` is in the range that `key` and `range_end` select, for reference models.
+/// Whether the key `other` is in the range that a request's `key` and `range_end` select, by etcd's
+/// rules. Reference models in tests use this.
 pub(crate) fn is_in_range(other: &[u8], key: &[u8], range_end: &[u8]) -> bool {
     match range_end {
         [] => other == key,

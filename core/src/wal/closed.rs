@@ -1,5 +1,5 @@
 //! Read access to closed WAL segments, concurrently with the writer. Segments are found by file
-//! name, and the active segment is never listed.
+//! name. The last segment, which the writer still appends to, is never listed.
 
 use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
@@ -13,8 +13,8 @@ use crate::types::Index;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClosedSegment {
     pub(crate) path: String,
-    /// The segment's index range, `first..=last`, derived from the file names. Later segments may
-    /// have overwritten some of these entries.
+    /// The Raft index of the segment's first entry. The range `first..=last` is derived from the
+    /// file names, and later segments may have overwritten some entries in it.
     pub(crate) first: Index,
     pub(crate) last: Index,
 }

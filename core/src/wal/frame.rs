@@ -1,26 +1,25 @@
 //! Length-prefixed framing of records in a WAL segment.
 //!
-//! This module owns the length word, the padding, and the heuristics that recognize a torn write.
-//! It treats records as opaque.
+//! This module owns the frame layout and the heuristics that recognize a torn write. It treats
+//! records as opaque. A frame consists of:
 //!
-//! ```text
-//! | length word, u64 little-endian      | record   | zeros up to a multiple of 8 |
-//! | bits 0..55: record length           |
-//! | bits 56..63: 0, or 0x80 | padding   |
-//! ```
+//! - The *length word*, a little-endian `u64`. Its low 56 bits are the record's length. Its top
+//!   byte is `0x80` plus the number of padding bytes, or 0 if there is no padding.
+//! - The record.
+//! - Zero padding up to a multiple of 8 bytes.
 //!
 //! Frames are 8-byte aligned, so a length word never spans a sector boundary. Segments start out
-//! zero-filled, so a zero length word marks the end of the data.
+//! zero-filled, so a length word of zero marks the end of the data.
 
 use std::ops::Range;
 
-/// The size of a length word, which is also the alignment of frames.
+/// The size of the length word that starts each frame. Frames are also aligned to this size.
 pub(super) const LENGTH_BYTES: usize = 8;
 
 /// The unit of atomic disk writes: a power loss keeps or drops whole sectors.
 const SECTOR_BYTES: usize = 512;
 
-/// A block of the zeros that fill a segment after its last frame.
+/// A block of zeros, for checking or clearing the unused part of a segment after its last frame.
 pub(super) static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 /// The bits of a length word that hold the record length.
@@ -31,7 +30,8 @@ pub(super) fn padding(record_bytes: usize) -> usize {
     record_bytes.wrapping_neg() % LENGTH_BYTES
 }
 
-/// Returns the length word for a record of `record_bytes` bytes.
+/// Returns the 8-byte prefix of the frame for a record of `record_bytes` bytes. The prefix encodes
+/// both the record's length and the amount of padding.
 pub(super) fn length_word(record_bytes: usize) -> u64 {
     let padding = padding(record_bytes) as u64;
     let flags = if padding == 0 { 0 } else { 0x80 | padding };
@@ -88,8 +88,8 @@ pub(super) fn read(bytes: &[u8], offset: usize) -> ParsedFrame {
     }
 }
 
-/// Whether `body` is all zeros within some sector, which suggests that the sector never reached the
-/// disk. `body` is the frame after its length word, including padding.
+/// Whether the part of `body` that lies in any one disk sector is all zeros, which suggests that
+/// the sector never reached the disk. `body` is the byte range of a frame's record and padding.
 pub(super) fn has_zero_sector(bytes: &[u8], body: Range<usize>) -> bool {
     let mut start = body.start;
     while start < body.end {
@@ -103,9 +103,10 @@ pub(super) fn has_zero_sector(bytes: &[u8], body: Range<usize>) -> bool {
     false
 }
 
-/// Whether the nonzero data stops before offset `end`, which suggests a write that was interrupted
-/// at an arbitrary byte. A record almost never ends in a zero byte, so a complete record that was
-/// corrupted later does not match.
+/// Whether all bytes from offset `end - 1` on are zero, where `end` is the end of a record. This
+/// suggests a write that was interrupted in the middle of the record. A complete record almost
+/// never ends in a zero byte, so the result is false for a record that was fully written and
+/// corrupted later.
 pub(super) fn is_truncated_before(bytes: &[u8], end: usize) -> bool {
     content_end(bytes) < end
 }

@@ -10,8 +10,8 @@
 
 use crate::types::{Index, Term};
 
-/// The size at which a span is closed. It bounds how much a read decodes before it reaches the
-/// requested entry.
+/// The size in bytes at which a [`Span`] (a run of entries indexed by one WAL position) stops
+/// growing. It bounds how much a read decodes before it reaches the requested entry.
 const SPAN_BYTES_MAX: u64 = 64 * 1024;
 
 /// The position of a frame in the WAL, with the CRC state needed to start decoding there.
@@ -30,7 +30,8 @@ pub(crate) struct Position {
 pub(crate) struct Span {
     /// The index of the first entry.
     pub(super) first: Index,
-    /// The index of the last valid entry. The segment may hold later entries that were overwritten.
+    /// The index of the last entry that is still part of the Raft log. It may be followed on disk
+    /// by entries that a later append has superseded.
     pub(super) last: Index,
     /// The term of every entry in the span.
     pub(super) term: Term,
@@ -41,9 +42,10 @@ pub(crate) struct Span {
 /// Maps Raft log indexes to their terms and WAL positions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EntryIndex {
-    /// The spans, sorted by index and without gaps.
+    /// The runs of consecutive entries that make up the log, sorted by Raft index and without gaps.
     spans: Vec<Span>,
-    /// The snapshot or purged entry that precedes the first span, if known.
+    /// The index and term just before the first entry in `spans`, if known. They come from a
+    /// snapshot record, or from the last purged entry.
     base: Option<Base>,
 }
 
@@ -72,7 +74,8 @@ impl EntryIndex {
         Some((self.spans.first()?.first, self.spans.last()?.last))
     }
 
-    /// Returns the index of the last entry, falling back to the base snapshot's index, or 0.
+    /// Returns the index of the last entry. Without entries, returns the index that the log starts
+    /// after, or 0 if that is unknown.
     pub(super) fn last(&self) -> Index {
         self.spans
             .last()
@@ -100,8 +103,8 @@ impl EntryIndex {
         terms
     }
 
-    /// Returns the span that contains `index` and all later spans, or nothing if no span contains
-    /// it.
+    /// Returns the [`Span`] (run of entries) that contains `index`, and all later ones. The result
+    /// is empty if the log does not contain `index`.
     pub(crate) fn spans_from(&self, index: Index) -> &[Span] {
         match self.count_leading(|span| span.last < index) {
             at if self.spans.get(at).is_some_and(|span| span.first <= index) => &self.spans[at..],
@@ -121,7 +124,7 @@ impl EntryIndex {
             && let Some(base) = self.base
         {
             if index <= base.index {
-                return Ok(()); // Covered by the snapshot.
+                return Ok(()); // The log starts after this entry.
             }
             if base.contiguous && index > base.index.next() {
                 return Err(Misplaced::Gap(base.index));
@@ -135,8 +138,9 @@ impl EntryIndex {
         let follows = index == last.next();
         self.truncate_from(index);
         match self.spans.last_mut() {
-            // After a truncation, overwritten entries follow the last span on disk, so the span
-            // cannot be extended and a new one starts.
+            // Extend the last span only if the entry `follows` the end of the log. If it overwrites
+            // entries instead, those still lie between the span and the new entry on disk, so a new
+            // span must start.
             Some(span) if follows && span.can_extend(term, position) => span.last = index,
             _ => self.spans.push(Span {
                 first: index,
@@ -148,8 +152,9 @@ impl EntryIndex {
         Ok(())
     }
 
-    /// Whether a snapshot resets the log, because it is ahead of the log or conflicts with it.
-    pub(super) fn is_restarted_by(&self, index: Index, term: Term) -> bool {
+    /// Whether a snapshot at `index` and `term` discards all entries, because it is ahead of the
+    /// log or conflicts with the entry at `index`.
+    pub(super) fn is_reset_by(&self, index: Index, term: Term) -> bool {
         match (self.range(), self.base) {
             (Some((first, last)), _) => {
                 index > last || (index >= first && self.term(index) != Some(term))
@@ -160,14 +165,14 @@ impl EntryIndex {
     }
 
     /// Discards all entries and restarts the log after the snapshot at `index` and `term`.
-    pub(super) fn restart(&mut self, index: Index, term: Term) {
-        // If older segments were purged, the first record may be an old snapshot whose following
-        // entries are gone.
-        let known = index == Index(0) || self.base.is_some() || !self.spans.is_empty();
+    pub(super) fn reset(&mut self, index: Index, term: Term) {
+        // A nonzero snapshot with nothing before it means that older segments were purged. The
+        // entries right after the snapshot may be gone too, so a gap must be allowed there.
+        let has_history = index == Index(0) || self.base.is_some() || !self.spans.is_empty();
         self.base = Some(Base {
             index,
             term,
-            contiguous: known && self.base.is_none_or(|base| base.contiguous),
+            contiguous: has_history && self.base.is_none_or(|base| base.contiguous),
         });
         self.spans.clear();
     }
@@ -182,7 +187,7 @@ impl EntryIndex {
         });
     }
 
-    /// Drops the entries that are stored in segments before `sequence`.
+    /// Forgets the entries that are stored in segments whose sequence number is below `sequence`.
     pub(super) fn purge_before(&mut self, sequence: u64) {
         let keep_from = self
             .spans
@@ -196,7 +201,8 @@ impl EntryIndex {
         }
     }
 
-    /// Returns the term of the entry or base snapshot at `index - 1`.
+    /// Returns the term at `index - 1`, if that is an entry of the log or the position that the log
+    /// starts after.
     fn term_before(&self, index: Index) -> Option<Term> {
         let before = Index(index.0 - 1);
         self.term(before).or(self
@@ -205,8 +211,9 @@ impl EntryIndex {
             .map(|base| base.term))
     }
 
-    /// Like `partition_point` over the spans, with a fast path for the last two. Each append calls
-    /// this three times, for the end of the log.
+    /// Returns the number of leading spans that satisfy `predicate`, like `partition_point`. The
+    /// last two spans are tried before the binary search, because every append calls this three
+    /// times to look up the end of the log.
     fn count_leading(&self, predicate: impl Fn(&Span) -> bool) -> usize {
         match &self.spans[..] {
             [.., before, last] if predicate(before) => {
@@ -257,8 +264,8 @@ mod tests {
     }
 
     fn apply_snapshot(log: &mut EntryIndex, index: u64, term: u64) {
-        if log.is_restarted_by(Index(index), Term(term)) {
-            log.restart(Index(index), Term(term));
+        if log.is_reset_by(Index(index), Term(term)) {
+            log.reset(Index(index), Term(term));
         }
     }
 
@@ -328,8 +335,8 @@ mod tests {
             for (&index, &(term, offset)) in &model {
                 prop_assert_eq!(log.term(Index(index)), Some(Term(term)));
                 let span = log.spans_from(Index(index))[0];
-                // Scanning from the span's first frame must reach the valid version of the entry
-                // first.
+                // A read that scans forward from the start of the span must find the current
+                // version of the entry before any overwritten version.
                 let start = span.position.sequence * 1_000_000 + span.position.offset;
                 let found = frames.iter().find(|frame| frame.0 >= start && frame.1 == index).unwrap();
                 prop_assert_eq!(found, &(offset, index, term));

@@ -1,14 +1,16 @@
 //! The write-ahead log (WAL), in etcd's format, on top of the [`Disk`](crate::disk::Disk) trait.
 //!
 //! This module owns the files in `member/wal`: their names, frames, records and checksums, crash
-//! recovery, and the order of writes, syncs and renames. The node and its driver decide what to
-//! write and when to sync. All I/O goes through the `Disk` trait, and entry payloads are opaque.
+//! recovery, and the order of writes, syncs and renames. The caller decides what to write and when
+//! to sync. All I/O goes through the `Disk` trait, and entry payloads are opaque.
+//!
+//! Each file, called a segment, holds a sequence of records followed by zeros:
 //!
 //! ```text
-//! member/wal/
-//!   0000000000000000-0000000000000000.wal   crc metadata snapshot{0} entry state ... zeros
-//!   0000000000000001-0000000000000a51.wal   crc metadata state entry ... zeros
-//!   0.tmp                                   zeros: the preallocated next segment
+//! file in member/wal                      records
+//! 0000000000000000-0000000000000000.wal   CRC, metadata, snapshot at index 0, entry, ...
+//! 0000000000000001-0000000000000a51.wal   CRC, metadata, hard state, entry, ...
+//! 0.tmp                                   none: this is the preallocated next segment
 //! ```
 //!
 //! **Writing.** [`Wal::append`] encodes records into a buffer. [`Wal::flush`] appends the buffer to
@@ -18,15 +20,15 @@
 //!
 //! **Torn writes.** A power loss may drop any subset of the sectors written since the last sync.
 //! Segments start out zero-filled, so a dropped sector reads as zeros. The first invalid frame in
-//! the last segment then has either a zero length word or an all-zero sector. Such a torn tail was
-//! never acknowledged, and recovery truncates it. Any other invalid data is corruption, and
+//! the last segment then has either a zero length prefix or an all-zero sector. Such a torn tail
+//! was never acknowledged, and recovery truncates it. Any other invalid data is corruption, and
 //! recovery fails.
 //!
 //! **Lost synced sectors.** A *synced* sector that later reads as zeros also looks like a torn
-//! write, and etcd silently drops everything after it. To tell the two apart, Quorate starts each
-//! batch after a sync with a CRC record, which every reader of the format accepts at any position.
-//! A valid CRC record after the invalid frame proves that the frame had been synced, so it is
-//! corruption and not a torn tail.
+//! write, and etcd silently drops everything after it. To tell the two cases apart, Quorate makes
+//! the first record after each sync a CRC record, which every reader of the format accepts at any
+//! position. A valid CRC record after the invalid frame proves that the frame had been synced, so
+//! it is corruption and not a torn tail.
 //!
 //! **Failed fsync.** The writer stops after a failed fsync. The page cache, however, still serves
 //! the unwritten data and marks it clean, so a restarted process could read it, acknowledge it, and
@@ -84,9 +86,10 @@ impl Options {
         format!("{}/{name}", self.directory)
     }
 
-    /// Returns the parent of the WAL directory, or `None` for an absolute path. The parent of an
-    /// absolute path belongs to the operator and may be unreadable, so the disk syncs it only when
-    /// it creates an entry there.
+    /// Returns the parent of the WAL directory, which must be synced when the WAL is created.
+    /// Returns `None` if the WAL directory is an absolute path. Its parent then belongs to the
+    /// operator and may be unreadable, so the `Disk` implementation syncs that parent only if it
+    /// creates a directory there.
     fn parent(&self) -> Option<&str> {
         let parent = self
             .directory

@@ -61,7 +61,8 @@ fn find_segment<F>(segments: &mut [Segment<F>], sequence: u64) -> &mut Segment<F
     &mut segments[at]
 }
 
-/// Calls `visit` for each entry of `span` in `first..=last`, until `visit` returns false.
+/// Calls `visit` for each entry that is both in `span` (a run of consecutive entries in `segment`)
+/// and in `first..=last`, until `visit` returns false.
 fn read_span<F: DiskFile>(
     segment: &mut Segment<F>,
     span: &Span,
@@ -80,7 +81,7 @@ fn read_span<F: DiskFile>(
     }
     let expected = format!("frames up to entry {}", span.last.0);
     let fault = entries
-        .fault
+        .error
         .unwrap_or(Mismatch::new(expected, "no further frame"));
     Err(fault.at(&segment.path, entries.offset as u64))
 }
@@ -93,7 +94,7 @@ pub(super) struct Entries<'a> {
     offset: usize,
     checksum: Option<u32>,
     /// The decoding error that ended the iteration, if any.
-    fault: Option<Mismatch>,
+    error: Option<Mismatch>,
 }
 
 impl<'a> Entries<'a> {
@@ -102,7 +103,7 @@ impl<'a> Entries<'a> {
             content,
             offset,
             checksum,
-            fault: None,
+            error: None,
         }
     }
 }
@@ -113,7 +114,7 @@ impl Iterator for Entries<'_> {
     fn next(&mut self) -> Option<Entry> {
         while let ParsedFrame::Frame { record, next } = frame::read(self.content, self.offset) {
             let decoded = record::decode(self.content.slice(record), self.checksum);
-            let (record, after) = decoded.map_err(|fault| self.fault = Some(fault)).ok()?;
+            let (record, after) = decoded.map_err(|fault| self.error = Some(fault)).ok()?;
             (self.offset, self.checksum) = (next, Some(after));
             if let RecordBody::Entry(entry) = record {
                 return Some(entry);

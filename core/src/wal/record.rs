@@ -1,21 +1,25 @@
 //! Encoding and decoding of WAL records, which are chained by a running CRC.
 //!
 //! Records are encoded directly into their frames, and decoded from a mapped segment without
-//! copying. This module performs no I/O and does not apply records to the log.
+//! copying. This module performs no I/O and does not interpret the sequence of records.
+//!
+//! A record is a protobuf message with a type (tag `0x08`), a checksum (tag `0x10`) and data (tag
+//! `0x1a`):
 //!
 //! ```text
-//! record = 08 type | 10 checksum | 1a length data
-//!
-//! type  1 metadata   etcdserverpb.Metadata          4 CRC        no data
-//!       2 entry      raftpb.Entry                   5 snapshot   walpb.Snapshot
-//!       3 state      raftpb.HardState
+//! type           data
+//! 1 metadata     etcdserverpb.Metadata
+//! 2 entry        raftpb.Entry
+//! 3 hard state   raftpb.HardState
+//! 4 CRC          none
+//! 5 snapshot     walpb.Snapshot
 //! ```
 //!
 //! The checksum is the CRC-32C of the data of *all* records since the WAL was created, including
 //! the current one. It covers neither the type nor the length, so the decoder also checks that the
 //! data has the exact shape of its type: a bit flip cannot turn an entry into a hard state. A CRC
-//! record carries only the running CRC. One starts each segment, and each batch that follows a sync
-//! (see the [`wal`](super) module).
+//! record carries only the running CRC. It is the first record of each segment, and the first
+//! record after each sync (see the [`wal`](super) module).
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
@@ -31,7 +35,7 @@ use crate::museum::failpoint;
 /// The maximum length of a protobuf varint.
 const VARINT_BYTES_MAX: usize = 10;
 
-/// Encodes records as frames into a buffer that is reused across batches.
+/// Encodes WAL records as length-prefixed frames into a buffer that is reused across writes.
 #[derive(Debug)]
 pub(super) struct Encoder {
     /// Complete frames that have not been written yet.
@@ -196,7 +200,8 @@ pub(super) enum RecordBody {
     State(HardState),
     /// The running CRC at this point in the WAL.
     Crc(u32),
-    /// Marks a checkpoint as durable.
+    /// A snapshot record, which states that a checkpoint (`db` file) at its index and term is
+    /// durable.
     Snapshot(walpb::Snapshot),
 }
 

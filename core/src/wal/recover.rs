@@ -28,12 +28,13 @@ pub struct Recovered<D: Disk> {
     pub snapshots: Vec<SnapshotRecord>,
     /// The last hard state, or an empty one if none was written.
     pub hard_state: HardState,
-    /// The consecutive entries after the last record in `snapshots`. Their payloads are zero-copy
-    /// slices of the segments. The checkpoint may already include all of them.
+    /// The consecutive Raft entries after the last record in `snapshots`. Their payloads are
+    /// zero-copy slices of the segments. The `db` file can be newer than that record, so some or
+    /// all of these entries may already be applied in it.
     pub entries: Vec<Entry>,
-    /// The entries up to the last snapshot record that the WAL still holds, summarized as the first
-    /// index and the term of each run of same-term entries. The runs are ascending and gapless. Use
-    /// [`Wal::read_entries`] to read the entries.
+    /// The terms of the older entries that the WAL still holds, up to the index of the last record
+    /// in `snapshots`. Each pair is the first index and the term of a run of same-term entries. The
+    /// runs are ascending and gapless. Use [`Wal::read_entries`] to read the entries themselves.
     pub older: Vec<(Index, Term)>,
     /// The WAL, open for appending.
     pub wal: Wal<D>,
@@ -41,7 +42,8 @@ pub struct Recovered<D: Disk> {
     pub repair: Option<Repair>,
 }
 
-/// A torn tail that recovery truncated. Its data was never acknowledged.
+/// A description of the partial write at the end of the WAL (a torn tail) that recovery truncated.
+/// The truncated data was never acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
     /// The path of the last segment.
@@ -80,16 +82,17 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
         None => missing_first_segment(&scan, oldest),
     };
     let last = segments.last_mut().expect("a WAL has at least one segment");
-    // A missing segment matters only if the ones after it are not enough to recover from.
+    // A missing segment is reported only if the remaining segments are not enough to recover from.
     let snapshots = choose_snapshots(&mut scan, first)
         .map_err(|mismatch| missing.unwrap_or_else(|| mismatch.at(&last.path, last.length)))?;
     let begin = snapshots.last().expect("a snapshot was chosen").index;
-    let kept = scan.take_entries_after(begin);
+    let cached = scan.take_entries_after(begin);
     let metadata = scan.metadata.expect("every segment has metadata");
     let identity = etcdserverpb::Metadata::decode(metadata.clone())
         .map_err(|error| Mismatch::new("metadata", error.to_string()).at(&last.path, 0))?;
 
-    // Remove temporary files first, because the repair needs free space.
+    // Remove temporary files first, because `repair_tail` needs free space for a copy of the
+    // segment.
     for name in disk.list(&options.directory)? {
         if is_temporary(&name) {
             disk.remove(&options.path(&name))?;
@@ -122,7 +125,7 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
         },
         snapshots,
         hard_state: wal.hard_state,
-        entries: match kept {
+        entries: match cached {
             Some(entries) => entries,
             None => wal.read_entries(begin.next(), Index(u64::MAX), u64::MAX)?,
         },
@@ -147,8 +150,8 @@ fn scan_segments<F: DiskFile>(segments: &mut [Segment<F>]) -> Result<(Scan, Tail
         tail = scan.add_segment(&segment.path, segment.sequence, &mut content, is_last)?;
         segment.length = tail.length;
         content.release();
-        // Keep the content so that it can be released again: replaying the cached entries pages
-        // parts of it back in.
+        // Keep a handle to the memory map. Replaying the entries that the scan collected pages
+        // parts of it back in, and the handle lets `Wal::release_read` release them again.
         segment.cached = Some((content, tail.length as usize));
     }
     let last = segments.last_mut().expect("a WAL has at least one segment");
@@ -191,7 +194,8 @@ fn missing_segment<F>(before: &Segment<F>, after: &Segment<F>) -> WalError {
     Mismatch::new(expected, "a gap in the sequence numbers").at(&after.path, 0)
 }
 
-/// Returns the error to report if the WAL begins later than any of its snapshot records allows.
+/// Returns a missing-segment error if entries are missing between every snapshot record and the
+/// start of the `oldest` segment on disk. Returns `None` otherwise, or if `oldest` is segment 0.
 fn missing_first_segment<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError> {
     let before = oldest.sequence.checked_sub(1)?;
     let mut records = scan.snapshots.iter();
@@ -200,7 +204,8 @@ fn missing_first_segment<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError
     (!is_covered).then(|| Mismatch::new(expected, "no such file").at(&oldest.path, 0))
 }
 
-/// Marks an uncommitted snapshot record, and everything after it, as part of the torn tail.
+/// If the writer crashed between a snapshot record and the hard state that commits it, marks that
+/// record and everything after it as a torn write, for recovery to truncate.
 fn drop_unfinished_snapshot<F>(
     scan: &mut Scan,
     last: &mut Segment<F>,
@@ -220,8 +225,8 @@ fn drop_unfinished_snapshot<F>(
 }
 
 /// Returns the snapshot records at or below the commit index, and checks that the entries continue
-/// from the last of them. `oldest` is the index in the name of the oldest segment that the scan
-/// covers.
+/// from the last such record. `oldest` is the first entry index of the oldest usable segment,
+/// according to its file name.
 fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord>, Mismatch> {
     let commit = scan.hard_state.commit;
     let snapshots: Vec<SnapshotRecord> = scan
@@ -239,7 +244,8 @@ fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord
         return Err(Mismatch::new(expected, "none"));
     };
     match scan.log.range() {
-        // A missing segment held entries after the snapshot, which may have been acknowledged.
+        // The oldest segment starts beyond the entry that follows the snapshot. The entries in
+        // between were in a missing segment, and may have been acknowledged.
         None if oldest > begin.index.next() => {
             return Err(Mismatch::new(
                 format!("entry {} after the snapshot", begin.index.next().0),
@@ -265,7 +271,8 @@ fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord
     Ok(snapshots)
 }
 
-/// Zeroes the torn tail of the last segment, if there is one, after saving a copy.
+/// If the last segment ends in a torn write, saves a copy of the segment and then zeroes the torn
+/// bytes.
 fn repair_tail<D: Disk>(
     disk: &mut D,
     options: &Options,

@@ -29,31 +29,32 @@ pub(super) struct Scan {
     pub(super) hard_state: HardState,
     /// All snapshot records, in order.
     pub(super) snapshots: Vec<walpb::Snapshot>,
-    /// The positions of the valid entries.
+    /// The index that maps each Raft entry scanned so far to its term and WAL position.
     pub(super) log: EntryIndex,
-    /// Snapshot records that would reset the log, but that no hard state has committed yet.
+    /// The snapshot records that will discard all earlier entries once a later hard state commits
+    /// them.
     pub(super) pending: Vec<PendingSnapshot>,
     /// The offset of the last CRC record, which is in the last segment because every segment starts
     /// with one. All data before this offset was synced successfully.
     pub(super) crc_offset: u64,
-    /// The latest run of consecutive entries after the last snapshot record. This cache usually
-    /// holds everything to replay, which saves a second read.
+    /// The latest run of consecutive Raft entries after the last snapshot record. These are usually
+    /// all the entries that recovery must return, which saves reading the segments a second time.
     entries: Vec<Entry>,
     /// The position of the last record scanned.
     last_record: Option<Position>,
 }
 
-/// A snapshot record that is ahead of the log, and takes effect once a later hard state commits it.
-/// If later entries continue the old log instead, the writer crashed before the commit and the
-/// record is ignored.
+/// A snapshot record that is ahead of the Raft log, and takes effect once a later hard state
+/// commits its index. If later entries continue the log from before the snapshot instead, the
+/// writer crashed before that commit, and the record is ignored.
 #[derive(Debug)]
 pub(super) struct PendingSnapshot {
     index: Index,
     term: Term,
     /// The position of the snapshot record.
     position: Position,
-    /// The entry index from before the snapshot, saved for rollback once entries follow the
-    /// snapshot.
+    /// A copy of `Scan::log` from before the snapshot. It is saved when an entry follows the
+    /// snapshot, so that the log can be restored if the snapshot is never committed.
     log_before: Option<EntryIndex>,
 }
 
@@ -134,8 +135,9 @@ impl Scan {
         Ok(Tail { length, torn })
     }
 
-    /// Continues after a missing segment, as if the earlier ones had been purged. The segments
-    /// that follow must still belong to the same member, and must not be behind the earlier ones.
+    /// Resets the scan at a missing segment, as if all earlier segments had been purged. The
+    /// metadata and the hard state are kept, so that later segments must still belong to the same
+    /// member and cannot lower the term or the commit index.
     pub(super) fn skip_gap(&mut self) {
         *self = Self {
             metadata: self.metadata.take(),
@@ -144,7 +146,8 @@ impl Scan {
         };
     }
 
-    /// Applies a segment's records up to the first invalid frame or the end of the data.
+    /// Adds a segment's records to the scan state, up to the first invalid frame or the end of the
+    /// data.
     fn walk(&mut self, sequence: u64, content: &mut disk::Content) -> WalkResult {
         let bytes = &content.bytes().clone();
         let (mut offset, mut frames) = (0, 0);
@@ -157,7 +160,8 @@ impl Scan {
                 ParsedFrame::Malformed(word) => {
                     let word = format!("{:016x}", word.swap_bytes());
                     let mismatch = Mismatch::new("a valid frame length", word);
-                    // The `+ 1` covers the first byte of the record, since a record is never empty.
+                    // The frame is torn if only zeros follow its length prefix. The `+ 1` stands
+                    // for the first byte of the record, which a complete frame always has.
                     let is_truncated =
                         frame::is_truncated_before(bytes, offset + frame::LENGTH_BYTES + 1);
                     break if is_truncated {
@@ -173,11 +177,11 @@ impl Scan {
             match record::decode(bytes.slice(record), self.checksum) {
                 Ok((content, checksum)) => {
                     // The first CRC record initializes the running CRC.
-                    let before = self.checksum.unwrap_or(checksum);
+                    let crc_before = self.checksum.unwrap_or(checksum);
                     let position = Position {
                         sequence,
                         offset: offset as u64,
-                        checksum: before,
+                        checksum: crc_before,
                     };
                     if let Err(mismatch) = self.add_record(frames, content, position) {
                         break WalkEnd::Damaged(mismatch);
@@ -248,9 +252,9 @@ impl Scan {
     /// Caches an entry for replay, replacing any cached entries from its index on.
     fn cache_entry(&mut self, entry: Entry) {
         let first = self.entries.first().map_or(entry.index, |it| it.index);
-        let slot = entry.index.checked_sub(first);
-        let slot = slot.filter(|slot| *slot <= self.entries.len() as u64);
-        self.entries.truncate(slot.unwrap_or(0) as usize);
+        let offset = entry.index.checked_sub(first);
+        let offset = offset.filter(|offset| *offset <= self.entries.len() as u64);
+        self.entries.truncate(offset.unwrap_or(0) as usize);
         self.entries.push(entry);
     }
 
@@ -258,14 +262,14 @@ impl Scan {
     /// returns `None`, and the caller must read the entries again.
     pub(super) fn take_entries_after(&mut self, index: Index) -> Option<Vec<Entry>> {
         let entries = std::mem::take(&mut self.entries);
-        let kept = (Index(entries.first()?.index), Index(entries.last()?.index));
-        (kept == (index.next(), self.log.last())).then_some(entries)
+        let cached = (Index(entries.first()?.index), Index(entries.last()?.index));
+        (cached == (index.next(), self.log.last())).then_some(entries)
     }
 
     fn add_snapshot(&mut self, snapshot: walpb::Snapshot, position: Position) {
         self.entries.retain(|entry| entry.index > snapshot.index);
         let (index, term) = (Index(snapshot.index), Term(snapshot.term));
-        if self.log.is_restarted_by(index, term) {
+        if self.log.is_reset_by(index, term) {
             self.pending.push(PendingSnapshot {
                 index,
                 term,
@@ -293,8 +297,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Applies the last pending snapshot record at or below the commit index, and drops earlier
-    /// ones.
+    /// Finds the last pending snapshot record at or below the commit index, and resets the Raft log
+    /// to it unless that has already happened. That record and all earlier ones stop being pending.
     fn commit_pending(&mut self) {
         let commit = self.hard_state.commit;
         let Some(at) = self.pending.iter().rposition(|it| it.index.0 <= commit) else {
@@ -302,13 +306,15 @@ impl Scan {
         };
         let pending = self.pending.drain(..=at).next_back().expect("not empty");
         if pending.log_before.is_none() {
-            self.log.restart(pending.index, pending.term);
+            self.log.reset(pending.index, pending.term);
         }
     }
 
-    /// Rolls back a snapshot record whose write was interrupted before the hard state that commits
-    /// it. Such a record is either the last one, or is followed by entries that reached the disk
-    /// without the hard state. Returns the position at which to truncate the WAL, because appending
+    /// Rolls back a snapshot record if the writer crashed before the hard state that commits it.
+    /// Such a record is either the last record in the WAL, or is followed by entries that reached
+    /// the disk without the hard state.
+    ///
+    /// Returns the record's position. The caller must truncate the WAL there, because appending
     /// after the record would be unsafe.
     pub(super) fn roll_back_unfinished_snapshot(&mut self) -> Option<Position> {
         let last = self.last_record;
@@ -327,8 +333,10 @@ impl Scan {
         Some(pending.position)
     }
 
-    /// Uses the index of the next entry to decide whether the writer continued from a pending
-    /// snapshot or abandoned it.
+    /// Decides what happens to uncommitted snapshot records when an entry at `index` follows them.
+    /// If the entry is beyond the end of the Raft log and directly follows one of the snapshots,
+    /// the log is provisionally reset to that snapshot. Otherwise the writer abandoned the
+    /// snapshots, and they are dropped.
     fn resolve_pending(&mut self, index: Index) {
         if self.pending.iter().any(|it| it.log_before.is_some()) {
             return;
@@ -340,7 +348,7 @@ impl Scan {
             .rfind(|pending| ahead && pending.index.next() == index);
         if let Some(mut pending) = followed {
             pending.log_before = Some(self.log.clone());
-            self.log.restart(pending.index, pending.term);
+            self.log.reset(pending.index, pending.term);
             self.pending.push(pending);
         }
     }
@@ -378,12 +386,14 @@ fn is_zero_from(content: &mut disk::Content, offset: usize) -> bool {
     })
 }
 
-/// Searches after the invalid frame at `bad` for a CRC record that is followed by a record with a
-/// matching checksum. The writer emits a CRC record only after syncing all earlier data.
+/// Searches after the invalid frame at offset `bad` for a CRC record that is followed by a record
+/// with a matching checksum, and returns its offset. The writer emits a CRC record only after
+/// syncing all earlier data, so a match proves that the invalid frame is corrupt rather than torn.
 fn find_crc_record(bytes: &Bytes, bad: usize) -> Option<usize> {
     let end = frame::content_end(bytes);
     let mut offsets = (bad + frame::LENGTH_BYTES..end).step_by(frame::LENGTH_BYTES);
-    // A CRC record is 4 to 8 bytes long, so the first length byte rules out most offsets.
+    // A frame starts with the low byte of its record's length, and a CRC record is 4 to 8 bytes
+    // long. Checking that byte first rules out most offsets.
     offsets.find(|&offset| (4..=8).contains(&bytes[offset]) && starts_batch(bytes, offset))
 }
 

@@ -1,9 +1,7 @@
 //! WAL segment files and their names.
 //!
-//! ```text
-//! member/wal/0000000000000003-0000000000001a2b.wal
-//!            sequence number  first entry index, both in hex
-//! ```
+//! A segment is named `<sequence number>-<first entry index>.wal`, with both numbers in
+//! hexadecimal, for example `0000000000000003-0000000000001a2b.wal`.
 
 use bytes::Bytes;
 
@@ -21,8 +19,8 @@ pub(crate) struct Segment<F> {
     pub(crate) file: F,
     /// The total size of the written frames in bytes. The rest of the file is zeros.
     pub(crate) length: u64,
-    /// The file content from the last read, and the segment's `length` at that time. `None` once
-    /// released.
+    /// The file content (usually a memory map) from the last read, and the segment's `length` at
+    /// that time. `None` before the first read and after [`Segment::release`].
     pub(super) cached: Option<(Content, usize)>,
 }
 

@@ -1,17 +1,13 @@
-//! Turns one WAL entry into a no-op while preserving the running CRC, for members that cannot apply
-//! the entry.
+//! Turns one Raft entry in the WAL into a no-op, for members that cannot apply the entry.
 //!
 //! The entry keeps its index and term, which are all that Raft compares, but loses its payload.
 //! Like the empty entry that starts a term, it then has no effect in either Quorate or etcd.
 //!
-//! ```text
-//! before   08 type | 10 term | 18 index | 22 length payload
-//! after    08 type | 10 term | 18 index | 7a length '_' ... '_' cccc        an unknown field
-//! ```
-//!
-//! The record keeps its length, and its last four bytes (`cccc`) are chosen to leave the running
-//! CRC unchanged. That CRC carries through all later records and segments, so no other byte of the
-//! WAL has to change, and each affected file is replaced atomically.
+//! The protobuf tag of the payload (`0x22`) is replaced by that of an unknown field (`0x7a`), which
+//! decoders skip, and the payload bytes are overwritten with underscores. The record keeps its
+//! length, and its last four bytes are chosen to leave the WAL's running CRC unchanged. That CRC
+//! carries through all later records and segments, so no other byte of the WAL has to change, and
+//! each affected file is replaced atomically.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -24,9 +20,10 @@ use super::record::{self, Mismatch, RecordBody};
 use super::{Options, segment};
 use crate::disk::{Disk, DiskFile, remove_on_error, write_synced};
 
-/// The protobuf tag of an entry's payload. `UNKNOWN_KEY` tags a field that no etcd version defines.
-const PAYLOAD_KEY: u8 = 0x22;
-const UNKNOWN_KEY: u8 = 0x7a;
+/// The protobuf tag of an entry's payload field. `UNKNOWN_TAG` tags a field that no etcd version
+/// defines.
+const PAYLOAD_TAG: u8 = 0x22;
+const UNKNOWN_TAG: u8 = 0x7a;
 
 const FILLER: u8 = b'_';
 const PATCH_BYTES: usize = 4;
@@ -87,9 +84,14 @@ fn blank_in_segment(
             if changed.is_empty() {
                 changed = segment.to_vec();
             }
-            let payload = entry.payload().len();
-            blank_payload(&mut changed[record.clone()], payload, running_crc, read.crc)
-                .map_err(fault)?;
+            let payload_len = entry.payload().len();
+            blank_payload(
+                &mut changed[record.clone()],
+                payload_len,
+                running_crc,
+                read.crc,
+            )
+            .map_err(fault)?;
             let blanked = Bytes::copy_from_slice(&changed[record]);
             match record::decode(blanked, Some(running_crc)).map_err(fault)? {
                 (RecordBody::Entry(Entry { data: None, .. }), checksum) if checksum == read.crc => {
@@ -112,27 +114,28 @@ fn is_same(data: &Bytes, entry: &Entry) -> bool {
     Entry::decode(data.clone()).is_ok_and(|read| read == *entry)
 }
 
-/// Overwrites the `payload` bytes at the end of `record` with an unknown field, such that the
-/// running CRC still goes from `before` to `after`.
+/// Turns the entry payload, which is the last `payload_len` bytes of `record`, into an unknown
+/// protobuf field. The new bytes are chosen so that the record still takes the running CRC from
+/// `before` to `after`.
 fn blank_payload(
     record: &mut [u8],
-    payload: usize,
+    payload_len: usize,
     before: u32,
     after: u32,
 ) -> Result<(), Mismatch> {
-    let key = record
+    let tag_at = record
         .len()
-        .checked_sub(payload + prost::length_delimiter_len(payload) + 1)
-        .filter(|key| record[*key] == PAYLOAD_KEY && payload >= PATCH_BYTES)
+        .checked_sub(payload_len + prost::length_delimiter_len(payload_len) + 1)
+        .filter(|tag_at| record[*tag_at] == PAYLOAD_TAG && payload_len >= PATCH_BYTES)
         .ok_or_else(|| {
             Mismatch::new(
                 "an entry that ends with a payload of at least 4 bytes",
-                format!("{payload} bytes"),
+                format!("{payload_len} bytes"),
             )
         })?;
-    record[key] = UNKNOWN_KEY;
+    record[tag_at] = UNKNOWN_TAG;
     let patch = record.len() - PATCH_BYTES;
-    record[patch - (payload - PATCH_BYTES)..patch].fill(FILLER);
+    record[patch - (payload_len - PATCH_BYTES)..patch].fill(FILLER);
     let data = data_of(record)?;
     let reached = crc32c::crc32c_append(before, &data[..data.len() - PATCH_BYTES]);
     record[patch..].copy_from_slice(&forge_crc(reached, after));

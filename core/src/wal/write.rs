@@ -15,15 +15,17 @@ use crate::disk::{Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, re
 use crate::museum::failpoint;
 use crate::types::{Index, Term};
 
-/// The file name of the segment that the driver preallocates in the background.
+/// The temporary file name of the next segment, which the WAL's caller preallocates in the
+/// background.
 const SPARE_PREALLOCATED: &str = "0.tmp";
 
-/// The file name of a segment that the writer allocates itself when no preallocated one is ready.
-/// It needs its own name, because the driver may still be creating its file.
+/// The temporary file name of a segment that the writer allocates itself when no preallocated
+/// segment is ready. It differs from [`SPARE_PREALLOCATED`], because a background task may still be
+/// creating that file.
 const SPARE_FALLBACK: &str = "1.tmp";
 
-/// Whether Quorate or etcd gives this name to a temporary file in the WAL directory. The directory
-/// may hold the operator's files too.
+/// Whether `name` is one that Quorate or etcd uses for temporary files in the WAL directory. Only
+/// exact names match, because the directory may also hold files that belong to the operator.
 pub(super) fn is_temporary(name: &str) -> bool {
     let rewritten = name.strip_suffix(".tmp").and_then(segment::parse_name);
     matches!(name, SPARE_PREALLOCATED | SPARE_FALLBACK) || rewritten.is_some()
@@ -45,10 +47,10 @@ pub struct Wal<D: Disk> {
     pub(super) metadata: Bytes,
     /// The last hard state that was appended.
     pub(super) hard_state: HardState,
-    /// The index of the last snapshot record that recovery can start from: both the record and a
-    /// commit index that covers it are durable.
+    /// The Raft index of the last snapshot record that recovery can start from: both the record and
+    /// a commit index that covers it are durable.
     pub(super) snapshot_durable: Index,
-    /// The index of the last snapshot record that was appended, whether or not it is durable.
+    /// The Raft index of the last snapshot record that was appended, whether or not it is durable.
     pub(super) snapshot_appended: Index,
     /// The position of each entry in the segments.
     pub(super) log: EntryIndex,
@@ -58,8 +60,9 @@ pub struct Wal<D: Disk> {
     pub(super) header_bytes: u64,
     /// Whether the active segment has unsynced writes.
     pub(super) dirty: bool,
-    /// Whether the next batch must start with a CRC record, because the segment has been synced
-    /// since the last one.
+    /// Whether the next append must start with a CRC record, because the segment has been synced
+    /// since the previous CRC record. Recovery takes such a record as proof that all earlier data
+    /// was synced.
     pub(super) crc_due: bool,
     /// The error that stopped the writer. After an error, the state of the files is unknown.
     pub(super) failed: Option<WalError>,
@@ -70,7 +73,7 @@ pub struct Wal<D: Disk> {
 pub(super) enum Spare<F> {
     /// Preallocation has not been requested.
     None,
-    /// [`Wal::needs_segment`] has requested the file from the driver.
+    /// [`Wal::needs_segment`] has asked the caller for the file, which has not been supplied yet.
     Requested,
     /// Preallocation failed, and is not requested again until the next rollover.
     Failed,
@@ -78,7 +81,7 @@ pub(super) enum Spare<F> {
     Ready(F),
 }
 
-/// A request to preallocate the next WAL segment. The driver creates the file with [`Disk::create`]
+/// A request to preallocate the next WAL segment. The caller creates the file with [`Disk::create`]
 /// and syncs it, off the writer's thread, then passes it to [`Wal::supply_segment`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentRequest {
@@ -88,8 +91,9 @@ pub struct SegmentRequest {
     pub length: u64,
 }
 
-/// Segments that have been detached from the WAL and await deletion. Deleting one takes
-/// milliseconds, mostly to free its page cache, so it is done separately to avoid delaying writes.
+/// Segments that have been detached from the WAL and await deletion. Deleting a segment takes
+/// milliseconds, mostly to free its page cache, so deletion is a separate step that need not delay
+/// WAL writes.
 #[derive(Debug)]
 pub struct Purge<F> {
     directory: String,
@@ -108,7 +112,7 @@ impl<F> Purge<F> {
         let Some(segment) = self.segments.pop_front() else {
             return Ok(());
         };
-        // An operator who needed the space may have removed it already.
+        // An operator who needed disk space may have deleted the segment file already.
         remove_if_exists(disk, &segment.path)?;
         disk.sync_directory(&self.directory)
     }
@@ -239,9 +243,9 @@ impl<D: Disk> Wal<D> {
         self.record_failure(result)
     }
 
-    /// Returns a request to preallocate the next segment, once per segment, when the active one is
-    /// a quarter full. If no file is supplied in time, the writer blocks to allocate one at
-    /// rollover.
+    /// Returns a request to preallocate the next segment, once the active segment is a quarter
+    /// full. The request is made only once per segment. If no file is supplied in time, the writer
+    /// allocates the segment itself at rollover, which blocks it.
     pub fn needs_segment(&mut self) -> Option<SegmentRequest> {
         let due = self.position() >= self.options.segment_bytes / 4;
         if !due || !matches!(self.spare, Spare::None) || self.failed.is_some() {
@@ -338,14 +342,15 @@ impl<D: Disk> Wal<D> {
         self.segments.len()
     }
 
-    /// Appends a snapshot record. If the snapshot resets the log, a hard state that commits it
-    /// follows immediately, before any entry. After a crash, the record is therefore either
-    /// committed or the last record in the WAL.
+    /// Appends a snapshot record. If the snapshot discards the Raft log, because it is ahead of the
+    /// log or conflicts with it, a hard state that commits the snapshot follows immediately, before
+    /// any entry. After a crash, such a record is therefore either committed or the last record in
+    /// the WAL.
     fn append_snapshot(&mut self, snapshot: &SnapshotRecord, state: HardState) {
         self.encoder.snapshot(snapshot);
         self.snapshot_appended = snapshot.index;
-        if self.log.is_restarted_by(snapshot.index, snapshot.term) {
-            self.log.restart(snapshot.index, snapshot.term);
+        if self.log.is_reset_by(snapshot.index, snapshot.term) {
+            self.log.reset(snapshot.index, snapshot.term);
             self.hard_state = HardState {
                 commit: snapshot.index.0.max(self.hard_state.commit),
                 ..state
@@ -445,7 +450,8 @@ impl<D: Disk> Wal<D> {
         Ok(file)
     }
 
-    /// Turns the preallocated file into the segment `path`, if there is such a file.
+    /// Turns the preallocated file into the segment `path`, with the buffered frames as its header.
+    /// Returns `None` if no preallocated file is available.
     fn activate_spare(&mut self, path: &str) -> Result<Option<D::File>, DiskError> {
         if matches!(self.spare, Spare::Requested) {
             return Ok(None);

@@ -1,5 +1,5 @@
-//! Event delivery: dispatches new revisions to live watchers, and builds responses when the driver
-//! pulls.
+//! Event delivery: dispatches new revisions to live (synced) watchers, and builds responses when
+//! the server pulls them with [`Hub::next`].
 
 use quorate_proto::{etcdserverpb as pb, mvccpb};
 
@@ -7,8 +7,8 @@ use super::*;
 
 impl Hub {
     /// Returns the stream's next response, if any. Call this only while the client can accept more,
-    /// and repeat until it returns `None`. If `None` was due to the per-call scan limit,
-    /// [`Hub::ready`] returns the stream again.
+    /// and repeat until it returns `None`. One call scans only a limited part of the MVCC history.
+    /// If it returns `None` because of that limit, [`Hub::ready`] returns the stream again.
     pub fn next(&mut self, id: StreamId, view: &View) -> Option<pb::WatchResponse> {
         let mut rows_left = PULL_ROWS_MAX;
         loop {
@@ -32,13 +32,15 @@ impl Hub {
         }
     }
 
-    /// Dispatches new revisions to live watchers, scanning about `ADVANCE_ROWS_MAX` rows at most.
+    /// Dispatches new revisions to the live (synced) watchers. Stops after about `ADVANCE_ROWS_MAX`
+    /// MVCC rows, and sets `lagging` if revisions remain.
     pub(super) fn dispatch_new_revisions(&mut self, view: &View) {
         if view.revision().0 <= self.revision {
             self.lagging = false;
             return;
         }
-        // Pin before reading, so that compaction cannot remove later rows before the next call.
+        // Take the guard against compaction before reading, so that revisions written after this
+        // point are still available to the next call.
         let pin = view.pin_current();
         let target = pin.revision.0;
         if self.index.is_empty() {
@@ -47,7 +49,7 @@ impl Hub {
             return;
         }
         if self.pending == 0 {
-            self.recent.clear();
+            self.cache.clear();
         }
         failpoint!(hook watch::mishandle_snapshot(self));
         let first = self.revision + 1;
@@ -75,8 +77,8 @@ impl Hub {
         }
     }
 
-    /// Advances to the store's current revision without dispatching events. The hub must have no
-    /// live watchers.
+    /// Advances to the store's current revision without dispatching events. There must be no live
+    /// (synced) watchers, because they would miss those events.
     pub(super) fn skip_to_current(&mut self, view: &View) {
         assert!(
             self.index.is_empty(),
@@ -86,11 +88,11 @@ impl Hub {
         self.revision = self.revision.max(pin.revision.0);
         self.pin = Some(pin);
         self.lagging = false;
-        self.recent.clear();
+        self.cache.clear();
     }
 
-    /// Makes a watcher that is behind live if it has reached the hub's revision, and otherwise
-    /// queues it to catch up.
+    /// Takes a watcher in the `Behind` state. If it has read every revision dispatched so far, it
+    /// becomes `Live`. Otherwise it is added to its stream's output queue, to continue catching up.
     pub(super) fn sync_or_queue(&mut self, key: WatcherKey) {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let WatchState::Behind(next) = watcher.state else {
@@ -105,9 +107,10 @@ impl Hub {
         }
     }
 
-    /// Handles a snapshot that compacted revisions before they were dispatched. Live watchers that
-    /// need those revisions fall behind, and are canceled on a later pull. Watches that start at or
-    /// after `compacted` are unaffected.
+    /// Handles the loss of undispatched revisions, which happens when a snapshot that is compacted
+    /// at `compacted` replaces the store. Live watchers that need the lost revisions move to the
+    /// `Behind` state, and are canceled when they try to catch up. Watches that start at or after
+    /// `compacted` are unaffected.
     fn on_history_lost(&mut self, compacted: i64) {
         let dispatched = self.revision;
         let next = |watcher: &Watcher| {
@@ -147,9 +150,9 @@ impl Hub {
         } else {
             None
         };
-        let cache_bytes = RECENT_RESPONSES.saturating_mul(self.config.response_bytes_max);
-        let bytes_max = RECENT_BYTES_MAX.min(cache_bytes);
-        let number = self.recent.push(event, previous, bytes_max);
+        let cache_bytes = CACHE_RESPONSES.saturating_mul(self.config.response_bytes_max);
+        let bytes_max = CACHE_BYTES_MAX.min(cache_bytes);
+        let number = self.cache.push(event, previous, bytes_max);
         for key in recipients {
             let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
             let WatchState::Live(pending) = &mut watcher.state else {
@@ -165,8 +168,8 @@ impl Hub {
         }
     }
 
-    /// Demotes a live watcher to the behind state, in which it reads the history from revision
-    /// `next`.
+    /// Moves a live (synced) watcher to the `Behind` state. It drops its unsent events, and will
+    /// read the MVCC history from revision `next` instead.
     pub(crate) fn fall_behind(&mut self, key: WatcherKey, next: i64) {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let WatchState::Live(pending) = &watcher.state else {
@@ -187,8 +190,8 @@ impl Hub {
         }
     }
 
-    /// Builds a dequeued progress notification, which promises that all events up to `revision`
-    /// have been sent.
+    /// Builds a progress notification that has reached the front of its stream's queue. The
+    /// notification promises that all events up to `revision` have been sent.
     fn progress(
         &mut self,
         watcher: Option<WatcherKey>,
@@ -196,7 +199,7 @@ impl Hub {
     ) -> Option<pb::WatchResponse> {
         let mut watch_id = NO_WATCH;
         if let Some(key) = watcher {
-            // Drop the notification if the watch was canceled while it was queued.
+            // Drop the notification if its watch has been canceled in the meantime.
             let watcher = self.watchers.get_mut(&key)?;
             watcher.progress_queued = false;
             if matches!(watcher.state, WatchState::Compacted) {
@@ -211,8 +214,8 @@ impl Hub {
         Some(watch_response(watch_id, revision))
     }
 
-    /// Builds the next response for a dequeued watcher, if any, and requeues the watcher if it has
-    /// more to send.
+    /// Builds the next response, if any, for a watcher that was just taken from its stream's output
+    /// queue. Requeues the watcher if it has more to send.
     fn serve(
         &mut self,
         id: StreamId,
@@ -246,8 +249,8 @@ impl Hub {
         stream.fragments.pop_front()
     }
 
-    /// Builds a response from a live watcher's pending events, up to revision `barrier`. Falls back
-    /// to the history if the events were evicted from the cache.
+    /// Builds a response from a live (synced) watcher's unsent events, up to revision `barrier`. If
+    /// the shared event cache has evicted them, reads them from the MVCC history instead.
     fn take_pending(
         &mut self,
         key: WatcherKey,
@@ -260,7 +263,7 @@ impl Hub {
             panic!("only a live watcher has pending events")
         };
         let next = pending.front()?;
-        if self.recent.get(next.number).is_none() {
+        if self.cache.get(next.number).is_none() {
             let next = next.main;
             self.fall_behind(key, next);
             return self.catch_up(key, barrier, view, rows_left);
@@ -271,7 +274,7 @@ impl Hub {
             .filter(|next| next.main <= barrier && batch.accepts(next.main))
         {
             let shared = self
-                .recent
+                .cache
                 .get(next.number)
                 .expect("the cache evicts its oldest events first");
             let mut event = shared.event.clone();
@@ -289,8 +292,8 @@ impl Hub {
         })
     }
 
-    /// Builds a response from the history for a watcher that is behind, scanning about `rows_left`
-    /// rows at most.
+    /// Builds a response from the MVCC history for a watcher that is behind (unsynced), up to
+    /// revision `barrier`. Scans about `rows_left` rows at most, and subtracts the number scanned.
     fn catch_up(
         &mut self,
         key: WatcherKey,
@@ -340,8 +343,9 @@ impl Hub {
         if next > self.revision {
             self.sync_or_queue(key);
         }
-        // The header revision is the last one that this watch has fully delivered. etcd reports the
-        // store's revision instead, which makes a client that resumes from the header skip events.
+        // The header carries the last revision that this watch has fully delivered. etcd reports
+        // the store's current revision instead, so a client that resumes after the header's
+        // revision can miss events there.
         let response = pb::WatchResponse {
             events: batch.events,
             ..watch_response(watch_id, next - 1)
@@ -369,8 +373,9 @@ impl Batch {
         }
     }
 
-    /// Whether an event of revision `main` fits. The batch's last revision is always completed,
-    /// regardless of the limits.
+    /// Whether an event of revision `main` may be added. An event of the same revision as the
+    /// previous event is accepted regardless of the limits, so that no revision is split across
+    /// responses.
     pub(super) fn accepts(&self, main: i64) -> bool {
         main == self.last_revision
             || (self.revisions < RESPONSE_REVISIONS_MAX && self.bytes_left > 0)

@@ -1,4 +1,5 @@
-//! Converts MVCC rows to watch events, and caches recent events for all watchers of a hub.
+//! Converts MVCC rows (versions of keys) to watch events, and caches recent events for all watchers
+//! of one server thread.
 
 use std::collections::VecDeque;
 
@@ -58,7 +59,8 @@ pub(super) fn read_revisions(
             .map(|row| (row.main, row.sub))
             .expect("rows_max is not zero");
         next = next.min(main + 1);
-        // The limit may have split the last revision, so read the rest of it.
+        // `rows_max` may have cut the read off in the middle of a revision, so read that revision's
+        // remaining rows.
         let mut incomplete = main <= last;
         while incomplete {
             let more = view.stored_history((main, sub + 1), rows_max);
@@ -71,7 +73,7 @@ pub(super) fn read_revisions(
     (rows, next)
 }
 
-/// A decoded event that at least one live watcher wants.
+/// A decoded event that matches at least one live (synced) watcher.
 #[derive(Debug)]
 pub(super) struct CachedEvent {
     pub(super) event: mvccpb::Event,

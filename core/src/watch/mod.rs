@@ -2,26 +2,23 @@
 //!
 //! A watch is a cursor into the store's revision-ordered history, not a queue of copied events. A
 //! [`Hub`] owns the streams and watches of one server thread, or of one simulated node. It never
-//! blocks, invokes no callbacks and never drops an event. The driver dispatches new revisions with
-//! [`Hub::advance`], finds streams with output with [`Hub::ready`], and pulls responses with
-//! [`Hub::next`] only while the client can accept more.
+//! blocks, invokes no callbacks and never drops an event. Its caller, the *driver*, dispatches new
+//! revisions with [`Hub::advance`], finds streams with output with [`Hub::ready`], and pulls
+//! responses with [`Hub::next`] only while the client can accept more.
 //!
 //! A watcher is either *live* or *behind*, which correspond to etcd's synced and unsynced watchers:
 //!
-//! ```text
-//!              advance
-//! history ───► read once ──► match by key ──► Live: pending events, shared between watchers
-//!    │                                        │ too many pending events, or evicted ones
-//!    │                                        ▼
-//!    └──────────────── read on pull ────────► Behind: only a revision cursor
-//!                                             │ caught up: Live again
-//!                                             │ cursor compacted: canceled
-//! ```
+//! - For live watchers, [`Hub::advance`] reads each new revision once, caches its events, and adds
+//!   a reference to each event to the watchers whose keys match. A live watcher falls behind if it
+//!   has too many unsent events, or if the cache evicts one of them.
+//! - A watcher that is behind holds only its next revision, and reads the history itself when its
+//!   stream is pulled. It becomes live when it catches up, and is canceled if its next revision has
+//!   been compacted.
 //!
 //! The cost of an event is therefore proportional to the watchers that it matches. A watcher whose
 //! client does not read costs nothing, and catches up in bounded batches. Between calls to
-//! [`Hub::advance`], the hub pins the store at its revision, so compaction cannot remove events
-//! that have not been dispatched to live watchers.
+//! [`Hub::advance`], the hub keeps compaction from removing events that have not been dispatched to
+//! live watchers.
 //!
 //! The hub sets only the revision in a response header; the server fills in the IDs and the term. A
 //! cancellation due to compaction has revision 0, which must stay 0. The caller authorizes a watch
@@ -58,31 +55,34 @@ use watcher::{PendingEvent, WatchState, Watcher, WatcherKey};
 pub const NO_WATCH: i64 = -1;
 /// The maximum number of revisions in one response. A watch that catches up gets several responses.
 pub const RESPONSE_REVISIONS_MAX: usize = 1000;
-/// The maximum number of control and progress responses queued on one stream. At this limit, the
-/// driver must stop reading the stream's requests (see [`Hub::accepts`]).
+/// The maximum number of create, cancel and progress responses queued on one stream. At this limit,
+/// the server must stop reading the stream's requests (see [`Hub::accepts`]).
 pub const QUEUED_RESPONSES_MAX: usize = 128;
 /// The minimum interval between periodic progress notifications.
 pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The maximum number of pending events of a live watcher. With more, the watcher falls behind.
+/// The maximum number of unsent events of a live (synced) watcher. With more, the watcher drops
+/// them and later reads them from the MVCC history instead.
 const PENDING_MAX: usize = if cfg!(test) { 4 } else { 256 };
-/// The maximum size of the event cache that live watchers share.
-const RECENT_BYTES_MAX: usize = 16 << 20;
-/// The event cache is also limited to the size of this many maximum-size responses.
-const RECENT_RESPONSES: usize = 8;
-/// The number of rows that one [`Hub::advance`] call scans before it yields to other work.
+/// The maximum size in bytes of the cache of decoded events that live (synced) watchers share.
+const CACHE_BYTES_MAX: usize = 16 << 20;
+/// A second limit on the cache of decoded events: this many times the maximum response size.
+const CACHE_RESPONSES: usize = 8;
+/// The number of MVCC rows (versions of keys) that one [`Hub::advance`] call scans before it yields
+/// to other work.
 const ADVANCE_ROWS_MAX: usize = if cfg!(test) { 8 } else { 16_384 };
-/// The number of rows that one [`Hub::next`] call scans before it yields to other work.
+/// The number of MVCC rows (versions of keys) that one [`Hub::next`] call scans before it yields to
+/// other work.
 const PULL_ROWS_MAX: usize = if cfg!(test) { 3 } else { 2048 };
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
-/// Identifies a stream within a hub. IDs are never reused.
+/// Identifies a watch stream within one [`Hub`]. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u64);
 
-/// The configuration of a hub.
+/// The configuration of a [`Hub`], the watch server of one thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HubConfig {
     /// The response size limit in bytes: `--max-request-bytes` plus 512 KiB. Larger responses are
@@ -91,7 +91,8 @@ pub struct HubConfig {
     /// The value of `--watch-progress-notify-interval`. It is raised to at least
     /// [`PROGRESS_INTERVAL_MIN`], and each stream adds up to 10% of jitter.
     pub progress_interval: Duration,
-    /// The seed for the jitter, which is the hub's only randomness.
+    /// The random seed for the jitter of `progress_interval`. The watch server uses no other
+    /// randomness.
     pub seed: u64,
 }
 
@@ -101,19 +102,21 @@ pub struct Hub {
     config: HubConfig,
     streams: BTreeMap<StreamId, Stream>,
     pub(crate) watchers: BTreeMap<WatcherKey, Watcher>,
-    /// The live watchers, indexed by key range.
+    /// The live watchers (etcd's synced watchers), indexed by key range.
     pub(crate) index: WatcherIndex,
-    /// The last revision whose events have been dispatched to live watchers.
+    /// The last revision whose events have been dispatched to the live (synced) watchers.
     pub(crate) revision: i64,
-    /// Protects the rows after `revision` from compaction while there are live watchers.
+    /// A guard that keeps compaction from removing the events after `revision`, while there are
+    /// live (synced) watchers that need them.
     pub(crate) pin: Option<Pin>,
     /// Whether the store is known to have revisions that have not been dispatched yet.
     lagging: bool,
-    recent: EventCache,
-    /// The total number of pending events of live watchers. At zero, the event cache can be
-    /// cleared.
+    cache: EventCache,
+    /// The total number of unsent events over all live (synced) watchers. At zero, nothing refers
+    /// to `cache`, so it can be cleared.
     pending: usize,
-    /// The number of watchers that were canceled by compaction, but not yet by their clients.
+    /// The number of watchers that a compaction has canceled, and that keep their watch IDs until
+    /// their clients send a cancel request.
     compacted: usize,
     /// The streams that have had new output since [`Hub::ready`] last returned them.
     ready: Vec<StreamId>,
@@ -124,7 +127,7 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Creates a hub without streams.
+    /// Creates a watch server that has no streams yet.
     pub fn new(mut config: HubConfig) -> Self {
         config.progress_interval = config.progress_interval.max(PROGRESS_INTERVAL_MIN);
         Self {
@@ -135,7 +138,7 @@ impl Hub {
             revision: 0,
             pin: None,
             lagging: false,
-            recent: EventCache::default(),
+            cache: EventCache::default(),
             pending: 0,
             compacted: 0,
             ready: Vec::new(),
@@ -171,8 +174,9 @@ impl Hub {
     }
 
     /// Whether the stream can accept another request, which requires fewer than
-    /// [`QUEUED_RESPONSES_MAX`] queued responses. For backpressure, the driver should pull as many
-    /// responses as it can, and stop reading requests while this is false.
+    /// [`QUEUED_RESPONSES_MAX`] queued responses. For backpressure, the caller should pull as many
+    /// responses as it can with [`Hub::next`], and stop reading the stream's requests while this is
+    /// false.
     pub fn accepts(&self, id: StreamId) -> bool {
         self.streams
             .get(&id)
@@ -193,8 +197,8 @@ impl Hub {
         }
     }
 
-    /// Rejects a create request with `error`. Call this instead of [`Hub::handle`]. The stream
-    /// stays open.
+    /// Rejects a watch create request with `error`, for example because access is denied. Call this
+    /// instead of [`Hub::handle`]. The stream stays open.
     pub fn refuse(
         &mut self,
         id: StreamId,
@@ -213,8 +217,8 @@ impl Hub {
         self.reject(id, &reason, view);
     }
 
-    /// Dispatches new revisions to live watchers and fires expired progress timers. Call this when
-    /// the store's revision changes, and at [`Hub::deadline`].
+    /// Dispatches new revisions to the live (synced) watchers, and fires expired progress timers.
+    /// Call this when the store's revision changes, and at [`Hub::deadline`].
     pub fn advance(&mut self, now: Time, view: &View) {
         self.dispatch_new_revisions(view);
         while let Some((at, id)) = self.ticks.first().copied().filter(|(at, _)| *at <= now) {
@@ -223,9 +227,9 @@ impl Hub {
         }
     }
 
-    /// Returns the streams that may have new output since they were last returned. A stream is not
-    /// returned again for the same output, so a driver whose client is blocked must remember to
-    /// pull later.
+    /// Returns the streams that may have new responses since they were last returned. A stream is
+    /// not returned again for the same responses, so if its client cannot accept them now, the
+    /// caller must remember to call [`Hub::next`] later.
     pub fn ready(&mut self) -> Vec<StreamId> {
         let mut ready = std::mem::take(&mut self.ready);
         ready.retain(|id| {
@@ -237,8 +241,8 @@ impl Hub {
         ready
     }
 
-    /// Returns the time by which the driver must call [`Hub::advance`] and [`Hub::ready`], even if
-    /// the store does not change.
+    /// Returns the time by which [`Hub::advance`] and [`Hub::ready`] must be called, even if the
+    /// store does not change.
     pub fn deadline(&self) -> Time {
         if self.lagging || !self.ready.is_empty() {
             return Time(0);
@@ -246,9 +250,9 @@ impl Hub {
         self.ticks.first().map_or(Time::NEVER, |(at, _)| *at)
     }
 
-    /// Whether the driver must call [`Hub::advance`] when the store changes, either to serve
-    /// watches or to release the pin that removed watches left behind. [`Hub::handle`] can change
-    /// the result.
+    /// Whether [`Hub::advance`] must be called when the store changes. This is true while there are
+    /// watches, and afterward until `advance` has released the guard that holds back compaction for
+    /// them. [`Hub::handle`] can change the result.
     pub fn follows_store(&self) -> bool {
         !self.watchers.is_empty() || self.pin.is_some()
     }
@@ -256,13 +260,15 @@ impl Hub {
     /// Returns the total number of watches and the number that are behind (etcd's `watcher_total`
     /// and `slow_watcher_total`).
     pub fn watchers(&self) -> (usize, usize) {
-        // Every live watcher is in the index.
+        // `index` holds exactly the live (synced) watchers. The others are either behind or
+        // canceled by compaction.
         let behind = self.watchers.len() - self.index.len() - self.compacted;
         (self.watchers.len(), behind)
     }
 
-    /// Returns the number of events that are waiting to be pulled. Watches that are behind are
-    /// excluded, because their events have not been read yet.
+    /// Returns the number of events that are waiting for [`Hub::next`] to send them. Watches that
+    /// are behind (unsynced) are excluded, because their events have not been read from the store
+    /// yet.
     pub fn events_pending(&self) -> usize {
         self.pending
     }
@@ -287,7 +293,7 @@ impl Hub {
             .or(watcher.is_live().then_some(next_undispatched))
     }
 
-    /// Checks the hub's invariants, and panics with the name of the first one that is violated.
+    /// Checks the internal invariants, and panics with the name of the first one that is violated.
     pub fn check(&self) {
         let (mut pending, mut live, mut compacted) = (0, 0, 0);
         for (key, watcher) in &self.watchers {
@@ -342,7 +348,8 @@ impl Hub {
             return self.reject(id, DUPLICATE_ID, view);
         };
         if self.index.is_empty() {
-            // Without live watchers, the undispatched revisions can be skipped.
+            // No watcher is live (synced), so none is waiting for the revisions that have not been
+            // dispatched yet, and they can be skipped.
             self.skip_to_current(view);
         }
         let current = view.revision().0;
@@ -410,8 +417,8 @@ impl Hub {
         }
     }
 
-    /// Queues a progress notification for each `progress_notify` watch that has received no events
-    /// since the last tick.
+    /// Handles the expiry of a stream's progress timer. Queues a progress notification for each
+    /// synced `progress_notify` watch that has been sent no events since the previous expiry.
     fn tick(&mut self, now: Time, id: StreamId) {
         let stream = self.stream_mut(id);
         stream.tick_at = None;
@@ -425,15 +432,16 @@ impl Hub {
                 continue;
             }
             let is_synced = watcher.can_report_progress(self.revision);
-            let quiet = std::mem::replace(&mut watcher.idle, true);
-            if is_synced && quiet && !std::mem::replace(&mut watcher.progress_queued, true) {
+            let was_idle = std::mem::replace(&mut watcher.idle, true);
+            if is_synced && was_idle && !std::mem::replace(&mut watcher.progress_queued, true) {
                 self.enqueue_progress(id, Some(key));
             }
         }
         self.schedule_tick(now, id);
     }
 
-    /// Removes a watcher from the hub and from the key index, and returns it.
+    /// Removes a watcher from `watchers` and from the index by key range, updates the counters, and
+    /// returns the watcher.
     fn remove_watcher(&mut self, key: WatcherKey) -> Watcher {
         let watcher = self.watchers.remove(&key).expect("the watcher exists");
         if let WatchState::Live(pending) = &watcher.state {
@@ -468,7 +476,8 @@ impl Hub {
     }
 }
 
-/// Returns a response without events or flags. On its own, this is a progress notification.
+/// Returns a watch response without events or flags. Clients read such a response as a progress
+/// notification, unless the caller fills in more fields.
 pub(crate) fn watch_response(watch_id: i64, revision: i64) -> pb::WatchResponse {
     pb::WatchResponse {
         header: Some(header(revision)),

@@ -267,14 +267,14 @@ impl IntervalTree {
 
     fn update_max_end(&mut self, at: u32) {
         let node = self.node(at);
-        let below = [node.left, node.right]
+        let child_ends = [node.left, node.right]
             .into_iter()
             .flatten()
             .map(|child| &self.node(child).max_end);
-        let reach = below
-            .fold(&node.end, |furthest, reach| furthest.max(reach))
+        let max_end = child_ends
+            .fold(&node.end, |furthest, max_end| furthest.max(max_end))
             .clone();
-        self.node_mut(at).max_end = reach;
+        self.node_mut(at).max_end = max_end;
     }
 }
 

@@ -16,14 +16,12 @@ const HEADER_RESERVE_BYTES: usize = 33;
 
 /// A watch stream and its pending output.
 ///
-/// ```text
-/// fragments   the rest of a fragmented response; sent first
-/// queue       Control  Events(w1)  Progress(7)  Events(w2)  Control ..    sent in order
-/// ```
+/// Output is sent in this order: first `fragments`, the remaining parts of a fragmented response,
+/// and then the items in `queue`.
 ///
-/// An `Events` item is a placeholder for the events that its watcher has when the item is dequeued.
-/// A queued `Progress` item is a barrier: events with a higher revision are deferred until it has
-/// been sent.
+/// An `Events` item in the queue is a placeholder for the events that its watcher has when the item
+/// is dequeued. A `Progress` item is a barrier: events with a higher revision are deferred until
+/// the progress notification has been sent.
 #[derive(Debug)]
 pub(crate) struct Stream {
     /// The stream's watchers, by client-visible watch ID.
@@ -32,14 +30,15 @@ pub(crate) struct Stream {
     next_id: i64,
     pub(crate) fragments: VecDeque<pb::WatchResponse>,
     queue: VecDeque<QueueItem>,
-    /// Watchers that wait for the first `Progress` item to be sent, because their next event has a
-    /// higher revision.
+    /// Watchers whose next event has a higher revision than the first queued progress notification.
+    /// They return to `queue` once that notification has been sent.
     deferred: Vec<WatcherKey>,
-    /// The revisions of the queued `Progress` items, in nondecreasing order.
+    /// The revisions of the progress notifications in `queue`, in nondecreasing order. No event
+    /// above the first revision may be sent yet.
     barriers: VecDeque<i64>,
-    /// The number of `Control` items in the queue.
+    /// The number of create and cancel responses (`Control` items) in `queue`.
     controls: usize,
-    /// Whether this stream is in the hub's ready list.
+    /// Whether this stream is in `Hub::ready`, the list of streams that have new output.
     pub(super) is_ready: bool,
     opened: Time,
     progress_interval: Duration,
@@ -110,8 +109,9 @@ impl Stream {
         self.queue.push_back(item);
     }
 
-    /// Requeues a watcher that has more events, starting at revision `next`. The events stay on the
-    /// correct side of any queued progress notification.
+    /// Requeues a watcher that has more events, starting at revision `next`. If a progress
+    /// notification is queued, events up to its revision are sent before it, and later events after
+    /// it.
     pub(super) fn requeue(&mut self, watcher: WatcherKey, next: i64) {
         match self.barriers.front() {
             None => self.queue.push_back(QueueItem::Events(watcher)),
@@ -120,7 +120,8 @@ impl Stream {
         }
     }
 
-    /// Returns a watcher that was dequeued but not served to the front of the queue.
+    /// Puts a watcher back at the front of the queue, after it was dequeued but could not be
+    /// served.
     pub(super) fn push_front(&mut self, watcher: WatcherKey) {
         self.queue.push_front(QueueItem::Events(watcher));
     }
@@ -140,12 +141,14 @@ impl Stream {
         Some(item)
     }
 
-    /// Returns the highest revision that may be sent before the next queued progress notification.
+    /// Returns the highest event revision that may be sent now: that of the first queued progress
+    /// notification, or `i64::MAX` if there is none.
     pub(super) fn barrier(&self) -> i64 {
         self.barriers.front().copied().unwrap_or(i64::MAX)
     }
 
-    /// Returns the number of queued control and progress responses, which share one limit.
+    /// Returns the number of queued create, cancel and progress responses, which together count
+    /// toward `QUEUED_RESPONSES_MAX`.
     pub(super) fn queued_responses(&self) -> usize {
         self.controls + self.barriers.len()
     }
@@ -166,8 +169,8 @@ impl Stream {
         self.fragments.is_empty() && self.queue.is_empty()
     }
 
-    /// Returns the first progress tick after `now`. Ticks are aligned to the time when the stream
-    /// was opened.
+    /// Returns the first deadline of the progress timer after `now`. Deadlines are whole multiples
+    /// of `progress_interval` after the stream was opened.
     pub(super) fn next_tick(&self, now: Time) -> Time {
         let interval = self.progress_interval.as_nanos();
         let elapsed = now.since(self.opened).as_nanos();

@@ -9,7 +9,8 @@ use super::StreamId;
 use super::ranges::KeyRange;
 use crate::museum::failpoint;
 
-/// Identifies a watcher within a hub. Unlike client-visible watch IDs, keys are never reused.
+/// An internal ID of a watcher, unique among all streams of one `Hub`. Unlike client-visible watch
+/// IDs, it is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WatcherKey(pub(super) u64);
 
@@ -24,15 +25,15 @@ pub(crate) struct Watcher {
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
     pub(super) progress_notify: bool,
-    /// Whether no event has been sent since the last progress tick.
+    /// Whether this watcher has been sent no event since the stream's progress timer last fired.
     pub(super) idle: bool,
     /// Whether a progress notification for this watcher is already queued. At most one is queued at
     /// a time.
     pub(super) progress_queued: bool,
     /// The lowest revision that this watcher may receive events for.
     pub(crate) first_revision: i64,
-    /// The lowest revision that a progress notification may report: the start revision, or the
-    /// store's revision at creation if that is higher.
+    /// The lowest revision that a progress notification may report: the watch's start revision, or
+    /// the store's revision when the watch was created if that is higher.
     pub(super) progress_min: i64,
     /// Whether the stream's queue has an item for this watcher. Always true while there is
     /// something to send.
@@ -43,14 +44,14 @@ pub(crate) struct Watcher {
 /// The delivery state of a watcher.
 #[derive(Debug)]
 pub(super) enum WatchState {
-    /// The watcher is in the key index, and has been sent everything up to the hub's revision
-    /// except these pending events.
+    /// The watcher is synced: new events are dispatched to it by key. It has been sent every event
+    /// dispatched so far, except those listed here.
     Live(VecDeque<PendingEvent>),
-    /// The watcher is not in the key index. It reads the history from this revision on when its
-    /// stream is pulled, and costs nothing until then.
+    /// The watcher is unsynced: new events are not dispatched to it. When its client can accept
+    /// more, it reads the MVCC history from this revision on. Until then it costs nothing.
     Behind(i64),
-    /// The watcher's next revision was compacted. It only reserves its ID until the client cancels
-    /// it.
+    /// The watcher was canceled because its next revision was compacted. It remains only to keep
+    /// its watch ID in use until the client sends a cancel request.
     Compacted,
 }
 
@@ -58,7 +59,7 @@ pub(super) enum WatchState {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingEvent {
     pub(super) main: i64,
-    /// The event's sequence number in the hub's event cache.
+    /// The event's sequence number in the `EventCache` that the watchers share.
     pub(super) number: u64,
 }
 
@@ -99,14 +100,16 @@ impl Watcher {
         matches!(self.state, WatchState::Live(_))
     }
 
-    /// Whether the watcher is live, and `revision` is high enough to be reported to it as progress.
+    /// Whether a progress notification at `revision` may be sent: the watcher is live (synced), and
+    /// `revision` is at least `progress_min`.
     pub(super) fn can_report_progress(&self, revision: i64) -> bool {
         let is_reached = self.progress_min <= revision;
         failpoint!(ProgressBeforeStart if self.is_live() && !is_reached => return true);
         self.is_live() && is_reached
     }
 
-    /// Whether the watch's filters allow a delete event (`tombstone`) or a put event.
+    /// Whether the watch's filters allow an event, which is a delete if `tombstone` is true and a
+    /// put otherwise.
     pub(super) fn passes_filters(&self, tombstone: bool) -> bool {
         !(if tombstone {
             self.no_delete
@@ -115,8 +118,8 @@ impl Watcher {
         })
     }
 
-    /// Returns the first revision that is pending or still to be scanned, or `None` if there is
-    /// none.
+    /// Returns the revision of the first unsent event or, for a watcher that is behind, the next
+    /// revision to read from the history. Returns `None` if there is nothing to send.
     pub(super) fn next_revision(&self) -> Option<i64> {
         match &self.state {
             WatchState::Live(pending) => pending.front().map(|pending| pending.main),

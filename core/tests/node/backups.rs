@@ -67,7 +67,7 @@ fn backup_waits_for_a_compaction_and_delays_the_next() {
     assert_eq!(
         row_count(stream_to_bytes(&job)),
         pinned_rows,
-        "the snapshot pins its rows"
+        "compaction must not remove the rows of an open snapshot"
     );
     assert!(!cluster.responses.contains_key(&next));
     drop(job);

@@ -83,7 +83,7 @@ impl Cluster {
         self.run_until("a catch-up", |it| it.status(id).applied >= applied);
     }
 
-    /// Waits until member `id` has stopped, and returns its reason.
+    /// Waits until member `id` has stopped itself, and returns the reason that it gave.
     pub(crate) fn wait_for_exit(&mut self, id: u64) -> String {
         self.run_until("an exit", |it| it.stopped.contains_key(&id));
         self.stopped[&id].clone()
@@ -106,7 +106,8 @@ impl Cluster {
         self.run_for(Duration::from_millis(5_100));
     }
 
-    /// Sends a request to member `id`, and returns its ticket.
+    /// Sends a request to member `id` without waiting. Returns the request's ticket, the ID to pass
+    /// to [`Self::response`].
     pub(crate) fn request(&mut self, id: u64, request: Request) -> u64 {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
@@ -125,7 +126,8 @@ impl Cluster {
         self.response(ticket)
     }
 
-    /// Proposes the operation that `fill` sets through member `id`, and returns its ticket.
+    /// Builds a Raft request, lets `fill` set its operation, and proposes it through member `id`.
+    /// Returns the ticket (request ID) to pass to [`Self::response`].
     pub(crate) fn propose(
         &mut self,
         id: u64,
@@ -180,7 +182,8 @@ impl Cluster {
         self.apply(id, |request| request.lease_revoke = Some(revoke));
     }
 
-    /// Raises or disarms the NOSPACE alarm of `member_id` through member `id`.
+    /// Raises or disarms the NOSPACE alarm for member `member_id`. The request is sent to member
+    /// `id`.
     pub(crate) fn set_no_space(&mut self, id: u64, member_id: u64, is_active: bool) {
         use pb::alarm_request::AlarmAction::{Activate, Deactivate};
         let alarm = pb::AlarmRequest {

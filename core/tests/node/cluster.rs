@@ -58,7 +58,7 @@ pub(crate) struct Cluster {
     pub(crate) partitioned: Vec<u64>,
     /// The exit reason of each member that has stopped.
     pub(crate) stopped: BTreeMap<u64, String>,
-    /// The latest peer list that each member has reported.
+    /// For each member, the peer IDs in its most recent `Output::Peers`.
     pub(crate) peers: BTreeMap<u64, Vec<u64>>,
     /// The number of upcoming snapshot transfers that will fail.
     pub(crate) lost_snapshots: u64,
@@ -141,7 +141,8 @@ impl Cluster {
         self.start(id, recovered);
     }
 
-    /// Restarts every running member, which applies any changed settings. Returns the next leader.
+    /// Restarts every running member, so that changed `Cluster` settings take effect. Waits for an
+    /// election, and returns the leader's ID.
     pub(crate) fn restart_all(&mut self) -> u64 {
         self.ids().into_iter().for_each(|id| self.restart(id));
         self.wait_for_leader()
@@ -319,7 +320,8 @@ impl Cluster {
         self.nodes.keys().copied().collect()
     }
 
-    /// Stores a write and reports it as durable. A stalled disk withholds the report.
+    /// Stores a write on the disk of member `id`, and reports it to the member as durable. If the
+    /// disk is stalled, the report is delayed until `resume_disks`.
     fn write(&mut self, id: u64, write: Write) {
         let number = write.number;
         self.persist(id, write);

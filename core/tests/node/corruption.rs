@@ -136,8 +136,8 @@ fn follower_with_a_higher_revision_is_detected_in_an_empty_keyspace() {
 #[test]
 fn unreachable_member_raises_no_alarm() {
     let mut cluster = cluster_with_checks(true, true);
-    let corrupted = cluster.follower();
-    cluster.nodes.remove(&corrupted);
+    let unreachable = cluster.follower();
+    cluster.nodes.remove(&unreachable);
     cluster.run_for(Duration::from_secs(5));
     assert!(
         !cluster.findings.is_empty(),

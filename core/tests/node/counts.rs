@@ -50,8 +50,8 @@ fn all_members_count_applied_requests_and_only_the_leader_counts_renewals() {
             put_bytes: 10,
             deletes: 1,
             txns: 1,
-            // Only the put of the deleted key is compacted. Its tombstone is kept, because it is
-            // exactly at the compaction revision.
+            // The compaction removes one row: the put of "a" at revision 2. The tombstone of "a" is
+            // kept, because it is exactly at the compaction revision, 4.
             rows_compacted: 1,
         };
         assert_eq!(counts.store, store, "{id:x}");

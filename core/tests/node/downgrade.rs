@@ -18,7 +18,7 @@ impl Cluster {
         downgrade.is_some_and(|downgrade| downgrade.enabled)
     }
 
-    /// Reports the versions of both followers to the leader.
+    /// Tells the leader which etcd version each of its two followers runs.
     fn report_versions(&mut self, versions: [(u64, &str); 2]) {
         let leader = self.leader();
         for (id, version) in versions {
@@ -67,7 +67,8 @@ fn a_required_checkpoint_that_fails_is_retried_with_backoff() {
     cluster.failing_checkpoints = 100;
     cluster.downgrade_to("3.6.0");
     cluster.run_until("the first attempt", |it| !it.checkpoints.is_empty());
-    // Run for ten simulated seconds. Retries are due after one, three and seven seconds.
+    // Run for ten simulated seconds. Retries are due one, three and seven seconds after the first
+    // attempt, which makes four attempts in total.
     cluster.run_steps(1000);
     assert_eq!(cluster.checkpoints.len(), 4);
     cluster.failing_checkpoints = 0;

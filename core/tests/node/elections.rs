@@ -11,8 +11,8 @@ use super::cluster::{Cluster, TICK};
 
 const HALF_ELECTION_TIMEOUT: Duration = TICK.saturating_mul(5);
 
-/// Returns the number of ticks until a restarted member that receives no messages requests
-/// pre-votes.
+/// Restarts a member with the constructor `new_node`, delivers no messages to it, and returns the
+/// number of Raft ticks until it requests pre-votes.
 fn ticks_until_pre_vote(new_node: fn(Config, Recovered, Time) -> Node) -> u32 {
     let mut cluster = Cluster::new(3);
     let recovered = cluster.recovered(1);
@@ -35,14 +35,16 @@ fn ticks_until_pre_vote(new_node: fn(Config, Recovered, Time) -> Node) -> u32 {
 fn tick_advance_shortens_the_first_election_timeout() {
     let with_advance = ticks_until_pre_vote(Node::new);
     let without_advance = ticks_until_pre_vote(Node::without_tick_advance);
-    // An election timeout is 10 to 19 ticks, and the initial tick advance skips nine of them.
+    // An election timeout is 10 to 19 ticks. `Node::new` skips nine of them at startup, like etcd's
+    // `--initial-election-tick-advance`.
     assert!(
         with_advance < 10 && without_advance >= 10,
         "{with_advance} ticks with tick advance, {without_advance} without"
     );
 }
 
-/// Restarts a member as the server does, with campaign on restart enabled.
+/// Restarts a member as the server does: if the member was probably the leader, it campaigns
+/// without waiting for an election timeout.
 fn restart(cluster: &mut Cluster, id: u64) {
     let recovered = cluster.recovered(id);
     let mut node = Node::without_tick_advance(cluster.config(id), recovered, cluster.now);
@@ -91,7 +93,8 @@ fn single_member_leads_right_after_a_long_replay() {
         .map(|_| cluster.start_put(1, "key", "old"))
         .collect();
     cluster.response(tickets[tickets.len() - 1]).unwrap();
-    // This write also persists a commit index that covers the earlier puts.
+    // One more put persists a commit index that covers the 11,000 earlier puts, so the restart
+    // replays them all.
     cluster.put(1, "key", "new").unwrap();
     cluster.restart(1);
     cluster.flush(1);

@@ -11,7 +11,8 @@ fn unhex(text: &str) -> Bytes {
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
-/// The inputs include requests that an etcd client may be unable to send.
+/// Replays the unusual requests in `go_reads.txt` that Go decodes, except those of an unknown type.
+/// None may stop the member. They include requests that an etcd client may be unable to send.
 #[test]
 fn entries_that_go_decodes_stop_a_member_only_if_their_type_is_unknown() {
     let payloads: Vec<Bytes> = include_str!("../../../proto/tests/go_reads.txt")

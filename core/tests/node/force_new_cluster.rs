@@ -84,7 +84,7 @@ fn checkpoint_ahead_of_the_wal_loses_no_data() {
     let mut cluster = Cluster::new(3);
     cluster.checkpoint_bytes_min = 500;
     let survivor = cluster.follower();
-    cluster.restart(survivor); // Applies the new checkpoint threshold.
+    cluster.restart(survivor); // Picks up `checkpoint_bytes_min`.
     let entries = cluster.disks[&survivor].entries.clone();
     let mut number = 0;
     while cluster.disks[&survivor].snapshot_record.is_none() {

@@ -37,8 +37,8 @@ fn paused_leader_does_not_expire_a_lease_renewed_by_its_successor() {
         cluster.run_for(Duration::from_secs(1));
         cluster.renew(next);
     }
-    // The old leader resumes. It still considers itself leader, and by its deadline the lease
-    // expired long ago.
+    // Resume the old leader. It still considers itself leader, and it has seen none of the
+    // renewals, so in its view the lease expired long ago.
     cluster.nodes.insert(old, paused);
     cluster.handle(old, Input::Wake);
     cluster.flush(old);
@@ -55,8 +55,8 @@ fn lease_renewed_during_a_pause_of_the_only_member_does_not_expire() {
     let mut cluster = Cluster::new(1);
     cluster.grant(1, 7, 3);
     cluster.run_for(Duration::from_secs(1));
-    // After a 60-second pause, the timer fires before the member reads the renewal that is waiting
-    // in its socket.
+    // Simulate a 60-second pause of the process. On resuming, the member handles its overdue timer
+    // first, and only then the renewal that a client sent during the pause.
     cluster.now = Time(cluster.now.0 + 60_000_000_000);
     cluster.handle(1, Input::Wake);
     cluster.renew(1);
@@ -137,7 +137,11 @@ fn lease_expiry_during_leadership_transfer_does_not_busy_loop() {
     let ticket = cluster.request(leader, transfer);
     cluster.run_until("the transfer times out", |cluster| {
         let deadline = cluster.nodes[&leader].deadline();
-        assert!(deadline > cluster.now, "still due at {:?}", since(cluster));
+        assert!(
+            deadline > cluster.now,
+            "busy loop: the leader's timer is still due at {:?}",
+            since(cluster)
+        );
         cluster.responses.contains_key(&ticket)
     });
     assert!(
@@ -154,7 +158,8 @@ fn empty_entry_within_a_term_does_not_extend_leases() {
     let (mut cluster, leader) = cluster_with_leased_key();
     let granted_at = cluster.now;
     cluster.run_for(Duration::from_secs(2));
-    // raft-rs appends an empty entry in place of a conf change that it rejects.
+    // Propose an empty entry, like the one that raft-rs appends in place of a conf change that it
+    // rejects. Unlike the empty entry of a new leader, it must not extend the lease.
     let applied = cluster.status(leader).applied;
     cluster.request(leader, Request::Propose(Bytes::new()));
     cluster.run_until("the empty entry is applied", |it| {
@@ -184,7 +189,8 @@ fn stale_leader_does_not_renew_leases() {
     );
     assert!(!cluster.responses.contains_key(&late));
 
-    // After rejoining, the stale leader learns of the new term and rejects the renewal.
+    // Bring the other members back. The stale leader learns of the new term from them, and rejects
+    // the renewal.
     cluster.nodes.extend(others);
     assert_eq!(cluster.response(late), Err(RequestError::NotLeader));
 }

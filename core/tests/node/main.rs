@@ -73,7 +73,7 @@ fn failed_leader_is_replaced_and_catches_up_from_the_wal() {
     cluster.log_bytes_in_memory_max = 1000;
     cluster.nodes.remove(&first);
     let leader = cluster.wait_for_leader();
-    cluster.restart(leader); // Applies the smaller log cache limit.
+    cluster.restart(leader); // Picks up `log_bytes_in_memory_max`.
     cluster.wait_for_leader();
     let value = "a value that is large enough to fill the log cache";
     cluster.put_keys(200, value);
@@ -101,8 +101,8 @@ fn wal_replay_stays_short_under_insert_only_load() {
     assert!(cluster.checkpoints.len() < 20, "{:?}", cluster.checkpoints);
 }
 
-/// Runs the cluster for `seconds` of simulated time, and returns the total number of checkpoints so
-/// far.
+/// Runs the cluster for `seconds` of simulated time, and returns the number of checkpoints started
+/// since the cluster was created.
 fn checkpoints_after(cluster: &mut Cluster, seconds: u64) -> usize {
     cluster.run_for(Duration::from_secs(seconds));
     cluster.checkpoints.len()
@@ -121,7 +121,8 @@ fn idle_member_checkpoints_once_after_a_delay_that_grows_with_store_size() {
         "an unchanged store needs no checkpoint"
     );
 
-    // The delay scales with the store size: 20 MiB at 256 KiB/s gives 80 seconds.
+    // A larger store waits longer for its next checkpoint, so that these checkpoints average at
+    // most 256 KiB/s. For the 20 MiB written here, the wait is 80 seconds.
     cluster.put_keys(40, &"x".repeat(512 << 10));
     assert_eq!(checkpoints_after(&mut cluster, 70), 1);
     assert_eq!(checkpoints_after(&mut cluster, 15), 2);
@@ -156,8 +157,8 @@ fn leadership_is_transferred_on_request() {
 
 #[test]
 fn pending_read_index_is_retried_immediately_with_a_new_leader() {
-    // Vary the start of the read across the retry interval, so that a timed retry cannot pass the
-    // test by chance.
+    // A pending ReadIndex request is also retried by a timer. Start the read at several points in
+    // that timer's interval, so that a timed retry cannot pass the test by chance.
     for steps in (0..50).step_by(5) {
         let (mut cluster, leader) = Cluster::with_leader(3);
         let follower = leader % 3 + 1;
@@ -208,7 +209,8 @@ fn forwarded_messages_with_a_term_or_no_entries_are_harmless() {
 #[test]
 fn leadership_transfer_skips_an_unreachable_member() {
     let (mut cluster, leader) = Cluster::with_leader(3);
-    // Fail the follower with the higher ID, which would otherwise win the tie as transfer target.
+    // Stop the follower with the higher ID. If it were reachable, the leader would choose it over
+    // the other follower as the transfer target.
     let others = cluster.nodes.keys().filter(|id| **id != leader);
     let unreachable = *others.max().unwrap();
     cluster.nodes.remove(&unreachable);

@@ -55,7 +55,7 @@ impl Cluster {
         self.wait_until_published(id);
     }
 
-    /// Promotes a learner through member 1, retrying until it has caught up.
+    /// Asks member 1 to promote `learner`, retrying until the learner has caught up.
     pub(crate) fn promote_when_ready(&mut self, learner: u64) {
         while self.change_members(1, promote(learner)) == Err(RequestError::LearnerNotReady) {
             self.step();
@@ -124,23 +124,27 @@ fn cluster_grows_from_one_to_three_members_and_shrinks_back() {
 fn changes_that_endanger_quorum_are_rejected_with_etcds_errors() {
     let (mut cluster, leader) = Cluster::with_leader(3);
     let other = cluster.follower();
-    // No peer has been connected for five seconds.
+    // The cluster counts as unhealthy until the leader has been connected to its peers for five
+    // seconds, and no connection has been reported yet.
     cluster.assert_rejected(leader, add(4, false), UNHEALTHY);
     cluster.assert_rejected(leader, add(4, true), UNHEALTHY);
     for peer in (1..=3).filter(|id| *id != leader) {
         cluster.set_connected(leader, peer, true);
     }
-    // Connections younger than five seconds do not count.
+    // The peer connections are now up, but they are less than five seconds old, so the cluster
+    // still counts as unhealthy.
     cluster.assert_rejected(leader, remove(other), UNHEALTHY);
     cluster.connect_all();
     cluster.change_members(leader, add(4, false)).unwrap();
     cluster.change_members(leader, add(5, false)).unwrap();
-    // Three members have started, but a quorum of six needs four.
+    // Members 4 and 5 have never started. A sixth member would raise the quorum to four, but only
+    // three members have started, so it is rejected.
     cluster.assert_rejected(leader, add(6, false), TOO_FEW_STARTED);
     cluster.change_members(leader, remove(5)).unwrap();
-    // Three of the four members have started, so the removal is allowed.
+    // Removing member 4, which never started, leaves three started members, so it is allowed.
     cluster.change_members(leader, remove(4)).unwrap();
-    // A removed member is not found.
+    // Member 4 has been removed, so both removing it again and reusing its ID fail with "member not
+    // found".
     cluster.assert_rejected(leader, remove(4), NOT_FOUND);
     cluster.assert_rejected(leader, add(4, false), NOT_FOUND);
     let message = "etcdserver: member ID already exist";
@@ -276,8 +280,9 @@ fn leader_removal_waits_until_the_successor_accepts_conf_changes() {
     let (mut cluster, leader) = Cluster::with_leader(5);
     cluster.connect_all();
     let successor = if leader == 5 { 4 } else { 5 };
-    // Store an entry on only two of five disks, so that the successor is elected before the entry
-    // commits. raft-rs drops conf changes until that entry is applied.
+    // Stall the disks of the other three members, so that the put is durable on only two of five.
+    // The successor is then elected before the put commits, and raft-rs drops conf changes until
+    // the successor has applied it.
     let others = (1..=5).filter(|id| ![leader, successor].contains(id));
     cluster.stalled_disks = others.collect();
     let put = cluster.start_put(leader, "key", "value");
@@ -300,8 +305,8 @@ fn proposals_forwarded_during_a_transfer_reach_the_new_leader() {
     let third = target % 3 + 1;
     let started_at = cluster.now;
     let transfer = cluster.request(leader, Request::TransferLeader(Some(MemberId(target))));
-    // Spread the puts over all phases: before the old leader steps down, while it knows no leader,
-    // and after it learns of the new leader.
+    // Send one put per step, to cover every phase of the transfer: before the old leader steps
+    // down, while it knows no leader, and after it learns of the new leader.
     let puts: Vec<_> = (0..8)
         .map(|round| {
             let put = cluster.start_put(third, "key", &round.to_string());

@@ -27,7 +27,7 @@ struct Fixture {
     db: &'static [u8],
     wal: &'static [u8],
     snap: Option<&'static [u8]>,
-    /// The member list that etcd served.
+    /// The member list that etcd reported for these files, one member per line.
     members: &'static str,
 }
 
@@ -353,7 +353,8 @@ fn an_offline_upgrade_writes_the_corrected_membership() {
 #[test]
 fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
     for fixture in [SNAPSHOTTED, fixture!("3.4-snapshotted", "snap.gz")] {
-        // An etcd leader sends its `db` file together with the v2 store at the same index.
+        // Build the snapshot that an etcd leader would send: its `db` file, and a Raft snapshot
+        // that holds its v2 store. Both must be at the same index.
         let (snapshot, mut source) = (fixture.snapshot(), fixture.disk());
         let (index, term) = (snapshot.metadata.index, snapshot.metadata.term);
         let conf_state = snapshot.metadata.conf_state.clone();
@@ -389,7 +390,8 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
         assert_eq!(cluster.nodes[&to.0].conf_state(), conf_state);
         let members = cluster.status(to.0).members;
 
-        // Append the snapshot record to another fixture's WAL.
+        // A restart from `disk` needs a WAL file, but the test cluster keeps its WAL in memory. Use
+        // the WAL of another fixture, and append the member's snapshot record to it.
         disk.put(SEGMENT, &gunzip(RESTORED_3_4.wal));
         let mut log = wal::recover(disk.clone(), options()).unwrap().wal;
         let written = &cluster.disks[&to.0];
@@ -442,7 +444,8 @@ fn promote(id: u64) -> ConfChange {
     ConfChange::new(0, ConfChangeType::ConfChangeAddNode, id, context.into())
 }
 
-/// Recovers from `log` and an etcd 3.4 `db` file whose consistent index is `index`.
+/// Recovers from the Raft log `log` and an etcd 3.4 `db` file that lists `members` and has the
+/// consistent index `index`.
 fn recover(members: Vec<MemberRecord>, index: u64, log: LogContents) -> Result<Recovered, String> {
     let contents = Contents {
         consistent_index: Index(index),

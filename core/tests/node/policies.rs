@@ -16,8 +16,8 @@ impl Cluster {
         }
     }
 
-    /// Writes continuously until `done` returns true. A slow disk can only be detected while
-    /// entries are being written.
+    /// Runs the cluster, starting one put per step, until `done` returns true. The puts are needed
+    /// because a leader can detect a slow disk only while it writes entries.
     fn run_with_writes_until(&mut self, condition: &str, mut done: impl FnMut(&mut Self) -> bool) {
         for _ in 0..10_000 {
             if done(self) {

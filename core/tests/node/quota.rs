@@ -9,7 +9,7 @@ use quorate_proto::raftpb;
 use crate::cluster::Cluster;
 
 impl Cluster {
-    /// Reports the oldest pending write as durable.
+    /// Completes the oldest write on a stalled disk, by reporting it to its member as durable.
     fn report_one_write(&mut self) {
         let (id, number) = self.pending_writes.remove(0);
         self.handle(id, Input::Written(number));

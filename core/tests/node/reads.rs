@@ -10,8 +10,8 @@ use super::cluster::Cluster;
 use super::members::{add, promote};
 
 impl Cluster {
-    /// Sends a query to a member whose disk is stalled, and asserts that it does not respond. Then
-    /// resumes the disk and returns the response.
+    /// Sends a query to member `id`, whose disk the caller has stalled, and asserts that the member
+    /// does not respond. Then resumes the disk and returns the response.
     fn query_lagging_member(&mut self, id: u64, request: Request) -> Reply {
         let ticket = self.request(id, request);
         self.run_steps(20);
@@ -88,7 +88,8 @@ fn leaderless_member_lists_leases_from_local_state() {
     let remaining = other_than(leader);
     cluster.wait_until_caught_up(remaining);
     cluster.nodes.retain(|id, _| *id == remaining);
-    // Query once before the member detects the loss of its leader, and once afterward.
+    // List the leases twice: before the member detects the loss of its leader, and afterward. Both
+    // requests must succeed.
     let early = cluster.call(remaining, Request::LeaseLeases);
     assert_eq!(lease_ids(early), [77]);
     assert_eq!(cluster.status(remaining).leader, None);
@@ -111,7 +112,8 @@ fn stale_leader_does_not_serve_lease_ttls() {
         "the stale leader has not seen the new term"
     );
     assert!(!cluster.responses.contains_key(&late));
-    // This error tells the caller to retry with the new leader.
+    // The stale leader fails the request with `LeaderChanged`, which tells the caller to retry with
+    // the new leader.
     assert_eq!(cluster.response(late), Err(RequestError::LeaderChanged));
 }
 

@@ -65,7 +65,8 @@ fn follower_behind_the_purged_wal_receives_a_snapshot() {
 
 #[test]
 fn snapshot_term_never_exceeds_the_senders_term() {
-    // `Cluster::send_snapshot` asserts this property for every snapshot.
+    // The assertion is in `Cluster::send_snapshot`, which checks the term of every snapshot. This
+    // test only causes snapshots in several terms.
     let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
     for round in 1..=3 {
         let leader = cluster.leader();
@@ -144,13 +145,15 @@ fn pending_physical_compaction_completes_on_snapshot_install() {
     for value in ["old", "new"] {
         cluster.put(follower, "key", value).unwrap();
     }
-    // Pin the follower's store, so that the physical compaction cannot finish.
+    // Pin the follower's MVCC history, as a long scan does. Compaction cannot remove pinned rows,
+    // so the physical compaction cannot finish.
     let view = cluster.nodes[&follower].view();
     let reader = view.pin();
     let compaction = cluster.start_compaction(follower, view.revision().0, true);
     cluster.run_steps(100);
     assert!(!cluster.responses.contains_key(&compaction));
-    // Pause the follower until it needs a snapshot.
+    // Pause the follower while the others purge their WALs, so that it needs a snapshot when it
+    // resumes.
     let paused = cluster.nodes.remove(&follower).unwrap();
     cluster.purge(30);
     cluster.nodes.insert(follower, paused);
@@ -167,8 +170,8 @@ fn crash_between_snapshot_install_and_wal_record_is_recovered() {
     cluster.restart(follower);
     cluster.catch_up(follower);
     let index = cluster.snapshots[0].1;
-    // Simulate a crash after the snapshot file was installed, but before the WAL record was
-    // written.
+    // Simulate a crash after the snapshot file was installed, but before it was recorded in the
+    // WAL: combine the follower's old WAL with its new files.
     let mut disk = before;
     disk.files = cluster.disks[&follower].files.clone();
     let record = disk.snapshot_record.as_ref();
@@ -280,7 +283,8 @@ fn campaign_right_after_restart_needs_no_purged_entries() {
     let leader = cluster.leader();
     let candidate = cluster.follower();
     cluster.put(candidate, "after", "the purge").unwrap();
-    // Simulate a crash after the next checkpoint file was written, but before its WAL record.
+    // Simulate a crash after a checkpoint file was written, but before it was recorded in the WAL:
+    // combine the WAL from before the checkpoint with the files from after it.
     let mut disk = cluster.disks[&candidate].clone();
     let index = cluster.checkpoint(candidate);
     disk.files = cluster.disks[&candidate].files.clone();

@@ -10,8 +10,8 @@ use quorate_proto::raftpb::Entry;
 use super::cluster::{Cluster, Disk};
 use super::migration::{SEGMENT, gunzip};
 
-/// A WAL from a real etcd 3.5.1: the member's attributes and the cluster version, then twenty puts
-/// of `k<n>` and one delete.
+/// A WAL from a real etcd 3.5.1. Its entries set the member's attributes and the cluster version,
+/// then put twenty keys named `k<n>`, and then make one delete.
 const WAL_3_5: &[u8] = include_bytes!("../data/wal/etcd-3.5.1.wal.gz");
 
 /// Encodes a length-delimited protobuf field.
@@ -51,7 +51,8 @@ fn restarted_with(data: Vec<u8>) -> (Cluster, u64) {
 
 #[test]
 fn v2_write_stops_the_member_before_later_entries_are_applied() {
-    // etcd 2 wrote the request directly, and etcd 3 wrapped it in an `InternalRaftRequest`.
+    // Test both encodings of a v2 request: etcd 2 stored it directly in the entry, and etcd 3
+    // wrapped it in an `InternalRaftRequest`.
     let put = v2_request("PUT", "/1/foo");
     let wrapped = [vec![1 << 3, 77], field(2, &put)].concat();
     let invalid = "the entry is not a valid request";
@@ -71,7 +72,11 @@ fn v2_write_stops_the_member_before_later_entries_are_applied() {
         ] {
             assert!(reason.contains(&part), "{reason}");
         }
-        assert_eq!(cluster.status(1).revision.0, 2, "one put is applied");
+        assert_eq!(
+            cluster.status(1).revision.0,
+            2,
+            "only the put before the v2 entry is applied"
+        );
         let disk = &cluster.disks[&1];
         assert_eq!(disk.entries, before.entries);
         assert_eq!(disk.hard_state, before.hard_state);

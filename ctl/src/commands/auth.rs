@@ -88,7 +88,8 @@ async fn enable(client: &Client) -> Result<(), ClientError> {
         }
         let name = ROOT.to_string();
         match client.role_add(pb::AuthRoleAddRequest { name }).await {
-            // An interrupted earlier run may have created the role without granting it.
+            // "Role name already exists" is not a failure: an interrupted earlier run may have
+            // created the role without granting it.
             Err(error) if error.to_string() != "etcdserver: role name already exists" => {
                 return Err(error);
             }
@@ -101,8 +102,8 @@ async fn enable(client: &Client) -> Result<(), ClientError> {
     }
 }
 
-/// Returns whether authentication is enabled. This works without credentials, because a server
-/// rejects the request only when authentication is enabled.
+/// Returns whether authentication is enabled. This works without credentials: a server rejects an
+/// `AuthStatus` request only when authentication is enabled, so a rejection counts as `true`.
 async fn is_enabled(client: &Client) -> Result<bool, ClientError> {
     const REJECTIONS: [&str; 3] = [
         "etcdserver: user name is empty",
@@ -116,8 +117,8 @@ async fn is_enabled(client: &Client) -> Result<bool, ClientError> {
     }
 }
 
-/// Creates the root user, or resets its password: enabling authentication with an unknown password
-/// would lock the caller out.
+/// Creates the root user with `password`. If the user already exists, changes its password, because
+/// enabling authentication while root has an unknown password would lock the operator out.
 async fn set_up_root(client: &Client, password: String) -> Result<(), ClientError> {
     let add = pb::AuthUserAddRequest {
         name: ROOT.to_string(),

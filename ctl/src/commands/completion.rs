@@ -44,8 +44,8 @@ impl Completion {
 }
 
 /// Adds the possible values of some arguments to the command definition, so that the shell can
-/// complete them. The commands validate these values themselves, so clap does not otherwise know
-/// them.
+/// complete them. The definition used for parsing does not list these values, because each command
+/// validates them itself.
 fn with_value_hints(command: clap::Command, shell: Shell) -> clap::Command {
     let is_completion = command.get_name() == "completion";
     let command = command.mut_args(|argument| match argument.get_id().as_str() {

@@ -13,7 +13,8 @@ use crate::globals::{CallTimeout, Context};
 use crate::output::Output;
 use crate::range::key_range;
 
-/// The time that the user has to cancel a range deletion given without `--range`.
+/// Time that `del KEY RANGE_END` waits after printing a warning, so that the user can cancel it.
+/// `--range` skips the wait.
 const RANGE_WARNING_DELAY: Duration = Duration::from_secs(2);
 
 /// Arguments of `del`, on the command line or in a `txn` operation.

@@ -111,8 +111,9 @@ async fn observe_forever(session: &Session, name: &OsStr) -> Result<(), Failure>
 
 /// Returns whether the error is a connection failure rather than a rejection by the server.
 ///
-/// The election service reports every rejection with the code `Unknown`, so a transport error is
-/// recognized by having a `source`.
+/// The gRPC code `Unknown` does not distinguish the two, because the election service uses it for
+/// every rejection. A transport error is recognized by its underlying cause (`Error::source`),
+/// which a status sent by the server lacks.
 fn is_connection_lost(error: &ClientError) -> bool {
     match error {
         ClientError::Status(status) => {

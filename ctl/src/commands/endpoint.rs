@@ -93,8 +93,8 @@ async fn health(session: &Session, clients: Vec<Client>) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Checks an endpoint with a linearizable read, then checks for alarms. A permission error counts
-/// as success, because that read also went through consensus.
+/// Checks an endpoint with a linearizable read, then checks for alarms. A read that fails with
+/// "permission denied" counts as successful, because it also went through consensus.
 async fn check_health(client: &Client) -> Health {
     let start = Instant::now();
     let result = client.range(key_request("health")).await;

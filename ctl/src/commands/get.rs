@@ -77,7 +77,8 @@ impl Get {
             session.client.range(request).await?
         };
 
-        // Like etcdctl, check the output format only after the request has succeeded.
+        // Like etcdctl, reject flags that conflict with the output format only after the request
+        // has succeeded.
         if count_only && session.printer.format != Format::Fields {
             let message = "--count-only is only for `--write-out=fields`";
             return Err(Failure::arguments(message));

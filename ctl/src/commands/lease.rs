@@ -76,7 +76,8 @@ fn lease_id(text: &[u8]) -> Result<i64, Failure> {
     })
 }
 
-/// Converts any error to the connection exit code, as some of etcdctl's lease commands do.
+/// Converts any client error to a failure with `Exit::Connection`. Some of etcdctl's lease commands
+/// use that exit code even for errors unrelated to the connection.
 fn connection_failure(error: ClientError) -> Failure {
     Failure::new(Exit::Connection, describe_error(&error))
 }
@@ -191,8 +192,9 @@ async fn keep_alive_once(session: &Session, id: i64) -> Result<(), Failure> {
     }
 }
 
-/// Renews the lease every third of its TTL. Returns when the server reports that the lease is gone,
-/// or when no renewal has succeeded for a whole TTL, so that it must have expired.
+/// Renews the lease every third of its TTL, and passes each response to `on_renewal`. Returns when
+/// the server reports that the lease is gone, or when no renewal has succeeded for a whole TTL, in
+/// which case the lease must have expired.
 pub(super) async fn renew_until_expired(
     session: &Session,
     id: i64,

@@ -1,5 +1,5 @@
-//! Lease sessions for `lock` and `elect`, which keep a lease alive while they hold a key, and the
-//! shutdown signals of long-running commands.
+//! Helpers for `lock` and `elect`, which attach their key to a lease and keep that lease alive.
+//! Also has the SIGINT and SIGTERM handling of all long-running commands.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -41,12 +41,13 @@ pub(super) async fn grant(session: &Session, ttl: i64) -> Result<i64, Failure> {
 
 /// Keeps the lease alive, and returns when it has expired or been revoked.
 pub(super) async fn keep_alive(session: &Session, lease: i64) {
-    // Only the renewal callback can produce an error, and this callback never fails.
+    // The result can be ignored: `renew_until_expired` fails only if its callback does, and this
+    // callback always succeeds.
     let _ = lease::renew_until_expired(session, lease, |_| Ok(())).await;
 }
 
-/// Reads and prints a newly created lock or election key. Fails with `missing_error` if the key is
-/// already gone.
+/// Reads and prints a newly created lock or election key. Fails with the message `missing_error` if
+/// the key is already gone.
 pub(super) async fn print_key(
     session: &Session,
     key: Bytes,

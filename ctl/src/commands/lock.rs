@@ -23,7 +23,7 @@ pub(crate) struct Lock {
 impl Lock {
     /// Acquires the lock, runs the child process or waits for a signal, then releases the lock.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let Some((name, program)) = self.args.split_first() else {
+        let Some((name, exec)) = self.args.split_first() else {
             let message = "lock takes a lock name argument and an optional command to execute";
             return Err(Failure::arguments(message));
         };
@@ -40,7 +40,7 @@ impl Lock {
             session.client.unlock(lock.key.clone()).await?;
             Ok(())
         };
-        if let Some((program, arguments)) = program.split_first() {
+        if let Some((program, arguments)) = exec.split_first() {
             let revision = lock.header.map_or(0, |header| header.revision);
             let mut command = tokio::process::Command::new(program);
             command
@@ -48,7 +48,8 @@ impl Lock {
                 .env("ETCD_LOCK_KEY", String::from_utf8_lossy(&lock.key).as_ref())
                 .env("ETCD_LOCK_REV", revision.to_string());
             let mut running = std::pin::pin!(command.status());
-            // The child keeps running if the lock is lost; it can check `ETCD_LOCK_KEY` itself.
+            // If the lease expires and the lock is lost, let the child process run to completion.
+            // The child can detect the loss by reading the key named in `ETCD_LOCK_KEY`.
             let exit_status = tokio::select! {
                 exit_status = &mut running => exit_status,
                 () = &mut lease_lost => running.await,

@@ -1,10 +1,8 @@
-//! The `make-mirror` command: copies keys to another cluster, then watches the source and
-//! replicates every change until it is stopped.
+//! The `make-mirror` command, which mirrors keys to another cluster in two phases.
 //!
-//! ```text
-//!   1. paginated range at one revision ─► one put per key
-//!   2. watch from the next revision    ─► one transaction per revision
-//! ```
+//! First it reads the source's keys in pages, all at one revision, and puts each key in the
+//! destination. Then it watches the source from the next revision until it is stopped, and writes
+//! the changes of each revision to the destination as one transaction.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -129,7 +127,7 @@ struct Mirror {
     max_txn_ops: usize,
     /// Number of puts and deletes sent to the destination so far.
     mirrored_count: u64,
-    /// The time at which `mirrored_count` is printed next.
+    /// The time at which `mirrored_count` is next printed as a progress report.
     next_report: Instant,
 }
 
@@ -154,8 +152,8 @@ impl Mirror {
         }
     }
 
-    /// Replicates every change after `revision`. The events of one source revision form one
-    /// transaction, unless they exceed `max_txn_ops`.
+    /// Replicates every change after `revision`. The events of one source revision are written as
+    /// one destination transaction, or as several if there are more than `max_txn_ops`.
     async fn follow(&mut self, revision: i64) -> Result<(), Failure> {
         let (key, range_end) = prefix_range(self.prefix.clone());
         let source = self

@@ -38,8 +38,9 @@ use quorate_etcd_cli::go::quote::quote;
 use crate::failure::Failure;
 use crate::globals::Context;
 
-// The positional arguments of a command that takes none. As in etcdctl, such a command either
-// ignores them or rejects them with its own message. (A doc comment would become help text.)
+// Collects the positional arguments given to a command that takes none, so that clap does not
+// reject them. As in etcdctl, the command then either ignores them or reports its own error. (This
+// is not a doc comment, because clap would print that as help text.)
 #[derive(Debug, Args)]
 pub(crate) struct HiddenArgs {
     #[arg(hide = true)]

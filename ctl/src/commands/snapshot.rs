@@ -1,12 +1,10 @@
-//! The `snapshot` commands. `save` streams a member's snapshot to a file, which ends with a SHA-256
-//! digest. `restore` and `status` are delegated to `quorateutl`.
+//! The `snapshot` commands. `save` streams a member's snapshot, which is its database followed by a
+//! SHA-256 digest, to a file. `restore` and `status` are delegated to `quorateutl`, the equivalent
+//! of etcdutl.
 //!
-//! ```text
-//!   snapshot stream ─► FILE.part (mode 0600) ─► size check ─► fsync ─► rename to FILE
-//! ```
-//!
-//! The file gets its final name only when it is complete and durable. A failed attempt removes the
-//! partial file.
+//! `save FILE` downloads to `FILE.part` (mode 0600), checks the size, fsyncs, and renames the file
+//! to `FILE`. The file therefore gets its final name only when it is complete and durable. A failed
+//! attempt removes the partial file.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -27,12 +25,12 @@ use crate::failure::{Exit, Failure, describe_error, log_fields, log_line};
 use crate::globals::{CallTimeout, Context};
 use crate::output::write;
 
-/// A snapshot's database is a multiple of this size, so a remainder of `DIGEST_BYTES` shows that
-/// the trailing digest was received.
+/// A snapshot is a database, whose size is a multiple of this value, followed by a SHA-256 digest.
+/// A download has received the digest if its size modulo this value is `DIGEST_BYTES`.
 const SECTOR_BYTES: u64 = 512;
 const DIGEST_BYTES: u64 = 32;
 
-/// The name of the binary that works on snapshot files offline.
+/// The name of Quorate's equivalent of etcdutl, the binary that works on snapshot files offline.
 const QUORATEUTL: &str = "quorateutl";
 
 /// Interval between progress log lines during a download.
@@ -93,8 +91,8 @@ impl Snapshot {
 }
 
 /// Replaces this process with `quorateutl snapshot <command>`, so that output, exit code and
-/// signals need no forwarding. Looks next to this binary, then on `PATH`. Returns only if `exec`
-/// fails.
+/// signals need no forwarding. Searches for `quorateutl` in the directory of this binary, then on
+/// `PATH`. Returns only if `exec` fails.
 fn exec_quorateutl(command: &str, args: &[OsString]) -> Failure {
     let sibling = std::env::current_exe().map(|binary| binary.with_file_name(QUORATEUTL));
     for tool in sibling.into_iter().chain([PathBuf::from(QUORATEUTL)]) {
@@ -114,8 +112,8 @@ fn exec_quorateutl(command: &str, args: &[OsString]) -> Failure {
     Failure::general(message)
 }
 
-/// Streams the snapshot into `part`. Returns the synced file and the storage version that the
-/// server reported.
+/// Downloads the snapshot into the temporary file `part` and fsyncs it. Returns the file and the
+/// storage version that the server reported.
 async fn fetch(client: &Client, mut part: PartialFile) -> Result<(PartialFile, String), Failure> {
     let start = Instant::now();
     let endpoint = match client.endpoints() {
@@ -203,7 +201,8 @@ impl PartialFile {
         Ok(())
     }
 
-    /// Checks from the file size that the digest was received, then fsyncs the file.
+    /// Checks that the file's size is consistent with a complete database plus its SHA-256 digest,
+    /// then fsyncs the file.
     fn finish(&mut self) -> Result<(), Failure> {
         if self.bytes % SECTOR_BYTES != DIGEST_BYTES {
             return Err(interrupted(format!(

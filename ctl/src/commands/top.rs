@@ -24,8 +24,8 @@ struct MemberClients {
     clients: Vec<ClientUsage>,
 }
 
-/// Queries all members concurrently. Unreachable members are reported on stderr and make the
-/// command fail, after the other members have been printed.
+/// Queries all members concurrently and prints their busiest clients. If a member is unreachable,
+/// the command reports it on stderr, still prints the results of the other members, and then fails.
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let session = context.open(CallTimeout::FromFlag).await?;
     let members = members(&session.client).await?;

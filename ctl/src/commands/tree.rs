@@ -1,5 +1,5 @@
-//! The `tree` command, which prints keys as a directory tree, with limits on depth and on entries
-//! per directory.
+//! The `tree` command, which splits keys at a separator and prints them as a directory tree, with
+//! limits on depth and on entries per directory.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -32,19 +32,20 @@ pub(crate) struct Tree {
     rev: i64,
 }
 
-/// A directory on the traversal stack, with the entries that remain to be printed.
+/// A directory (a key prefix) on the depth-first traversal stack, with the entries that remain to
+/// be printed.
 struct OpenDirectory {
     prefix: Vec<u8>,
     /// The indentation and tree lines printed before each entry.
     indent: String,
     rows: std::vec::IntoIter<Row>,
-    /// The entries cut off by `--limit`, or `None` if every entry is shown.
+    /// How many entries `--limit` cut off, or `None` if every entry is shown.
     omitted: Option<Omitted>,
 }
 
 struct Row {
     entry: Vec<u8>,
-    /// Number of keys under the entry if it is a directory, or `None` if it is a key.
+    /// For a subdirectory, the number of keys under it. `None` if the entry is a single key.
     count: Option<i64>,
 }
 
@@ -147,7 +148,8 @@ impl Tree {
             }
             request.after = entries.last().cloned();
         };
-        // Read the rest of the tree at the same revision, so that it is consistent.
+        // Store the revision that was just read, so that the caller reads the remaining directories
+        // at the same revision and the tree is consistent.
         *revision = request.revision;
         let total = entries.len();
         if limit > 0 {
@@ -178,13 +180,13 @@ impl Tree {
     }
 }
 
-/// Formats bytes for a terminal, quoting and escaping them if they contain special characters.
-/// Returns the placeholder `empty` for empty input.
-fn escape_for_terminal(bytes: &[u8], empty: &[u8]) -> String {
-    let bytes = if bytes.is_empty() { empty } else { bytes };
+/// Formats bytes for a terminal, quoting and escaping them if they contain special characters. If
+/// `bytes` is empty, returns `placeholder` instead.
+fn escape_for_terminal(bytes: &[u8], placeholder: &[u8]) -> String {
+    let bytes = if bytes.is_empty() { placeholder } else { bytes };
     let quoted = quote(bytes);
     match std::str::from_utf8(bytes) {
-        Ok(text) if quoted.len() == text.len() + 2 || bytes == empty => text.to_owned(),
+        Ok(text) if quoted.len() == text.len() + 2 || bytes == placeholder => text.to_owned(),
         _ => quoted,
     }
 }

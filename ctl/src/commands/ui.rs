@@ -65,13 +65,13 @@ impl Ui {
             .await
             .map_err(|error| Failure::general(format!("cannot listen on {address}: {error}")))?;
         let address = listener.local_addr()?;
-        let access = ListenOptions {
+        let options = ListenOptions {
             tls,
             is_loopback: address.ip().is_loopback(),
             names: self.listen_name,
         };
-        let console = Console::new(session.client, about, &access);
-        let scheme = if access.tls.is_some() {
+        let console = Console::new(session.client, about, &options);
+        let scheme = if options.tls.is_some() {
             "https"
         } else {
             "http"
@@ -83,7 +83,7 @@ impl Ui {
              to stop.",
         );
         tokio::select! {
-            () = console.serve(listener, access.tls) => {}
+            () = console.serve(listener, options.tls) => {}
             () = shutdown.recv() => {}
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! The `version` command. It prints the etcdctl version that quoratectl is compatible with, in
-//! etcdctl's format, because tools parse it.
+//! The `version` command. It prints the version of etcdctl that quoratectl is compatible with. The
+//! output has etcdctl's exact format, because tools parse it.
 
 use quorate_proto::ETCD_VERSION;
 

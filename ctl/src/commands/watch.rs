@@ -93,7 +93,9 @@ impl Watch {
         }
     }
 
-    /// Returns the key and optional range end, from either the arguments or the environment.
+    /// Returns the key and optional range end, from either the arguments or the `ETCDCTL_WATCH_*`
+    /// environment variables. `ends_with_separator` means that the command line ends with `--` and
+    /// names no command to run, which is an error.
     fn positional(
         &self,
         ends_with_separator: bool,
@@ -171,16 +173,17 @@ impl Environment {
     }
 }
 
-/// Returns the next response and the indexes of the watchers that it is for. A permanent stream
-/// error is converted to a canceled response.
+/// Returns the next response, and the indexes (in order of creation) of the watchers that it is
+/// addressed to. If the stream fails permanently, prints the error and returns a response with
+/// `canceled` set.
 async fn next_response(watches: &mut Watches<'_>) -> (Vec<usize>, pb::WatchResponse) {
     match watches.next().await {
-        Ok((numbers, response)) => {
+        Ok((indexes, response)) => {
             if response.canceled {
                 let reason = cancel_reason(&response);
                 print_stderr(format_args!("watch was canceled ({reason})"));
             }
-            (numbers, response)
+            (indexes, response)
         }
         Err(error) => {
             let reason = describe_error(&error);
@@ -237,8 +240,8 @@ async fn run_for_events(exec: &[OsString], response: &pb::WatchResponse) -> Resu
             continue;
         };
         let words: Vec<String> = exec.iter().map(|word| quote(word.as_bytes())).collect();
-        let words = format!("command [{}] error ({failure})\n", words.join(" "));
-        return Err(Failure::raw(Exit::General, words));
+        let message = format!("command [{}] error ({failure})\n", words.join(" "));
+        return Err(Failure::raw(Exit::General, message));
     }
     Ok(())
 }
@@ -293,17 +296,17 @@ async fn interactive(context: &Context, environment: &Environment) -> Result<(),
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,
-            (numbers, response) = next_response(&mut watches), if watches.has_watchers() => {
-                for number in numbers {
+            (indexes, response) = next_response(&mut watches), if watches.has_watchers() => {
+                for index in indexes {
                     print(&session.printer, &response)?;
-                    run_for_events(&execs[number], &response).await?;
+                    run_for_events(&execs[index], &response).await?;
                 }
                 continue;
             }
         };
         let Some(line) = line else {
-            let words = "error reading watch request line: EOF";
-            return Err(Failure::new(Exit::Input, words));
+            let message = "error reading watch request line: EOF";
+            return Err(Failure::new(Exit::Input, message));
         };
         let words = split_words(&line)?;
         let line_text = String::from_utf8_lossy(&line);
@@ -318,8 +321,8 @@ async fn interactive(context: &Context, environment: &Environment) -> Result<(),
             }
             Some(b"watch") => match parse_line(words, environment)? {
                 Ok(watcher) => {
-                    let number = watches.add(watcher.request).await;
-                    assert_eq!(number, execs.len(), "watchers are numbered in order");
+                    let index = watches.add(watcher.request).await;
+                    assert_eq!(index, execs.len(), "watchers are numbered in order");
                     execs.push(watcher.exec);
                 }
                 Err(reason) => print_stderr(format_args!("Invalid command {line_text} ({reason})")),
@@ -332,8 +335,8 @@ async fn interactive(context: &Context, environment: &Environment) -> Result<(),
     }
 }
 
-/// Parses an interactive `watch` line. The outer error ends the command; the inner error rejects
-/// only this line.
+/// Parses an interactive `watch` line. An outer `Err` makes quoratectl exit, whereas an inner `Err`
+/// rejects only this line.
 fn parse_line(
     words: Vec<Vec<u8>>,
     environment: &Environment,

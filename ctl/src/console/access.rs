@@ -13,8 +13,8 @@ use super::response::ApiError;
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct AuthOverview {
     enabled: bool,
-    /// Whether the lists contain only the caller and its roles, because the caller may not list
-    /// other users.
+    /// Whether `users` and `roles` contain only the user that the console authenticates as and that
+    /// user's roles, because it lacks permission to list all users.
     partial: bool,
     users: Vec<User>,
     roles: Vec<Role>,
@@ -42,7 +42,8 @@ struct Permission {
     end: Octets,
 }
 
-/// Reads all users and roles. If listing users fails, reads only the user `caller` and its roles.
+/// Reads all users and roles. If listing users fails, reads only `caller`, the user that the
+/// console authenticates as, and that user's roles.
 pub(crate) async fn auth_overview(
     client: &Client,
     caller: Option<&str>,

@@ -89,8 +89,8 @@ mod tests {
         let (.., html) = STATIC_FILES[0];
         let html = std::str::from_utf8(html).unwrap();
         for (path, ..) in SCRIPTS {
-            // The browser would discover a script missing from the HTML only through an import,
-            // which delays loading.
+            // If `index.html` does not list a script, the browser fetches it only after parsing the
+            // script that imports it, which slows down loading.
             assert!(html.contains(&format!("\"{path}\"")), "{path}");
         }
     }

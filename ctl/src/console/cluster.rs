@@ -15,7 +15,7 @@ use super::response::{ApiError, Body, stream};
 /// Time limit for a member's status request, after which the member is shown as unresponsive.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A cache of one client per member ID, filled by [`MemberClients::cluster_status`].
+/// A cache of gRPC clients, one for each member ID, filled by [`MemberClients::cluster_status`].
 #[derive(Debug, Default)]
 pub(crate) struct MemberClients(Mutex<HashMap<u64, Arc<Client>>>);
 
@@ -86,8 +86,9 @@ impl MemberClients {
         client.ok_or_else(|| ApiError::new(StatusCode::BAD_GATEWAY, message))
     }
 
-    /// Queries all members concurrently. A member that serves one of the configured endpoints is
-    /// contacted there; the others at their advertised client URLs.
+    /// Queries the status of all members concurrently. If one of the `--endpoints` belongs to a
+    /// member, that endpoint is used. Otherwise the member is contacted at its advertised client
+    /// URLs.
     pub(crate) async fn cluster_status(&self, client: &Client) -> Result<Cluster, ApiError> {
         let list = client.member_list(true).await?;
         self.identify_endpoints(client).await;
@@ -98,7 +99,8 @@ impl MemberClients {
         let mut members = futures_util::future::join_all(members).await;
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let request = pb::AlarmRequest::default();
-        // Ignore errors: a user who may not list alarms still sees them in each member's status.
+        // Treat a failure as an empty list. A user without permission to list alarms still sees
+        // them in the `errors` of each member's status.
         let alarms = client.alarm(request).await.map(|response| response.alarms);
         let alarms = alarms.unwrap_or_default().into_iter().map(|alarm| Alarm {
             member: format!("{:x}", alarm.member_id),
@@ -111,7 +113,8 @@ impl MemberClients {
         })
     }
 
-    /// Finds out which member serves each configured endpoint, and caches a client for it.
+    /// Queries each of the `--endpoints` for its member ID, and caches a client for that endpoint
+    /// under the ID.
     async fn identify_endpoints(&self, client: &Client) {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).len();
         if known >= client.endpoints().len() {

@@ -18,8 +18,8 @@ use super::response::{ApiError, Body};
 /// Number of random bytes in a token.
 const TOKEN_BYTES: usize = 24;
 
-/// The Content Security Policy: the app may load from and connect to only the console itself, and
-/// may not be framed.
+/// The Content Security Policy. The web app may load resources from and connect to only the
+/// console's own origin, and other pages may not embed it in a frame.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
@@ -28,8 +28,8 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
 pub(crate) struct Guard {
     token: String,
     is_tls: bool,
-    /// Whether the console listens on loopback, in which case `Host` may not be any other IP
-    /// address.
+    /// Whether the console listens on a loopback address. If so, an IP address in the `Host` header
+    /// must also be a loopback address.
     is_loopback: bool,
     /// Additional allowed host names, from `--listen-name`.
     names: Vec<String>,
@@ -89,7 +89,8 @@ impl Guard {
         let name = authority.host();
         let address = name.trim_start_matches('[').trim_end_matches(']');
         match address.parse::<IpAddr>() {
-            // An IP literal is not subject to DNS rebinding.
+            // DNS rebinding needs a host name, so an IP address is safe. A console that listens on
+            // loopback still accepts only loopback addresses.
             Ok(address) => address.is_loopback() || !self.is_loopback,
             Err(_) => name == "localhost" || self.names.iter().any(|allowed| allowed == name),
         }
@@ -103,7 +104,8 @@ pub(crate) fn add_security_headers(response: &mut Response<Body>) {
         (header::CONTENT_SECURITY_POLICY, CONTENT_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::X_FRAME_OPTIONS, "DENY"),
-        // The URL contains the token, so it must not leak through `Referer`.
+        // The URL contains the secret access token, so the browser must not send it to other sites
+        // in a `Referer` header.
         (header::REFERRER_POLICY, "no-referrer"),
         (header::CACHE_CONTROL, "no-store"),
     ] {

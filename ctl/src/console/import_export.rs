@@ -27,8 +27,8 @@ use crate::range::{continue_after, key_request, prefix_request, read_batch};
 
 /// Number of keys per range request during an export.
 const EXPORT_PAGE_KEYS: i64 = 500;
-/// Limits on one import transaction, chosen to fit etcd's defaults. The byte limit leaves headroom
-/// for the rest of the request.
+/// Limits on the operations and bytes in one import transaction. They fit within etcd's default
+/// limits, and the byte limit leaves headroom for the rest of the request.
 const TXN_OPERATIONS_MAX: usize = 128;
 const TXN_BYTES_MAX: usize = 1 << 20;
 
@@ -48,7 +48,8 @@ pub(crate) fn export(
 ) -> Body {
     let (sender, body) = stream();
     tokio::spawn(async move {
-        // The export fails only if the response was aborted or the browser disconnected.
+        // An error means that the response was aborted or the browser disconnected, so there is
+        // nobody left to report it to.
         let _ = write_export(&client, &prefix, revision, format, &sender).await;
     });
     body
@@ -132,8 +133,8 @@ fn quoted(text: &str) -> String {
     quoted + "\""
 }
 
-/// Returns whether a character can be written unescaped. All other characters are below U+10000, so
-/// one `\uXXXX` escape encodes them.
+/// Returns whether a character can be written unescaped. Every character that needs escaping is
+/// below U+10000, so it fits in a single `\uXXXX` escape.
 fn is_printable(character: char) -> bool {
     !(character.is_control()
         || matches!(character, '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}'
@@ -165,7 +166,7 @@ fn literal_block(text: &str) -> Option<String> {
     })
 }
 
-/// A request to preview the import of a file, given by its contents.
+/// A request to preview an import. `text` is the contents of the JSON or YAML file.
 #[derive(Debug, Deserialize)]
 pub(crate) struct PreviewRequest {
     text: String,
@@ -186,7 +187,8 @@ struct PreviewedChange {
     before: Option<KeyVersion>,
 }
 
-/// Parses the file and pairs each entry with the key's current value.
+/// Parses the file to import, and pairs each of its key-value pairs with the key's current value in
+/// the cluster. Nothing is written.
 pub(crate) async fn preview(client: &Client, file: &PreviewRequest) -> Result<Preview, ApiError> {
     let entries = parse(&file.text).map_err(ApiError::bad_request)?;
     let mut changes = Vec::with_capacity(entries.len());
@@ -201,7 +203,7 @@ pub(crate) async fn preview(client: &Client, file: &PreviewRequest) -> Result<Pr
             });
         }
     }
-    let is_new = |change: &&PreviewedChange| {
+    let is_changed = |change: &&PreviewedChange| {
         change
             .before
             .as_ref()
@@ -209,7 +211,7 @@ pub(crate) async fn preview(client: &Client, file: &PreviewRequest) -> Result<Pr
     };
     let sizes = changes
         .iter()
-        .filter(is_new)
+        .filter(is_changed)
         .map(|change| change.key.0.len() + change.value.0.len());
     Ok(Preview {
         transactions: batch_lengths(sizes).len(),
@@ -217,8 +219,8 @@ pub(crate) async fn preview(client: &Client, file: &PreviewRequest) -> Result<Pr
     })
 }
 
-/// Writes the previewed changes in batches. Each batch is a transaction that fails if one of its
-/// keys has changed since the preview.
+/// Writes the changes that [`preview`] returned, in batches. Each batch is a transaction that fails
+/// if one of its keys has changed since the preview.
 pub(crate) async fn import(
     client: &Client,
     changes: &[Change],
@@ -227,10 +229,10 @@ pub(crate) async fn import(
         change.key.0.len() + change.value.as_ref().map_or(0, |value| value.0.len())
     };
     let mut written_count = 0;
-    let mut done = ChangeResponse { revision: 0 };
+    let mut response = ChangeResponse { revision: 0 };
     for length in batch_lengths(changes.iter().map(size)) {
         let written = apply_changes(client, &changes[written_count..written_count + length]).await;
-        done = written.map_err(|error| ApiError {
+        response = written.map_err(|error| ApiError {
             message: match written_count {
                 0 => error.message,
                 _ => format!(
@@ -242,7 +244,7 @@ pub(crate) async fn import(
         })?;
         written_count += length;
     }
-    Ok(done)
+    Ok(response)
 }
 
 /// Splits changes of the given byte sizes into transactions, and returns the number of changes in

@@ -17,13 +17,14 @@ use super::response::ApiError;
 
 /// etcd's error message for a read at a compacted revision.
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-/// Number of versions after which a history response is paginated.
+/// Page size of a key's version history, in versions.
 const VERSIONS_MAX: usize = 50;
-/// Maximum number of revisions scanned for versions from before a key's deletion, unless the
-/// request sets `deep`. The server must read every revision in the span.
+/// Maximum number of revisions to scan for versions that a key had before it was deleted. The scan
+/// is expensive, because the server must read every revision in the span. A request can lift this
+/// limit with [`HistoryRequest::deep`].
 const SCAN_REVISIONS_MAX: i64 = 20_000;
-/// Interval between progress requests on a watch that replays history. The responses show when the
-/// replay is complete.
+/// Interval between progress requests on a watch that replays past events. The revision in a
+/// progress notification shows whether the replay is complete.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One version of a key, or its deletion.
@@ -79,7 +80,7 @@ pub(crate) struct GetRequest {
     revision: i64,
 }
 
-/// The store's current revision, and the key's version if the key exists.
+/// The store's current revision, and the key's value and metadata if the key exists.
 #[derive(Debug, Serialize)]
 pub(crate) struct GetResponse {
     revision: i64,
@@ -183,8 +184,8 @@ pub(crate) struct HistoryRequest {
     key: Octets,
     /// Return only versions older than this revision; 0 starts at the latest version.
     before: i64,
-    /// Whether to scan for versions from before the key's deletion even beyond `SCAN_REVISIONS_MAX`
-    /// revisions.
+    /// Whether to search for versions that the key had before it was deleted, even if that means
+    /// scanning more than `SCAN_REVISIONS_MAX` revisions.
     deep: bool,
 }
 
@@ -193,10 +194,11 @@ pub(crate) struct HistoryRequest {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct History {
     versions: Vec<KeyVersion>,
-    /// Whether older versions may exist. To fetch them, set `before` to the last version's
-    /// revision.
+    /// Whether older versions may exist. To fetch them, set [`HistoryRequest::before`] to the
+    /// `modified` revision of the last version in this page.
     has_more: bool,
-    /// Number of older revisions that were not scanned because they exceed `SCAN_REVISIONS_MAX`.
+    /// If the search for versions from before a deletion was skipped because it would exceed
+    /// `SCAN_REVISIONS_MAX`, the number of revisions that it would have scanned. Otherwise 0.
     unsearched: i64,
     /// The oldest revision that has not been compacted.
     oldest: i64,
@@ -209,7 +211,8 @@ pub(crate) async fn history(client: &Client, request: HistoryRequest) -> Result<
         oldest: oldest_revision(client, key).await?,
         ..History::default()
     };
-    // Walk backward: reading at `mod_revision - 1` returns the previous version.
+    // Walk backward through the key's versions: a read at one revision before a version's
+    // `mod_revision` returns the previous version.
     let mut revision = request.before;
     loop {
         if revision != 0 {
@@ -232,8 +235,8 @@ pub(crate) async fn history(client: &Client, request: HistoryRequest) -> Result<
             return Ok(history);
         }
     }
-    // The key did not exist at this revision. Only a replay of watch events can show whether it
-    // existed earlier and was deleted.
+    // The key did not exist at `revision`, but it may have existed earlier and been deleted. Only a
+    // watch that replays past events can find those versions.
     let span = revision - history.oldest;
     if span > SCAN_REVISIONS_MAX && !request.deep {
         history.unsearched = span;
@@ -253,7 +256,8 @@ pub(crate) async fn history(client: &Client, request: HistoryRequest) -> Result<
 pub(crate) async fn oldest_revision(client: &Client, key: &[u8]) -> Result<i64, ClientError> {
     let (mut readable, _) = read(client, key, 0).await?;
     let mut compacted = 0;
-    // Try revision 1 first: usually either nothing or nearly everything is compacted.
+    // Start the search at revision 1 and not at the midpoint, because usually either nothing or
+    // nearly everything is compacted. In the first case, one read suffices.
     let mut middle = 1;
     while compacted + 1 < readable {
         match read(client, key, middle).await {

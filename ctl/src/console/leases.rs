@@ -1,8 +1,9 @@
 //! The console's API for leases, their keys, and the wait queues of locks and elections.
 //!
-//! etcd's lock and election recipes create a key `<name>/<lease ID>` for each candidate, and the
-//! oldest key is the holder. A queue is therefore recognized by keys that end with their own lease
-//! ID.
+//! In etcd's lock and election recipes, each candidate creates a key `<name>/<lease ID>` attached
+//! to that lease, and the candidate with the oldest key holds the lock or leads. This module
+//! therefore treats every key that ends with the ID of its own lease as a candidate in the queue
+//! `<name>`.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +75,8 @@ pub(crate) async fn leases(client: &Client, filter: &LeasesRequest) -> Result<Le
         .buffered(CONCURRENT_REQUESTS)
         .try_collect()
         .await?;
-    // A lease that expired after it was listed has a negative TTL.
+    // Drop leases that expired between the list request and the TTL request. The server reports a
+    // negative TTL for them.
     responses.retain(|lease| lease.ttl >= 0);
     responses.sort_by_key(|lease| (lease.ttl, lease.id));
 

@@ -22,7 +22,8 @@ type Reply<T> = Result<Response<T>, Status>;
 #[derive(Clone, Debug, Default)]
 pub(super) struct MockKv {
     pub(super) keys: Arc<BTreeSet<Vec<u8>>>,
-    /// Amount added to every nonzero count in a response.
+    /// Amount added to every nonzero `count` in a range response, so that a small set of keys looks
+    /// like a large one.
     count_inflation: i64,
     /// The largest number of keys that any requested range has covered.
     pub(super) widest_range: Arc<AtomicUsize>,
@@ -39,7 +40,8 @@ impl MockKv {
         }
     }
 
-    /// Serves the keys for the rest of the test and returns a client for that server.
+    /// Starts a gRPC server for this mock, which runs until the test ends, and returns a client for
+    /// it.
     pub(super) async fn serve(&self) -> Client {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -66,11 +68,11 @@ impl Kv for MockKv {
         let request = request.into_inner();
         let revisions = &self.requested_revisions;
         revisions.lock().unwrap().push(request.revision);
-        let is_in = |key: &&Vec<u8>| {
+        let is_in_range = |key: &&Vec<u8>| {
             key[..] >= request.key[..]
                 && (request.range_end == NO_END || key[..] < request.range_end[..])
         };
-        let found: Vec<_> = self.keys.iter().filter(is_in).collect();
+        let found: Vec<_> = self.keys.iter().filter(is_in_range).collect();
         self.widest_range.fetch_max(found.len(), Ordering::Relaxed);
         let limit = match usize::try_from(request.limit) {
             _ if request.count_only => 0,

@@ -1,12 +1,13 @@
 //! The web console: an HTTP server for a single-page app that browses keys and manages the cluster.
 //!
-//! ```text
-//!   browser ──GET /TOKEN/...───────► assets     static files embedded in the binary
-//!           ──POST /TOKEN/api/NAME─► call_api   JSON request; JSON or streamed NDJSON response
-//!                                      └─► net::client ─► the cluster, as quoratectl's user
-//! ```
+//! Every URL path starts with a secret access token:
 //!
-//! The server keeps only connections and caches no data, so every response comes from the cluster.
+//! - `GET /<token>/...` serves static files embedded in the binary, and downloads.
+//! - `POST /<token>/api/<name>` takes a JSON request, and responds with JSON or with a stream of
+//!   newline-delimited JSON.
+//!
+//! The server contacts the cluster with quoratectl's own credentials. It keeps connections open but
+//! caches no data, so every API response comes from the cluster.
 
 mod access;
 mod assets;
@@ -143,7 +144,8 @@ impl Console {
                 match tls {
                     None => console.serve_connection(stream).await,
                     Some(tls) => {
-                        // After a failed handshake, the client has already received a TLS alert.
+                        // A failed handshake needs no handling here, because the browser has
+                        // already received a TLS alert.
                         if let Ok(accepted) = tls.accept(stream, Some(remote.ip())).await {
                             console.serve_connection(accepted.stream).await;
                         }
@@ -216,8 +218,8 @@ impl Console {
         }
     }
 
-    /// Returns the error for an API call that timed out, with the connection error if the cluster
-    /// is unreachable.
+    /// Returns the error for an API call that timed out. If the cluster is unreachable, the message
+    /// is the connection error and not a generic timeout message.
     async fn timeout_error(&self) -> ApiError {
         let message = match self.client.channel().await {
             Err(error) => error.to_string(),

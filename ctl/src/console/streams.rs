@@ -12,11 +12,11 @@ use super::octets::Octets;
 use super::response::{Body, BodySender, StreamClosed, stream};
 use crate::range::{NO_END, continue_after, key_request, prefix_end, range_start};
 
-/// Number of keys per range request during a search. etcd counts all remaining keys on every
-/// request, so smaller pages would be slower.
+/// Number of keys per range request during a search. etcd counts all remaining keys in the range on
+/// every request, so smaller pages would make the whole search slower.
 const SEARCH_PAGE_KEYS: i64 = 50_000;
-/// Values in the watch stream are truncated to this length. The browser can fetch the full value on
-/// demand.
+/// Values in watch events are truncated to this many bytes before they are sent to the browser,
+/// which can fetch the full value on demand.
 const VALUE_PREVIEW_BYTES: usize = 4096;
 
 /// A request to watch all keys under a prefix.
@@ -25,8 +25,8 @@ pub(crate) struct WatchRequest {
     prefix: Octets,
 }
 
-/// One line of the watch stream, with the events of one or more revisions. The first line has no
-/// events and gives the revision after which the watch starts.
+/// One JSON line of the response to a [`WatchRequest`], with the events of one or more revisions.
+/// The first line has no events and gives the revision after which the watch starts.
 #[derive(Debug, Default, Serialize)]
 struct Changes {
     revision: i64,
@@ -127,8 +127,8 @@ fn truncate_value(mut version: KeyVersion) -> KeyVersion {
 #[derive(Debug, Deserialize)]
 pub(crate) struct SearchRequest {
     from: Octets,
-    /// The exclusive end of the range. `None` treats `from` as a prefix, and an empty value means
-    /// no upper bound.
+    /// The exclusive end of the range that starts at `from`. If it is `None`, the range is all keys
+    /// with the prefix `from`. If it is empty, the range has no upper bound.
     to: Option<Octets>,
     text: Octets,
     revision: i64,
@@ -172,7 +172,7 @@ async fn stream_matches(
         key: range_start(&query.from.0).into(),
         range_end: end.into(),
         revision: query.revision,
-        // An empty search text matches every key, so fetch only as many as the limit.
+        // An empty search text matches every key, so fetch only the number of results requested.
         limit: if text.is_empty() {
             i64::try_from(query.limit).unwrap_or(SEARCH_PAGE_KEYS)
         } else {
@@ -231,7 +231,9 @@ mod tests {
         let keys = (0..=SEARCH_PAGE_KEYS).map(|number| format!("/{number:05}").into_bytes());
         let mock = MockKv::new(keys, 0);
         let client = Arc::new(mock.serve().await);
-        // A search at the latest revision (0) is pinned to the revision of its first page.
+        // Each search reads two pages. A search at revision 3 reads both at that revision. A search
+        // at revision 0 (latest) must read its second page at the revision that the first response
+        // reported.
         for (revision, expected) in [(3, [3, 3]), (0, [0, REVISION])] {
             let query = SearchRequest {
                 from: Octets(b"/".to_vec()),

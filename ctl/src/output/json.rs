@@ -65,7 +65,8 @@ pub(super) fn render(printer: &Printer, output: &Output<'_>) -> Vec<u8> {
     format!("{json}\n").into_bytes()
 }
 
-/// Starts an object with the header's fields at the top level, as lease responses have them in Go.
+/// Starts a JSON object that has the response header's fields at its top level, which is how
+/// etcdctl prints most lease responses.
 fn flat_header(header: Option<pb::ResponseHeader>) -> Object {
     let header = header.unwrap_or_default();
     Json::object()
@@ -79,7 +80,8 @@ fn header(header: Option<pb::ResponseHeader>) -> Option<Json> {
     header.map(|header| flat_header(Some(header)).end())
 }
 
-/// Starts an object with a nested `header`, as most responses have.
+/// Starts a JSON object that has the response header in a nested `header` field, which is how
+/// etcdctl prints most responses.
 fn with_header(response_header: Option<pb::ResponseHeader>) -> Object {
     Json::object().optional("header", header(response_header))
 }
@@ -186,7 +188,7 @@ fn hex(id: u64) -> Json {
 }
 
 /// Encodes the response of any `member` command. With `--hex`, IDs are hexadecimal strings, and the
-/// header, IDs and member list are present even if empty.
+/// `header`, ID and `members` fields are written even if they are zero or empty.
 fn with_members(
     is_hex: bool,
     head: Option<pb::ResponseHeader>,

@@ -61,9 +61,11 @@ pub(crate) enum Output<'a> {
     /// The result of `member remove`, `update` or `promote`.
     MemberChanged {
         id: u64,
-        /// The change as the simple format words it, such as "removed from".
+        /// The words that describe the change in the `simple` output format, such as "removed
+        /// from".
         verb: &'a str,
-        /// The response. All three have the same fields and encoding as a member list.
+        /// The response, as a member list. The responses of `MemberRemove`, `MemberUpdate` and
+        /// `MemberPromote` all have the same fields and encoding as `MemberListResponse`.
         list: &'a pb::MemberListResponse,
     },
     /// The results of `endpoint health`.
@@ -86,9 +88,9 @@ pub(crate) enum Output<'a> {
     Roles(&'a pb::AuthRoleListResponse),
     /// A successful response that contains only a header.
     Confirmation {
-        /// The confirmation that the simple format prints.
+        /// The message that the `simple` output format prints, such as "Role r created".
         message: &'a str,
-        /// The response header, which the other formats print.
+        /// The response header, which the other output formats print in place of `message`.
         header: &'a Option<pb::ResponseHeader>,
     },
     /// The result of `downgrade validate`, `enable` or `cancel`.
@@ -171,7 +173,8 @@ impl Printer {
         write(&bytes)
     }
 
-    /// Prints the result of a call whose response has only a header.
+    /// Prints the result of an RPC whose response has only a header. The `simple` output format
+    /// prints `message`, and the other formats print `header`.
     pub(crate) fn confirm(
         &self,
         message: &str,
@@ -180,8 +183,8 @@ impl Printer {
         self.print(Output::Confirmation { message, header })
     }
 
-    /// Prints a report of a command that etcdctl lacks: as JSON if that format is selected, and
-    /// otherwise as `text`.
+    /// Prints the result of a command that exists only in quoratectl, such as `top`. With
+    /// `--write-out=json` it prints `report` as JSON, and otherwise the string that `text` returns.
     pub(crate) fn report(
         &self,
         report: &impl Serialize,

@@ -7,8 +7,8 @@ use super::Output;
 use crate::failure::Failure;
 
 pub(super) fn render(output: &Output<'_>) -> Result<Vec<u8>, Failure> {
-    // etcd's Go client wraps most lease responses in its own types, which embed the header. etcdctl
-    // therefore marshals only the header.
+    // For most lease responses, etcdctl prints only the encoded header. etcd's Go client wraps
+    // these responses in its own structs, in which the header is the only protobuf message.
     let header = |header: &Option<pb::ResponseHeader>| header.unwrap_or_default().encode_to_vec();
     Ok(match output {
         Output::Put(response) => response.encode_to_vec(),
@@ -40,7 +40,8 @@ pub(super) fn render(output: &Output<'_>) -> Result<Vec<u8>, Failure> {
         Output::Users(response) => response.encode_to_vec(),
         Output::Role(_, response) => response.encode_to_vec(),
         Output::Roles(response) => response.encode_to_vec(),
-        // All messages that contain only a header have the same encoding.
+        // All responses that contain only a header have the same encoding, so `AuthEnableResponse`
+        // can represent any of them.
         Output::Confirmation { header, .. } => {
             pb::AuthEnableResponse { header: **header }.encode_to_vec()
         }

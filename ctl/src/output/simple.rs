@@ -49,7 +49,7 @@ pub(super) fn render(printer: &Printer, output: &Output<'_>) -> Vec<u8> {
             let version = &response.version;
             format!("Downgrade {verb} success, cluster version {version}\n")
         }
-        Output::MemberAdded(name, response) => added(name, response),
+        Output::MemberAdded(name, response) => member_added(name, response),
         Output::MemberChanged { id, verb, list } => {
             let cluster = list.header.unwrap_or_default().cluster_id;
             format!("Member {id:16x} {verb} cluster {cluster:16x}\n")
@@ -63,7 +63,7 @@ pub(super) fn render(printer: &Printer, output: &Output<'_>) -> Vec<u8> {
 
 /// Formats the result of `member add`, including the environment variables that the new member must
 /// start with.
-fn added(name: &str, response: &pb::MemberAddResponse) -> String {
+fn member_added(name: &str, response: &pb::MemberAddResponse) -> String {
     let cluster = response.header.unwrap_or_default().cluster_id;
     let member = response.member.clone().unwrap_or_default();
     let role = if member.is_learner { " as learner" } else { "" };
@@ -189,13 +189,13 @@ fn lines(texts: &[String]) -> String {
 /// both lists.
 fn role(name: &str, response: &pb::AuthRoleGetResponse) -> Vec<u8> {
     let mut out = format!("Role {name}\n").into_bytes();
-    for (title, other) in [
+    for (title, excluded) in [
         ("KV Read:\n", permission::Type::Write),
         ("KV Write:\n", permission::Type::Read),
     ] {
         out.extend_from_slice(title.as_bytes());
         for permission in &response.perm {
-            if permission.perm_type() != other {
+            if permission.perm_type() != excluded {
                 write_key_range(permission, &mut out);
             }
         }

@@ -1,4 +1,5 @@
-//! The `table` output format, drawn as in etcdctl 3.7. The `simple` format reuses the row builders.
+//! The `table` output format, drawn as in etcdctl 3.7. The `simple` output format prints the same
+//! rows, separated by commas, so it shares the `*_rows` functions.
 
 use quorate_etcd_cli::table::{draw, size};
 use quorate_proto::etcdserverpb as pb;
@@ -123,8 +124,8 @@ fn format_size(bytes: i64) -> String {
     size(bytes.cast_unsigned())
 }
 
-/// Returns the percentage of the database that is unused, or 0 if the size is 0. etcdctl divides by
-/// zero in that case.
+/// Returns the percentage of the database that is unused. Returns 0 if `size` is 0, where etcdctl
+/// would divide by zero.
 fn unused_percent(size: i64, used: i64) -> i64 {
     if size == 0 {
         return 0;

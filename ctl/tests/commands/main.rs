@@ -1,8 +1,9 @@
-//! Golden tests that run the binary against a mock server with canned responses.
+//! Golden tests that run quoratectl against a mock server with canned responses.
 //!
-//! The expected outputs were captured from etcdctl 3.7.1. Where a canned response differs from the
-//! captured one (some lease and watch tests), the format is etcdctl's and the values are the
-//! mock's. A comment marks any output that is specific to quoratectl.
+//! The expected outputs were captured from etcdctl 3.7.1. In some lease and watch tests, the mock
+//! responds with different values than etcd did during the capture, so the expected output has
+//! etcdctl's format with the mock's values. A comment marks any output that is specific to
+//! quoratectl.
 
 mod auth;
 mod check;
@@ -22,7 +23,8 @@ use expect_test::{Expect, expect};
 use quorate_testkit::assert_contains;
 
 /// Runs quoratectl against a new mock server, with the given stdin and environment variables.
-/// Returns the transcript and the requests that the server recorded.
+/// Returns a transcript of its stdout, stderr and exit code, and the requests that the server
+/// recorded.
 fn run_with(arguments: &[&str], input: &[u8], variables: &[(&str, &str)]) -> (String, Vec<String>) {
     let (address, requests) = server::start();
     let text = run_at(&address.to_string(), arguments, input, variables);
@@ -72,15 +74,16 @@ fn wait_for_transcript(child: Child) -> String {
     text
 }
 
-/// Like [`run_with`], without input or environment variables. Every space separates two arguments,
-/// so two spaces enclose an empty one.
+/// Like [`run_with`], without stdin or environment variables. `command_line` is split at every
+/// space, so two consecutive spaces produce an empty argument.
 fn run(command_line: &str) -> (String, Vec<String>) {
     let arguments: Vec<_> = command_line.split(' ').collect();
     run_with(&arguments, b"", &[])
 }
 
-/// Checks a golden transcript. Each line that starts with `$` holds arguments for quoratectl, which
-/// runs against a new mock server and must produce the lines that follow.
+/// Checks a golden transcript. For each line that starts with `$`, runs quoratectl with the
+/// arguments on that line against a new mock server. Its output and exit code must match the lines
+/// that follow.
 fn check(transcript: Expect) {
     let lines = transcript.data().lines();
     let commands = lines.filter_map(|line| line.trim_start().strip_prefix("$ "));
@@ -237,7 +240,7 @@ fn environment_variables_set_flags_and_conflict_with_explicit_ones() {
         exit 0
     "#]]
     .assert_eq(&run(&["get", "zz"], "ETCDCTL_DIAL_TIMEOUT", "foo"));
-    // This log line is specific to quoratectl; etcdctl's also has the caller and a stack trace.
+    // The expected log line differs from etcdctl's, which also has the caller and a stack trace.
     expect![[r#"
         2> {"level":"fatal","ts":"T","msg":"conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))","environment-variable":"ETCDCTL_WRITE_OUT"}
         exit 1

@@ -58,29 +58,30 @@ fn mutual_tls_succeeds() {
     let address = serve(&test_ca, true);
     let (ca, client) = (test_ca.ca_file(), test_ca.identity("client"));
     let (cert, key) = (client.cert_file, client.key_file);
-    let get = ["put", "a", "2"];
+    let put = ["put", "a", "2"];
     let tls_flags = ["--cacert", &ca, "--cert", &cert, "--key", &key];
-    let done = "OK\nexit 0\n";
+    let success = "OK\nexit 0\n";
     let call = |endpoint: &str, flags: &[&str], variables: &[(&str, &str)]| {
-        run_at(endpoint, &[flags, &get].concat(), b"", variables)
+        run_at(endpoint, &[flags, &put].concat(), b"", variables)
     };
     for endpoint in [format!("https://{address}"), address.to_string()] {
-        assert_eq!(call(&endpoint, &tls_flags, &[]), done, "{endpoint}");
+        assert_eq!(call(&endpoint, &tls_flags, &[]), success, "{endpoint}");
     }
     let variables = [
         ("ETCDCTL_CACERT", ca.as_str()),
         ("ETCDCTL_CERT", cert.as_str()),
         ("ETCDCTL_KEY", key.as_str()),
     ];
-    assert_eq!(call(&address.to_string(), &[], &variables), done);
+    assert_eq!(call(&address.to_string(), &[], &variables), success);
     let unverified = ["--insecure-skip-tls-verify", "--cert", &cert, "--key", &key];
-    assert_eq!(call(&address.to_string(), &unverified, &[]), done);
-    // An `http://` scheme takes precedence over the TLS flags.
+    assert_eq!(call(&address.to_string(), &unverified, &[]), success);
+    // An endpoint with an `http://` scheme uses plaintext even if TLS flags are given, so the put
+    // succeeds against a server without TLS.
     let (plain, _) = server::start();
-    assert_eq!(call(&format!("http://{plain}"), &tls_flags, &[]), done);
+    assert_eq!(call(&format!("http://{plain}"), &tls_flags, &[]), success);
 }
 
-/// Asserts that a put with `flags` times out, and reports `reason` as the cause.
+/// Asserts that a put with `flags` times out, and that quoratectl logs `reason` as the cause.
 fn assert_handshake_fails(address: SocketAddr, flags: &[&str], reason: &str) {
     let put = [flags, &["--command-timeout=500ms", "put", "a", "2"]].concat();
     let reports_reason = || {
@@ -89,8 +90,12 @@ fn assert_handshake_fails(address: SocketAddr, flags: &[&str], reason: &str) {
         assert!(text.ends_with(timeout), "{text}");
         text.contains(reason)
     };
-    // Retry: on a busy machine, the command can time out before the handshake has failed.
-    assert!((0..100).any(|_| reports_reason()), "no {reason:?}");
+    // Retry, because on a busy machine the command can time out before the handshake fails, and it
+    // then has no reason to log.
+    assert!(
+        (0..100).any(|_| reports_reason()),
+        "the output never contained {reason:?}"
+    );
 }
 
 #[test]

@@ -7,9 +7,10 @@ use std::process::Command;
 use tempfile::TempDir;
 
 /// Returns a temporary directory that contains only the quoratectl binary.
-fn installed() -> TempDir {
-    // Use a hard link. A process forked by another test could inherit the open file of a copy, and
-    // executing the copy would then fail with ETXTBSY.
+fn install_binary() -> TempDir {
+    // Hard-link the binary and do not copy it. While a copy is being written, a process forked by
+    // another test could inherit its writable file descriptor, and executing the copy would then
+    // fail with ETXTBSY.
     let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let binary = directory.path().join("quoratectl");
     std::fs::hard_link(env!("CARGO_BIN_EXE_quoratectl"), binary).unwrap();
@@ -35,7 +36,7 @@ fn run(directory: &Path, path: &Path, arguments: &str) -> (String, String, Optio
 #[test]
 fn quorateutl_is_found_next_to_the_binary_or_on_the_path() {
     let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/quorateutl");
-    let (with_tool, without_tool) = (installed(), installed());
+    let (with_tool, without_tool) = (install_binary(), install_binary());
     symlink(&tool, with_tool.path().join("quorateutl")).unwrap();
     let empty_path = Path::new("");
     for (directory, path) in [
@@ -61,7 +62,7 @@ fn quorateutl_is_found_next_to_the_binary_or_on_the_path() {
 
 #[test]
 fn missing_quorateutl_is_reported() {
-    let directory = installed();
+    let directory = install_binary();
     let (output, errors, code) = run(directory.path(), directory.path(), "snapshot restore b.db");
     let expected = "Error: snapshot restore requires quorateutl; install it in the same directory as \
                     quoratectl or on the PATH\n";

@@ -44,7 +44,9 @@ fn dns_lists_the_endpoints() {
     assert!(rejected.starts_with(&message), "{rejected}");
     assert!(rejected.ends_with("exit 1\n"), "{rejected}");
 
-    // With secure discovery, the certificate must match the SRV domain rather than the target host.
+    // With `--insecure-discovery=false`, the certificate must match the SRV domain, `secure.test`,
+    // which it does. Without that flag it must match the host in the SRV record, `m1.plain.test`,
+    // so the second put fails.
     let ca = test_ca.ca_file();
     let verified =
         format!("--discovery-srv secure.test --insecure-discovery=false --cacert {ca} put a b");

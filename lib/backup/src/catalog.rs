@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::moment::Moment;
 use crate::object::{Kind, Object};
 
-/// All backups in a backup target.
+/// All backups in a backup target, which is a directory or an S3 bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
     /// The clusters that have backups, sorted by cluster ID.
@@ -18,7 +18,8 @@ pub struct Catalog {
 pub struct Cluster {
     /// The cluster ID.
     pub id: u64,
-    /// The cluster's timelines, sorted by name, which starts with the creation time.
+    /// The cluster's timelines, each of which is the backup of one Raft log. They are sorted by
+    /// name, and a name starts with the creation time.
     pub timelines: Vec<Timeline>,
 }
 
@@ -104,12 +105,14 @@ impl Cluster {
     }
 }
 
-/// Returns the objects that precede the newest snapshot older than `retention`. All `timelines`
-/// must come from the same Raft log, oldest first.
+/// Returns the objects that can be deleted: those that precede the newest of the snapshots that are
+/// older than `retention`. All `timelines` must come from the same Raft log, oldest first.
 ///
-/// The time between two snapshots counts as at most `interval`, so a clock that jumps forward
-/// cannot expire the whole history at once. Snapshots are listed before their segments, so an
-/// interrupted deletion never leaves a snapshot that is followed by a gap.
+/// When the age of a snapshot is computed, the time between two snapshots counts as at most
+/// `interval`, so a clock that jumps forward cannot expire the whole history at once.
+///
+/// The result lists snapshots before their segments, so an interrupted deletion never leaves a
+/// snapshot that is followed by a gap.
 pub(crate) fn expired<'a>(
     timelines: &[&'a Timeline],
     now: Moment,
@@ -117,7 +120,7 @@ pub(crate) fn expired<'a>(
     interval: Duration,
 ) -> Vec<&'a Object> {
     let mut expired = Vec::new();
-    let (mut age, mut later) = (Duration::ZERO, now);
+    let (mut age, mut later_time) = (Duration::ZERO, now);
     let mut is_covered = false;
     for timeline in timelines.iter().rev() {
         if is_covered {
@@ -125,8 +128,8 @@ pub(crate) fn expired<'a>(
             continue;
         }
         let base = timeline.images.iter().rposition(|snapshot| {
-            age = age.saturating_add(later.since(snapshot.time).min(interval));
-            later = snapshot.time;
+            age = age.saturating_add(later_time.since(snapshot.time).min(interval));
+            later_time = snapshot.time;
             age.min(now.since(snapshot.time)) >= retention
         });
         if let Some(base) = base {
@@ -145,8 +148,8 @@ pub(crate) fn expired<'a>(
 }
 
 impl Timeline {
-    /// Returns the path for a new timeline. The name starts with the time, so the newest timeline
-    /// sorts last.
+    /// Returns the directory for a new timeline (the backup of one Raft log). The name starts with
+    /// the time, so the newest timeline sorts last.
     pub fn new_path(cluster: u64, member: u64, now: Moment) -> String {
         let cluster = cluster_path(cluster);
         format!("{cluster}/{}-{member:x}", now.to_name())
@@ -166,8 +169,9 @@ impl Timeline {
         Moment::from_name(name.split_once('-')?.0)
     }
 
-    /// Returns the first Raft index after `index` that no segment contains, given that the log is
-    /// known to have reached `end`.
+    /// Returns the first Raft index after `index` that no segment contains, or `None` if nothing is
+    /// missing. `end` is the last index known to have been uploaded, which reveals missing segments
+    /// at the end of the timeline.
     pub(crate) fn missing_after(&self, index: u64, end: u64) -> Option<u64> {
         let (segments, missing) = self.segments_after(index);
         let reached = segments.last().map_or(index, |segment| segment.last());
@@ -197,7 +201,8 @@ impl Timeline {
 
     /// Returns the snapshot or segment with the highest last Raft index.
     pub fn newest(&self) -> Option<&Object> {
-        // A segment that starts earlier may end later, if two leaders uploaded the same entries.
+        // The last segment in sort order does not always end last: segments overlap if two leaders
+        // uploaded the same entries.
         let objects = self.images.iter().chain(&self.segments);
         objects.max_by_key(|object| (object.last(), object.time))
     }
@@ -228,13 +233,19 @@ pub(crate) mod tests {
     pub(crate) fn catalog(timelines: &[TimelineSpec<'_>]) -> Catalog {
         let mut listing = vec![("7/readme.txt".to_owned(), 1)];
         for TimelineSpec(name, snapshots, segments) in timelines {
-            let line = format!("{}/{name}", cluster_path(7));
+            let timeline_path = format!("{}/{name}", cluster_path(7));
             for &(hour, index) in *snapshots {
-                let path = snapshot_path(&line, index, index as i64, Moment(hour * HOUR));
+                let path = snapshot_path(&timeline_path, index, index as i64, Moment(hour * HOUR));
                 listing.push((path, 100));
             }
             for &(hour, first, last) in *segments {
-                let path = segment_path(&line, first, last, last as i64, Moment(hour * HOUR));
+                let path = segment_path(
+                    &timeline_path,
+                    first,
+                    last,
+                    last as i64,
+                    Moment(hour * HOUR),
+                );
                 listing.push((path, 10));
             }
         }
@@ -254,12 +265,12 @@ pub(crate) mod tests {
                 (6, 25, 30),
             ],
         )]);
-        let line = &catalog.clusters[0].timelines[0];
-        let (segments, missing) = line.segments_after(10);
+        let timeline = &catalog.clusters[0].timelines[0];
+        let (segments, missing) = timeline.segments_after(10);
         let lasts: Vec<_> = segments.iter().map(|segment| segment.last()).collect();
         assert_eq!((lasts, missing), (vec![12, 15, 20], Some(21)));
-        assert_eq!(line.segments_after(24).0.len(), 1);
-        assert_eq!(line.newest().map(Object::last), Some(30));
+        assert_eq!(timeline.segments_after(24).0.len(), 1);
+        assert_eq!(timeline.newest().map(Object::last), Some(30));
     }
 
     #[test]
@@ -273,8 +284,8 @@ pub(crate) mod tests {
             ),
         ]);
         let expired_at = |now: i64, hours: u64| -> Vec<(u64, u64)> {
-            let kept = Duration::from_secs(3600 * hours);
-            let objects = catalog.clusters[0].expired_objects(Moment(now * HOUR), kept);
+            let retention = Duration::from_secs(3600 * hours);
+            let objects = catalog.clusters[0].expired_objects(Moment(now * HOUR), retention);
             let numbers = |object: &&Object| (object.bytes, object.last());
             objects.iter().map(numbers).collect()
         };
@@ -283,9 +294,12 @@ pub(crate) mod tests {
             [],
             "restoring hour 1 needs the first snapshot"
         );
-        // The second timeline has a snapshot at hour 3, so the first timeline is not needed.
+        // At hour 10, a retention of 7 hours reaches back to hour 3. Timeline "b" has a snapshot
+        // from that hour, so both objects of timeline "a" expire. Each pair is
+        // `(size, last index)`.
         assert_eq!(expired_at(10, 7), [(100, 10), (10, 15)]);
-        // Restoring hour 7 needs the snapshot from hour 6 and the entries after it.
+        // A retention of 3 hours reaches back to hour 7. Restoring that hour needs only the
+        // snapshot from hour 6 and the entries after it, so everything older expires.
         assert_eq!(
             expired_at(10, 3),
             [(100, 20), (10, 30), (100, 10), (10, 15)]

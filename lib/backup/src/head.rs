@@ -1,8 +1,10 @@
-//! Heads: per-leader progress records, which fence concurrent backup writers and let readers order
-//! timelines.
+//! Heads: small objects in which each leader records the progress of its backup. Writers read them
+//! to detect and fence each other. A restore reads them to order the timelines, each of which is
+//! the backup of one Raft log.
 //!
 //! ```text
-//!   <cluster>/heads/<timeline>.<term>-<writer>      protobuf message | SHA-256 of the message
+//!   path:     <cluster>/heads/<timeline>.<term>-<writer>
+//!   content:  a protobuf message, followed by its SHA-256
 //! ```
 //!
 //! A head is the only kind of object that is overwritten, and only by the writer named in its path.
@@ -15,10 +17,12 @@ use sha2::{Digest as _, Sha256};
 
 use crate::segment::{Damaged, checked_content};
 
-/// The directory of a cluster's heads, next to its timelines.
+/// The directory that holds a cluster's heads (the leaders' progress records). It is a sibling of
+/// the cluster's timeline directories.
 pub(crate) const DIRECTORY: &str = "heads";
 
-/// One leader's progress record for one timeline, as stored in the backup target.
+/// The record of how far one leader has backed up its Raft log to one timeline (a directory of
+/// snapshots and log segments). It is stored in the backup target.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Head {
     /// The timeline's path.
@@ -27,11 +31,13 @@ pub(crate) struct Head {
     /// The Raft term in which the writer leads.
     #[prost(uint64, tag = "2")]
     pub(crate) term: u64,
-    /// The random ID of the writing process. The member ID and term are not unique, because a clone
-    /// of the cluster has the same ones.
+    /// The random ID of the writing process. The member ID and term would not identify the writer,
+    /// because a clone (a cluster started from a copy of the data) can have the same member ID and
+    /// term.
     #[prost(uint64, tag = "3")]
     pub(crate) writer: u64,
-    /// The lineage ID: the path of the first timeline known to come from the same Raft log.
+    /// The ID of the lineage, which is the set of timelines known to come from the same Raft log.
+    /// The ID is the path of the first of those timelines.
     #[prost(string, tag = "4")]
     pub(crate) lineage: String,
     /// The start time of the lineage, in milliseconds on the hybrid logical clock.
@@ -41,8 +47,8 @@ pub(crate) struct Head {
     /// logical clock.
     #[prost(int64, tag = "6")]
     pub(crate) heartbeat: i64,
-    /// The upload limit that the writer has published. The writer uploads no entry beyond this
-    /// position.
+    /// The last Raft log position that the writer may upload. The writer publishes this position
+    /// before it uploads, so that other writers can compare it with their own Raft logs.
     #[prost(message, required, tag = "7")]
     pub(crate) announced: Position,
     /// The index of the last uploaded Raft entry.
@@ -52,29 +58,31 @@ pub(crate) struct Head {
     /// acknowledged earlier has an index of at most `end`.
     #[prost(int64, tag = "9")]
     pub(crate) complete_until: i64,
-    /// The point of divergence, if this timeline was started because a clone of the cluster took
-    /// over the previous timeline.
+    /// Set if this timeline was started because a clone (another cluster with the same ID) took
+    /// over the previous timeline. Records where the two clusters diverged.
     #[prost(message, optional, tag = "10")]
     pub(crate) fork: Option<Fork>,
 }
 
-/// The point at which a clone of the cluster took over a timeline. Later entries in that timeline
-/// belong to the clone.
+/// The point at which a clone (another cluster with the same ID) took over a timeline from the
+/// original cluster. Later entries in that timeline belong to the clone.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Fork {
     /// The path of the timeline that the clone took over.
     #[prost(string, tag = "1")]
     pub(crate) timeline: String,
-    /// The last Raft index that the original's log and the clone's log are known to share.
+    /// The last Raft index up to which the original cluster and its clone are known to have the
+    /// same entries.
     #[prost(uint64, tag = "2")]
     pub(crate) last_shared: u64,
-    /// [`Head::end`] of the original writer.
+    /// The index of the last entry that the original cluster uploaded to the timeline.
     #[prost(uint64, tag = "3")]
     pub(crate) end: u64,
-    /// [`Head::complete_until`] of the original writer.
+    /// The time, in Unix milliseconds, up to which the original cluster's backup was complete. See
+    /// [`Head::complete_until`].
     #[prost(int64, tag = "4")]
     pub(crate) complete_until: i64,
-    /// [`Head::heartbeat`] of the original writer.
+    /// The original cluster's last heartbeat in the timeline. See [`Head::heartbeat`].
     #[prost(int64, tag = "5")]
     pub(crate) heartbeat: i64,
 }
@@ -87,7 +95,8 @@ pub(crate) struct Position {
     pub(crate) index: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) term: u64,
-    /// A hash of the last non-empty entry, which contains a unique request ID. Zero if unknown.
+    /// A hash of the last non-empty entry at or before `index`, or zero if unknown. Such an entry
+    /// contains a unique request ID, so different Raft logs have different hashes.
     #[prost(fixed64, tag = "3")]
     pub(crate) fingerprint: u64,
 }
@@ -126,7 +135,8 @@ impl Head {
     }
 }
 
-/// Whether `path` names a head, as opposed to a temporary or foreign file.
+/// Returns whether `path` names a head (a leader's progress record), rather than a temporary or
+/// unrelated file.
 pub(crate) fn is_head(path: &str) -> bool {
     let suffix = || {
         let (directory, name) = path.rsplit_once('/')?;
@@ -153,7 +163,8 @@ pub(crate) fn fingerprint(entry: &Entry) -> Option<u64> {
 }
 
 impl Heads {
-    /// Decodes heads from their paths and contents.
+    /// Decodes the leaders' progress records from `(path, content)` pairs. A record that cannot be
+    /// decoded is kept as an error.
     pub fn new(objects: impl IntoIterator<Item = (String, Bytes)>) -> Self {
         let mut heads = Self::default();
         for (path, bytes) in objects {
@@ -170,7 +181,7 @@ impl Heads {
         heads.filter(move |head| head.timeline == timeline)
     }
 
-    /// Returns the head written by the timeline's most recent leader.
+    /// Returns the progress record of the most recent leader that wrote to `timeline`.
     pub(crate) fn latest<'a>(&'a self, timeline: &'a str) -> Option<&'a Head> {
         let heads = self.for_timeline(timeline);
         heads.max_by_key(|head| (head.term, head.heartbeat, head.writer))

@@ -1,8 +1,9 @@
-//! Orders a cluster's timelines and selects the timeline to restore from.
+//! Orders a cluster's timelines and selects the timeline to restore from. A timeline is the backup
+//! of one Raft log.
 //!
-//! A lineage is a set of timelines that are known to come from the same Raft log. Clones and
+//! A lineage is a set of timelines that are known to come from the same Raft log. Copied and
 //! restored clusters can share a cluster ID, but each has its own lineage. Lineages are ordered by
-//! their heartbeats, never by name:
+//! the heartbeats that their leaders wrote to the backup target, never by name:
 //!
 //! - A lineage that started after another had stopped is its successor.
 //! - A lineage that ran only while an older one was running is a clone, and is restored only on
@@ -21,16 +22,18 @@ use crate::recipe::{NoRecipe, Recipe, RestorePoint};
 use crate::segment::Damaged;
 use crate::timestamps::PRECISION;
 
-/// Heartbeats that are at most this far apart count as concurrent. The value is two heartbeat
-/// intervals.
+/// Two leaders count as running concurrently if the heartbeats that they wrote to the backup target
+/// are at most this far apart. The value is two heartbeat intervals.
 pub(crate) const CONCURRENT_MS: i64 = 10_000;
 
-/// The overlap to tolerate between a lineage and its successor. A new lineage starts after every
-/// heartbeat that it has read, but a heartbeat whose upload was still in flight can be later by the
-/// clock skew.
+/// How far a stopped cluster's last heartbeat may be after the start of its successor without the
+/// two counting as concurrent. The successor picks a start time after every heartbeat that it has
+/// read. But it cannot have read a heartbeat that was still being uploaded, and clock skew can make
+/// that heartbeat look later.
 const LATE_HEARTBEAT_MS: i64 = 2_000;
 
-/// The timelines of one cluster, combined with the progress and heartbeats recorded in their heads.
+/// The timelines (Raft log backups) of one cluster, combined with the progress and heartbeats that
+/// its leaders recorded in the backup target.
 #[derive(Clone, Debug)]
 pub struct Inventory {
     cluster: u64,
@@ -38,14 +41,15 @@ pub struct Inventory {
     damaged: Vec<Damaged>,
 }
 
-/// One timeline of an [`Inventory`], with the metadata from its heads.
+/// One timeline of an [`Inventory`], with the metadata from the progress records (heads) of the
+/// leaders that wrote it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Summary {
     /// The timeline's snapshots and segments.
     pub timeline: Timeline,
-    /// The time up to which the timeline contains every acknowledged write. `None` if the timeline
-    /// has no head.
+    /// The time up to which the timeline contains every acknowledged write. `None` if no leader's
+    /// progress record (head) exists for the timeline.
     pub complete: Option<Moment>,
     /// Whether the timeline was written by a clone: a cluster that ran only while an older cluster
     /// with the same ID was running.
@@ -55,13 +59,15 @@ pub struct Summary {
     pub(crate) heartbeat: i64,
     /// The index of the last uploaded entry, even if its segment has since been deleted.
     pub(crate) end: u64,
-    /// The part of the timeline that the original cluster wrote, if a clone took the timeline over.
+    /// The part of the timeline that the original cluster wrote, if another cluster with the same
+    /// ID later took the timeline over.
     before_fork: Option<Box<Summary>>,
 }
 
 impl Inventory {
-    /// Combines a cluster's object listing with its heads. Read the heads before listing the
-    /// objects, or an upload between the two reads looks like a deleted segment.
+    /// Combines a cluster's object listing with its leaders' progress records, `heads`. Read
+    /// `heads` before listing the objects. Otherwise, a segment uploaded between the two reads is
+    /// recorded but not listed, and looks deleted.
     pub fn new(cluster: Cluster, heads: &Heads) -> Self {
         let mut timelines = cluster.timelines;
         let named: BTreeSet<_> = heads.valid.iter().map(|head| &head.timeline).collect();
@@ -83,10 +89,10 @@ impl Inventory {
         });
         let lineage_lifetimes = lifetimes(&timelines);
         for it in &mut timelines {
-            let own = lineage_lifetimes[&it.lineage];
+            let subject = lineage_lifetimes[&it.lineage];
             it.is_clone = lineage_lifetimes
                 .values()
-                .any(|older| is_clone_of(own, *older));
+                .any(|older| is_clone_of(subject, *older));
         }
         Self {
             cluster: cluster.id,
@@ -100,14 +106,14 @@ impl Inventory {
         self.cluster
     }
 
-    /// Returns all timelines, oldest first, including timelines that have a head but no remaining
-    /// objects.
+    /// Returns all timelines, oldest first, including those of which only a leader's progress
+    /// record remains.
     pub fn timelines(&self) -> &[Summary] {
         &self.timelines
     }
 
-    /// Returns the errors for heads that could not be decoded. The timelines of those heads may be
-    /// in the wrong order.
+    /// Returns an error for each progress record (head) that could not be decoded. The timelines
+    /// that those records describe may be in the wrong order.
     pub fn damaged(&self) -> &[Damaged] {
         &self.damaged
     }
@@ -128,8 +134,9 @@ impl Inventory {
         self.plan_among(&[found], point)
     }
 
-    /// Returns the timelines that a restore considers without `--timeline`, oldest first. Data
-    /// written by clones is excluded.
+    /// Returns the timelines that a restore considers without `--timeline`, oldest first. This
+    /// excludes data written by clones: clusters that ran only while an older cluster with the same
+    /// ID was running.
     pub(crate) fn eligible(&self) -> Vec<&Summary> {
         let timelines = self.timelines.iter().filter(|summary| !summary.is_clone);
         timelines.map(Summary::original).collect()
@@ -160,27 +167,30 @@ impl Inventory {
         Ok(plan)
     }
 
-    /// Fails if another eligible timeline was written by a cluster that ran concurrently with the
-    /// writer of `own`.
-    pub(crate) fn check_no_concurrent_cluster(&self, own: &Summary) -> Result<(), RestoreError> {
+    /// Fails if another timeline in [`Self::eligible`] was written by a different cluster that ran
+    /// at the same time as the cluster that wrote `subject`.
+    pub(crate) fn check_no_concurrent_cluster(
+        &self,
+        subject: &Summary,
+    ) -> Result<(), RestoreError> {
         let lineage_lifetimes = lifetimes(&self.timelines);
         let is_conflicting = |other: &&Summary| {
             let (a, b) = (
-                lineage_lifetimes[&own.lineage],
+                lineage_lifetimes[&subject.lineage],
                 lineage_lifetimes[&other.lineage],
             );
-            let is_concurrent = if other.lineage == own.lineage {
-                other.name() != own.name() && own.has_diverged_from(other)
+            let is_concurrent = if other.lineage == subject.lineage {
+                other.name() != subject.name() && subject.has_diverged_from(other)
             } else {
                 overlap(a.min(b), a.max(b))
             };
-            // Deleting the other timeline's directory resolves the conflict, even if its head
-            // remains.
+            // A timeline without objects is no conflict. An operator can thus resolve a conflict by
+            // deleting the timeline's directory, although its progress records in `heads/` remain.
             is_concurrent && !other.is_empty()
         };
         match self.eligible().into_iter().rfind(is_conflicting) {
             Some(conflicting) => Err(RestoreError::Rivals(
-                own.name().into(),
+                subject.name().into(),
                 conflicting.name().into(),
             )),
             None => Ok(()),
@@ -195,12 +205,12 @@ impl Inventory {
         let at = match point {
             RestorePoint::Newest => timelines
                 .iter()
-                .rposition(|summary| summary.has_image(|_| true)),
+                .rposition(|summary| summary.has_snapshot(|_| true)),
             RestorePoint::Revision(revision) => find_revision(timelines, revision)?,
             RestorePoint::Moment(time) => {
                 check_clock(timelines, time)?;
                 let has_time =
-                    |summary: &&Summary| summary.has_image(|snapshot| snapshot.time <= time);
+                    |summary: &&Summary| summary.has_snapshot(|snapshot| snapshot.time <= time);
                 timelines.iter().rposition(has_time)
             }
         };
@@ -236,8 +246,9 @@ impl Inventory {
                 newest: newest.name().to_owned(),
                 older: chosen.name().to_owned(),
             };
-            // A timeline without a head may be left over from a deposed leader, so it causes only a
-            // warning.
+            // The newest timeline has no snapshot. That is an error if it has a leader's progress
+            // record. Without such a record, it may be left over from a deposed leader, so only
+            // warn.
             if newest.complete.is_some() {
                 return Err(refusal);
             }
@@ -251,8 +262,9 @@ impl Summary {
     fn new(timeline: Timeline, heads: &Heads) -> Self {
         let path = timeline.path.clone();
         let head = heads.latest(&path);
-        // Version 0.1.0 writes no heads, so only the timestamps of its objects show when it was
-        // running.
+        // Find the objects beyond every index that a leader announced in its head (progress
+        // record). They come from version 0.1.0, which writes no heads, so only their timestamps
+        // show when that writer was running.
         let announced = heads
             .for_timeline(&path)
             .map(|head| head.announced.index)
@@ -293,8 +305,8 @@ impl Summary {
         path.rsplit_once('/').map_or(path, |(_, name)| name)
     }
 
-    /// Returns the first Raft index after the oldest snapshot that was uploaded but is missing from
-    /// the listing.
+    /// Returns the first Raft index that was uploaded but is no longer in the backup target. Only
+    /// indexes after the oldest snapshot count.
     pub fn missing(&self) -> Option<u64> {
         let snapshot = self.timeline.images.first()?;
         self.timeline.missing_after(snapshot.last(), self.end)
@@ -308,8 +320,9 @@ impl Summary {
         self.before_fork.as_deref().unwrap_or(self)
     }
 
-    /// Returns whether two timelines of the same lineage must have been written by different
-    /// clusters. That happens if a clone continues a timeline that the original cluster has left.
+    /// Returns whether two timelines that continue the same Raft log must have been written by
+    /// different clusters. That happens if a copy of the cluster continues a timeline that the
+    /// original cluster has left.
     fn has_diverged_from(&self, other: &Self) -> bool {
         let lifetime = |summary: &Self| {
             let started = Timeline::start_time(&summary.timeline.path);
@@ -332,18 +345,19 @@ impl Summary {
         self.timeline.newest().is_none()
     }
 
-    fn has_image(&self, is_wanted: impl Fn(&Object) -> bool) -> bool {
+    fn has_snapshot(&self, is_wanted: impl Fn(&Object) -> bool) -> bool {
         self.timeline.images.iter().any(is_wanted)
     }
 }
 
-/// The first and the last heartbeat of a lineage.
+/// The period in which a cluster was writing backups, from its first heartbeat to its last, in
+/// milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Lifetime {
     first: i64,
     last: i64,
-    /// Whether the times come from the hybrid logical clock in heads, rather than from the object
-    /// names of version 0.1.0.
+    /// Whether the times come from the hybrid logical clock in the leaders' progress records.
+    /// Otherwise, they include wall-clock times from the names of objects written by version 0.1.0.
     is_logical: bool,
 }
 
@@ -371,16 +385,18 @@ fn overlap(older: Lifetime, newer: Lifetime) -> bool {
     older.last > newer.first.saturating_add(tolerance)
 }
 
-fn is_clone_of(own: Lifetime, older: Lifetime) -> bool {
-    let both_alive = overlap(older, own) && older.last.saturating_add(CONCURRENT_MS) >= own.last;
-    older.first < own.first && (older.last >= own.last || both_alive)
+fn is_clone_of(subject: Lifetime, older: Lifetime) -> bool {
+    let both_alive =
+        overlap(older, subject) && older.last.saturating_add(CONCURRENT_MS) >= subject.last;
+    older.first < subject.first && (older.last >= subject.last || both_alive)
 }
 
-/// Returns the position in `timelines` of the newest timeline that contains `revision`. A gap in
-/// one lineage is never filled from an older lineage, where the same revision has different data.
+/// Returns the position in `timelines` of the newest timeline that contains `revision`. If
+/// `revision` falls in a gap in one cluster's backup, this fails instead of using the backup of an
+/// older cluster, where the same revision has different data.
 fn find_revision(timelines: &[&Summary], revision: i64) -> Result<Option<usize>, RestoreError> {
     for (at, summary) in timelines.iter().enumerate().rev() {
-        if !summary.has_image(|snapshot| snapshot.revision <= revision) {
+        if !summary.has_snapshot(|snapshot| snapshot.revision <= revision) {
             continue;
         }
         let end = summary
@@ -402,7 +418,7 @@ fn find_revision(timelines: &[&Summary], revision: i64) -> Result<Option<usize>,
     Ok(None)
 }
 
-/// Fails if `time` is ambiguous because the writers' clocks went backward and passed it twice.
+/// Fails if `time` is ambiguous because a leader's clock went backward and so reached `time` twice.
 fn check_clock(timelines: &[&Summary], time: Moment) -> Result<(), RestoreError> {
     let mut objects: Vec<_> = timelines
         .iter()
@@ -411,7 +427,7 @@ fn check_clock(timelines: &[&Summary], time: Moment) -> Result<(), RestoreError>
             objects.map(|object| ((it.lineage_start, object.last()), object))
         })
         .collect();
-    objects.sort_by_key(|(order, object)| (*order, object.time));
+    objects.sort_by_key(|(position, object)| (*position, object.time));
     let is_later = |object: &Object| object.time.since(time) > PRECISION;
     let Some(at) = objects.iter().position(|(_, object)| is_later(object)) else {
         return Ok(());

@@ -20,7 +20,7 @@ pub enum Kind {
     },
 }
 
-/// A snapshot or log segment in a timeline.
+/// A snapshot or log segment, stored as one file or S3 object in the backup target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Object {
     /// The object's type and Raft indexes.
@@ -36,13 +36,13 @@ pub struct Object {
     pub path: String,
 }
 
-/// Returns the path of a full snapshot in `timeline`.
+/// Returns the path of a full snapshot in the directory `timeline`.
 pub fn snapshot_path(timeline: &str, index: u64, revision: i64, time: Moment) -> String {
     let time = time.to_name();
     format!("{timeline}/image-{index:016}-r{revision}-{time}.db")
 }
 
-/// Returns the path of a log segment in `timeline`.
+/// Returns the path of a log segment in the directory `timeline`.
 pub fn segment_path(timeline: &str, first: u64, last: u64, revision: i64, time: Moment) -> String {
     let time = time.to_name();
     format!("{timeline}/log-{first:016}-{last:016}-r{revision}-{time}.pb")

@@ -19,8 +19,8 @@ use crate::timestamps::PRECISION;
 /// the end of the backup causes a warning; a later time is rejected.
 const BACKUP_LAG_MAX: Duration = Duration::from_secs(10);
 
-/// The state of one restore. Load the snapshot in [`Plan::recipe`], pass the recipe's segments to
-/// [`Plan::select`] in order until [`Plan::is_done`], and then call [`Plan::finish`].
+/// The state of one restore. Load the snapshot named in [`Plan::recipe`], pass each segment listed
+/// there to [`Plan::select`] in order until [`Plan::is_done`], and then call [`Plan::finish`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Plan {
@@ -35,8 +35,8 @@ pub struct Plan {
     /// The index of the last entry known to have been uploaded to the timeline.
     end: u64,
     complete: Option<Moment>,
-    /// The first snapshot of the next timeline. `None` if there is no next timeline, and
-    /// `Some(None)` if it has no snapshot.
+    /// The first snapshot of the timeline that follows the one being restored. `None` if no
+    /// timeline follows, and `Some(None)` if the following timeline has no snapshot.
     next: Option<Option<Object>>,
     /// The index of the last entry selected so far.
     index: u64,
@@ -103,7 +103,7 @@ pub enum RestoreError {
     Incomplete { complete: Moment, revision: i64 },
 }
 
-/// The timeline that a plan restores from.
+/// The timeline (the backup of one Raft log) that a [`Plan`] restores from.
 pub(crate) struct Source<'a> {
     pub(crate) name: &'a str,
     /// The index of the last entry known to have been uploaded to the timeline.
@@ -244,7 +244,8 @@ impl Plan {
         complete: Moment,
         revision: i64,
     ) -> Result<(), RestoreError> {
-        // Without a head, an idle cluster is indistinguishable from a backup that has stopped.
+        // `complete` comes from a leader's heartbeats. Without it, an idle cluster is
+        // indistinguishable from a backup that has stopped.
         let may_be_idle = self.complete.is_none();
         let is_plausible = match &self.next {
             Some(Some(snapshot)) if may_be_idle && snapshot.revision == revision => true,

@@ -55,7 +55,8 @@ pub enum NoRecipe {
         /// The time of the last revision in the backup.
         time: Moment,
     },
-    /// The requested time falls in a gap between two timelines.
+    /// The requested time falls in a gap in the backup, between the end of one timeline and the
+    /// start of the next.
     #[error(
         "the requested time falls in a gap in the backup, which stops at {end} (revision \
          {end_revision}) and resumes at {begin} (revision {begin_revision}); restore one of these \
@@ -172,9 +173,11 @@ mod tests {
                 &[(1, 10), (3, 30)],
                 &[(2, 11, 20), (3, 21, 30), (4, 31, 50)],
             ),
-            // The cluster was restored at revision 25 and then accepted more writes.
+            // Timeline "b" comes from a cluster that was restored at revision 25 and then accepted
+            // more writes.
             TimelineSpec("b", &[(6, 25)], &[(7, 26, 35)]),
-            // The first snapshot of this timeline is still being uploaded.
+            // Timeline "c" cannot be restored yet, because its first snapshot is still being
+            // uploaded.
             TimelineSpec("c", &[], &[(9, 90, 95)]),
         ]);
         let recipe = Recipe::find(&catalog.clusters[0], point).map_err(|it| it.to_string())?;

@@ -1,12 +1,9 @@
 //! The log segment format: a range of committed Raft entries with the times at which they were
 //! applied.
 //!
-//! ```text
-//!   message { cluster = 1, marks = 2, entries = 3, lease_ttl_min = 4, windows = 5 } | SHA-256
-//! ```
-//!
-//! The message is a protobuf, and its entries are etcd's `raftpb.Entry`. The checksum is at the
-//! end, as in a file from `etcdctl snapshot save`.
+//! A segment is a protobuf message, [`Segment`], whose entries are etcd's `raftpb.Entry`. Field 5
+//! of the message lists the ranges of entries whose timestamps are imprecise. A SHA-256 checksum
+//! follows the message, as in a file from `etcdctl snapshot save`.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -26,7 +23,8 @@ pub struct Segment {
     /// The ID of the cluster that committed the entries.
     #[prost(uint64, tag = "1")]
     pub cluster: u64,
-    /// The timestamps of the entries, in index order. The last mark is for the last entry.
+    /// The times at which the entries were applied, in index order. One mark can cover several
+    /// entries, and the last mark covers the last entry.
     #[prost(message, repeated, tag = "2")]
     pub marks: Vec<Mark>,
     /// The Raft entries, with consecutive indexes.
@@ -49,8 +47,8 @@ pub struct Mark {
     pub index: u64,
 }
 
-/// A range of entries with imprecise timestamps. Each entry was acknowledged after `since` and no
-/// later than the time of its [`Mark`].
+/// A range of entries with imprecise timestamps. Each entry was acknowledged to its client after
+/// `since`, and no later than the apply time that the segment records for it.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct UncertaintyWindow {
     #[prost(uint64, tag = "1")]
@@ -67,7 +65,8 @@ impl UncertaintyWindow {
     }
 }
 
-/// The fields of a segment that version 0.1.0 neither writes nor reads.
+/// The fields of the segment message that version 0.1.0 neither writes nor reads. They are encoded
+/// in the same protobuf message as [`Segment`].
 #[derive(Clone, PartialEq, prost::Message)]
 struct Extension {
     #[prost(message, repeated, tag = "5")]
@@ -80,7 +79,7 @@ struct Extension {
 pub struct Damaged {
     /// The object's path.
     pub path: String,
-    /// A description of the damage.
+    /// The reason why the object is invalid, such as "it is truncated".
     pub problem: String,
 }
 
@@ -180,8 +179,8 @@ impl Builder {
         prost::encoding::message::encode(ENTRIES_TAG, entry, &mut self.entries);
     }
 
-    /// Appends an entry that was applied by `time`. If that time is imprecise, `since` is its lower
-    /// bound.
+    /// Appends an entry that was applied by `time`. If `time` is imprecise, `since` is a lower
+    /// bound on when the entry was acknowledged.
     pub(crate) fn add_with_time(&mut self, entry: &Entry, time: Moment, since: Option<Moment>) {
         self.add(entry);
         let index = entry.index;
@@ -224,7 +223,7 @@ impl Builder {
 
     /// Returns the encoded segment, followed by its checksum.
     pub fn finish(&self, cluster: u64, lease_ttl_min: i64) -> Bytes {
-        let head = Segment {
+        let header = Segment {
             cluster,
             lease_ttl_min,
             marks: self.marks.clone(),
@@ -232,9 +231,10 @@ impl Builder {
         };
         let windows = self.windows.clone();
         let extension = Extension { windows };
-        let length = head.encoded_len() + extension.encoded_len() + self.entries.len();
+        let length = header.encoded_len() + extension.encoded_len() + self.entries.len();
         let mut bytes = Vec::with_capacity(length + DIGEST_BYTES);
-        head.encode(&mut bytes)
+        header
+            .encode(&mut bytes)
             .expect("encoding into a Vec cannot fail");
         extension
             .encode(&mut bytes)

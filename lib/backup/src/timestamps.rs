@@ -1,20 +1,21 @@
-//! Estimates when each Raft entry was acknowledged, for point-in-time restore.
+//! Estimates when each Raft entry was acknowledged to its client, for point-in-time restore.
 //!
 //! Entries carry no timestamp, so every member records when it applies them. Followers do so too,
-//! because a new leader uploads the entries that its predecessor did not. The apply time is the
-//! upper bound. The lower bound is the start of the last linearizable read that did not see the
-//! entry.
+//! because a new leader uploads the entries that its predecessor did not. The estimate is an
+//! interval. Its upper bound is the time at which the entry was applied. Its lower bound is the
+//! start of the last linearizable read that did not see the entry.
 
 use std::time::Duration;
 
 use crate::moment::Moment;
 
-/// The precision of entry timestamps. If an entry's time bounds are further apart, its segment
-/// records both bounds, and a restore rejects any time between them.
+/// The precision of entry timestamps. If the earliest and the latest time at which an entry may
+/// have been acknowledged are further apart than this, its segment records both times, and a
+/// restore rejects any time between them.
 pub(crate) const PRECISION: Duration = Duration::from_secs(1);
 
-/// Limits the samples to about 2 MiB. Once merged to [`PRECISION`], this many samples cover hours
-/// during which the backup target is unreachable.
+/// The maximum number of [`Sample`]s, which limits their memory to about 2 MiB. With one sample per
+/// [`PRECISION`], that covers hours during which the backup target is unreachable.
 const SAMPLES_MAX: usize = 32 << 10;
 
 /// A simultaneous reading of the wall clock and the monotonic clock.
@@ -46,11 +47,12 @@ pub struct Observation {
     pub leader_term: Option<u64>,
     /// The applied index.
     pub applied: u64,
-    /// The revision at that index.
+    /// The store revision at the applied index.
     pub revision: i64,
 }
 
-/// The time bounds shared by all entries that were applied between two observations.
+/// The earliest and latest acknowledgment time of all entries that were applied between two
+/// readings of the member's Raft status.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
     /// The index of the last entry in the sample.
@@ -62,14 +64,14 @@ pub(crate) struct Sample {
     pub(crate) until: ClockReading,
 }
 
-/// The time bounds of the entries that this process has applied.
+/// Bounds on the acknowledgment time of each Raft entry that this process has applied.
 #[derive(Debug, Default)]
 pub(crate) struct Timestamps {
     samples: Vec<Sample>,
     /// The start time of the last successful linearizable read.
     confirmed: Option<ClockReading>,
-    /// A lower bound for this member's election: the last observation before it became the leader
-    /// of `term`.
+    /// A time before this member was elected: that of the last status reading in which it was not
+    /// yet the leader of `term`.
     elected: Option<ClockReading>,
     term: Option<u64>,
     previous: Option<ClockReading>,
@@ -108,8 +110,9 @@ impl Timestamps {
         self.samples.get(at)
     }
 
-    /// Returns the timestamp of an applied entry, and also its lower bound if the timestamp is
-    /// imprecise. `floor` is the lower bound for entries that predate this process.
+    /// Returns the time by which an entry was applied. If that is an imprecise estimate of when the
+    /// entry was acknowledged, also returns a lower bound. `floor` is the lower bound to use for
+    /// entries that predate this process.
     pub(crate) fn time_bounds(
         &self,
         index: u64,
@@ -117,7 +120,8 @@ impl Timestamps {
         floor: Moment,
     ) -> (Moment, Option<Moment>) {
         let sample = self.sample(index).expect("only applied entries are copied");
-        // No entry of a term is older than the election of its leader.
+        // If this member leads the entry's term, its election is another lower bound, because the
+        // entry was proposed after it.
         let elected = self.elected.filter(|_| Some(term) == self.term);
         let since = sample.since.into_iter().chain(elected);
         let since = match since.max_by_key(|since| since.monotonic) {
@@ -135,7 +139,7 @@ impl Timestamps {
         since.map(|since| since.wall)
     }
 
-    /// Frees at least a quarter of the samples by merging old ones. Samples are merged beyond
+    /// Frees at least a quarter of the samples by merging old ones. A merged sample spans more than
     /// [`PRECISION`] only if that is necessary to free enough.
     fn shrink(&mut self) {
         let recent = self.samples.split_off(SAMPLES_MAX * 3 / 4);

@@ -1,6 +1,7 @@
 //! Discovers the proxies' upstream members from DNS SRV records (`--discovery-srv`).
 //!
 //! ```text
+//!   SRV record                            Resulting endpoint
 //!   _etcd-client-ssl[-NAME]._tcp.DOMAIN   https://HOST:PORT
 //!   _etcd-client[-NAME]._tcp.DOMAIN       http://HOST:PORT, with --insecure-discovery only
 //! ```
@@ -12,8 +13,8 @@ use quorate_net::srv::{SrvResolver, service_name};
 use tokio::net::TcpStream;
 use tracing::{info, warn};
 
-/// The `--endpoints` flag, shared by the gateway and the gRPC proxy. Each defines `--discovery-srv`
-/// itself, because their help texts differ.
+/// The `--endpoints` flag, shared by the gateway and the gRPC proxy. `--discovery-srv` is not
+/// shared, because its help text differs between the two.
 pub(super) const ENDPOINTS: Flag = Flag::new(
     "endpoints",
     Kind::List,

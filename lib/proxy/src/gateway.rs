@@ -1,11 +1,8 @@
 //! `quorate gateway start`: a TCP proxy that balances connections across members round-robin.
 //!
-//! An endpoint that fails to accept a connection is skipped until a periodic probe succeeds. The
-//! gateway never inspects the traffic, so TLS passes through.
-//!
-//! ```text
-//!   client ─► accept ─► next active endpoint ──fails──► inactive, probed every --retry-delay
-//! ```
+//! An endpoint that fails to accept a connection is marked inactive and skipped. The gateway tries
+//! to connect to it every `--retry-delay`, and reactivates it on success. The gateway never
+//! inspects the traffic, so TLS passes through.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -65,8 +62,8 @@ struct Backend {
 #[derive(Debug)]
 struct BackendPool {
     all: Vec<Backend>,
-    /// The index of the next endpoint to try. The lock is held while searching for an active
-    /// endpoint, so concurrent searches skip none.
+    /// The index of the next endpoint to try. The lock is held for the whole search for an active
+    /// endpoint, so that concurrent searches cannot make each other skip an endpoint.
     next_index: Mutex<usize>,
     retry_delay: Duration,
 }
@@ -112,7 +109,8 @@ fn validate_addresses(listen: &str, endpoints: &[String]) -> Result<(), String> 
     let (host, _) = listen
         .rsplit_once(':')
         .ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
-    let own = resolve(listen).map_err(|_| format!("failed to resolve listen host: {host}"))?;
+    let listen_addresses =
+        resolve(listen).map_err(|_| format!("failed to resolve listen host: {host}"))?;
     if endpoints.is_empty() {
         return Err("no endpoints found".to_owned());
     }
@@ -120,7 +118,10 @@ fn validate_addresses(listen: &str, endpoints: &[String]) -> Result<(), String> 
         let host = endpoint.rsplit_once(':').map_or("", |(host, _)| host);
         let found =
             resolve(endpoint).map_err(|_| format!("failed to resolve endpoint host: {host}"))?;
-        if let Some(address) = found.iter().find(|address| own.contains(address)) {
+        if let Some(address) = found
+            .iter()
+            .find(|address| listen_addresses.contains(address))
+        {
             return Err(format!(
                 "SRV or endpoint ({endpoint}->{address}) should not resolve to the gateway listen addr ({listen})"
             ));
@@ -135,8 +136,9 @@ fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 
 async fn serve(listen: &str, pool: Arc<BackendPool>) -> io::Result<()> {
     let listener = listener::bind(listen)?;
-    // Each client needs a second descriptor for its member connection. Running out of descriptors
-    // would deactivate every endpoint.
+    // Halve the limit, because each client also needs a file descriptor for the connection to a
+    // member. Running out of descriptors would make those connections fail, which would mark every
+    // endpoint inactive.
     let limit = ConnectionLimit::new("client", listener::client_descriptors() / 2);
     let endpoints: Vec<_> = pool.all.iter().map(|backend| &backend.address).collect();
     info!(endpoints = ?endpoints, "ready to proxy client requests");
@@ -160,7 +162,7 @@ async fn forward(mut client: Stream, pool: Arc<BackendPool>) {
     };
     let _ = client.set_nodelay(true);
     let _ = member.set_nodelay(true);
-    // An error on either connection closes both.
+    // Ignore the result. After an error on either connection, returning closes both connections.
     let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
 }
 
@@ -184,8 +186,8 @@ impl BackendPool {
         while let Some(backend) = self.pick() {
             match TcpStream::connect(&backend.address).await {
                 Ok(stream) => {
-                    let probed = enable_tcp_keepalive(&(&stream).into());
-                    return probed.is_ok().then_some(stream);
+                    let keepalive = enable_tcp_keepalive(&(&stream).into());
+                    return keepalive.is_ok().then_some(stream);
                 }
                 Err(error) => {
                     backend.is_inactive.store(true, Ordering::Relaxed);

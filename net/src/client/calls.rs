@@ -122,9 +122,10 @@ impl Client {
     }
 }
 
-/// Defines one method for each row `Policy name(Request) -> Response;`, which calls the stub's
-/// method of the same name. If the row lists the request's fields, the method takes them as its
-/// parameters. Otherwise it takes the whole request.
+/// Defines a `Client` method for each row of the form `RetryPolicy name(Request) -> Response;`. The
+/// method calls the gRPC stub's method of the same name. If the row lists fields, as in
+/// `Request { id: u64 }`, they become the method's parameters. Otherwise the method takes the whole
+/// request.
 macro_rules! calls {
     ($stub:ident: $($(#[$doc:meta])* $policy:ident $name:ident $request:tt -> $response:ty;)*) => {
         impl Client {
@@ -193,8 +194,9 @@ calls! { MaintenanceClient:
     AtMostOnce move_leader(MoveLeaderRequest { target_id: u64 }) -> MoveLeaderResponse;
 }
 
-// A waiter's position in a lock or election queue is tied to its lease, so a retry with the same
-// lease keeps the position. These calls can therefore safely fail over to another member.
+// The lock and election calls below are `Idempotent`, so they can fail over to another member. A
+// waiter's position in a lock or election queue is tied to its lease, so a retry with the same
+// lease keeps the position.
 calls! { LockClient:
     /// Waits until `lease` holds the lock `name`. The response contains the key that owns the lock.
     Idempotent lock(LockRequest { name: Bytes, lease: i64 }) -> LockResponse;

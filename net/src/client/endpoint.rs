@@ -103,8 +103,9 @@ impl Endpoint {
     ) -> Result<Connection, EndpointError> {
         let authority = self.target.authority();
         let unreachable = |reason| self.unreachable(reason);
-        // The channel URI always uses `http`, because `https` would select tonic's own TLS. The
-        // origin sets the scheme that requests carry.
+        // `scheme` is only the `:scheme` header of requests, which `origin` sets below. The
+        // channel's own URI always uses `http`, because `https` would make tonic perform its own
+        // TLS handshake.
         let scheme = if security.is_tls(self.tls_policy) {
             "https"
         } else {
@@ -126,19 +127,21 @@ impl Endpoint {
                 }),
             _ => endpoint,
         };
-        // Use a custom connector and timeout, because tonic's do not work under madsim.
+        // Use a custom connector and timeout, because tonic's do not work in the madsim simulator.
         let (target, tls_policy, security) =
             (self.target.clone(), self.tls_policy, security.clone());
         let rejection = TlsRejection::default();
-        // Record a TLS rejection only for the first connection. Once tonic has reconnected, a
-        // failed call may have reached the server over an earlier connection.
+        // Only the first connection gets the shared `rejection`, which tells the caller that a
+        // failed call was not executed. Once tonic has reconnected, that is no longer certain: the
+        // call may have reached the server over an earlier connection.
         let mut first = Some(rejection.clone());
         let connector = tower::service_fn(move |_| {
             let (target, security) = (target.clone(), security.clone());
-            let slot = first.take().unwrap_or_default();
+            let rejection_slot = first.take().unwrap_or_default();
             async move {
                 let opened = async {
-                    let secure = |stream| security.secure(tls_policy, target.host(), stream, slot);
+                    let secure =
+                        |stream| security.secure(tls_policy, target.host(), stream, rejection_slot);
                     let stream = target.open_secured(tls_policy, secure).await?;
                     io::Result::Ok(TokioIo::new(stream))
                 };
@@ -185,7 +188,9 @@ impl Endpoint {
 }
 
 impl Target {
-    /// Opens a connection and passes it to `secure`, which performs the TLS handshake if any.
+    /// Opens a connection and passes it to `secure`, which performs the TLS handshake if one is
+    /// needed. With `TlsPolicy::IfSupported`, reconnects in plaintext if the server does not
+    /// support TLS.
     async fn open_secured<F: Future<Output = io::Result<BoxedStream>>>(
         &self,
         tls_policy: TlsPolicy,

@@ -77,7 +77,8 @@ mod tests {
 
     #[tokio::test]
     async fn broken_connection_maps_to_unavailable() {
-        // Writes fail because the other end is gone, and reads never complete.
+        // Simulate a broken connection. Writes fail because the other end of `writer` is dropped,
+        // and reads never complete because the other end of `reader` stays open and idle.
         let (reader, _open) = tokio::io::duplex(1);
         let (writer, _) = tokio::io::duplex(1);
         let mut stream = Some(TokioIo::new(tokio::io::join(reader, writer)));

@@ -178,8 +178,8 @@ impl Client {
         }
     }
 
-    /// Makes a call on the current endpoint, and fails over to the others as far as `policy`
-    /// allows.
+    /// Makes a call on the current endpoint. After an error that `policy` allows retrying, tries
+    /// the other endpoints in turn until the deadline.
     async fn call_with_failover<T, F>(
         &self,
         deadline: Option<Instant>,
@@ -195,8 +195,9 @@ impl Client {
                 let index = self.current.load(Ordering::Relaxed) % self.config.endpoints.len();
                 let sent = AtomicBool::new(false);
                 match with_deadline(deadline, self.attempt(index, &sent, call)).await {
-                    // The request was sent, so an earlier attempt's error must not be returned: it
-                    // could imply that the call was not executed.
+                    // The deadline passed after the request was sent, so the server may have
+                    // executed it. Do not return an earlier attempt's error, which could imply that
+                    // the call was not executed.
                     None if sent.into_inner() => return Err(ClientError::Deadline),
                     None => return Err(last_error.unwrap_or(ClientError::Deadline)),
                     Some(Ok(response)) => return Ok(response.into_inner()),
@@ -248,8 +249,8 @@ impl Client {
         request
     }
 
-    /// Builds a request with etcd's `hasleader` metadata, which makes a member without a leader
-    /// reject it.
+    /// Builds a request with etcd's `hasleader` metadata. A member rejects such a request while it
+    /// has no leader.
     fn request_with_leader<T>(&self, message: T) -> Request<T> {
         let mut request = self.request(message);
         request
@@ -311,9 +312,9 @@ impl Client {
     /// to the next one.
     pub async fn discard_connection(&self, index: usize) {
         *self.connections[index].lock().await = None;
-        let (count, order) = (self.config.endpoints.len(), Ordering::Relaxed);
+        let (count, ordering) = (self.config.endpoints.len(), Ordering::Relaxed);
         // A concurrent call may already have switched endpoints.
-        let _ = self.current.fetch_update(order, order, |current| {
+        let _ = self.current.fetch_update(ordering, ordering, |current| {
             (current % count == index).then_some((index + 1) % count)
         });
     }

@@ -33,7 +33,9 @@ pub(super) enum TlsPolicy {
     IfSupported,
 }
 
-/// Shared slot for the reason why a server rejected this client with a TLS alert. See `alert.rs`.
+/// Holds the reason if the server rejected this client with a TLS alert. The connection's reader
+/// records it (see `alert.rs`), and the client looks it up after a failed call. Clones share the
+/// value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TlsRejection(Arc<OnceLock<String>>);
 
@@ -139,8 +141,8 @@ mod real {
         }
     }
 
-    /// Converts a handshake error to Go's message. The kind is `Unsupported` if the server does not
-    /// support TLS.
+    /// Converts a handshake error to an error with the message that etcd's Go client would report.
+    /// Its kind is `Unsupported` if the server does not support TLS.
     fn handshake_error(error: &io::Error) -> io::Error {
         let kind = match tls::is_not_tls(error) {
             true => io::ErrorKind::Unsupported,

@@ -1,8 +1,8 @@
 //! Parses an endpoint into the address to dial.
 //!
-//! etcd's client passes endpoints through Go's `url.Parse` and `net.Dial`, so it accepts their
-//! spellings: any case in the scheme, a path or user in a URL, an empty host, a service name as
-//! the port, and `@` for an abstract Unix socket.
+//! etcd's client passes endpoints through Go's `url.Parse` and `net.Dial`. This module accepts the
+//! same forms: a scheme in upper or lower case, a URL with a path or a user, an empty host, a
+//! service name as the port, and `@` for an abstract Unix socket.
 
 use super::security::TlsPolicy;
 
@@ -17,7 +17,7 @@ pub(super) enum Target {
     Unix(String),
 }
 
-/// Returns the address and whether to use TLS, or what was expected instead.
+/// Parses an endpoint into its address and its TLS policy. The error describes the expected format.
 pub(super) fn parse(text: &str) -> Result<(Target, TlsPolicy), &'static str> {
     let (scheme, rest) = text.split_once(':').unwrap_or_default();
     let after_slashes = rest.strip_prefix("//");
@@ -43,7 +43,7 @@ fn socket(path: &str) -> Target {
     })
 }
 
-/// The `host:port` of a URL whose scheme was removed.
+/// Extracts `host:port` from the part of a URL that follows `scheme://`.
 fn authority(url: &str) -> String {
     let authority = url.split(['/', '?', '#']).next().unwrap_or_default();
     unescape(authority.rsplit('@').next().unwrap_or_default())
@@ -61,10 +61,11 @@ fn address(text: &str) -> Result<Target, &'static str> {
     }))
 }
 
-/// Looks up a name such as `etcd-client` in `/etc/services`.
+/// Returns the port of a service name such as `etcd-client`, from `/etc/services`.
 #[cfg(not(madsim))]
 fn service_port(name: &str) -> Option<u16> {
-    // The C library would also parse numbers, and wrap those that are too large.
+    // Accept only names. `getaddrinfo` would also parse a number, and would wrap one above 65535
+    // instead of rejecting it.
     if !name.starts_with(|first: char| first.is_ascii_alphabetic()) {
         return None;
     }

@@ -1,10 +1,8 @@
-//! Resumable watches: after a stream breaks, each watcher resumes from the last revision it
-//! received.
+//! Watches that resume after a broken connection without missing events.
 //!
-//! ```text
-//!   add ─► Watcher 0, 1, ... ─► one stream ─► responses, each with the indexes of its watchers
-//!                                  │ breaks: reconnect, resume each watcher at its next revision
-//! ```
+//! [`Watches`] multiplexes any number of watchers over one gRPC stream. If the stream breaks, it
+//! opens a new one and re-creates each watcher at the first revision that the watcher has not fully
+//! received.
 //!
 //! Only lost connections and rejected auth tokens are recovered from automatically. All other
 //! errors, including "no leader", and canceled watches are returned to the caller.
@@ -21,7 +19,8 @@ use super::{Client, ClientError};
 
 /// Delay between attempts to open a watch stream.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// Capacity of the request queue, in addition to one create request per watcher.
+/// Capacity of a watch stream's queue of outgoing requests, on top of the space for one create
+/// request per watcher.
 const QUEUED_REQUESTS_MAX: usize = 16;
 /// The watch ID of a progress response, which applies to all watchers.
 const BROADCAST_WATCH_ID: i64 = -1;
@@ -53,8 +52,8 @@ struct Watcher {
 struct Stream {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
-    /// Indexes of the watchers that await a `created` response. The server sends these in request
-    /// order.
+    /// Indexes of the watchers that await a `created` response, oldest first. The server confirms
+    /// watchers in the order of their create requests.
     creating: VecDeque<usize>,
 }
 
@@ -194,8 +193,8 @@ impl Watches<'_> {
             if watcher.request.start_revision == 0
                 && let Some(header) = response.header
             {
-                // Pin the start revision, so that no event is missed if the stream breaks before
-                // the first one.
+                // A start revision of 0 means "from now on". Replace it with the actual revision,
+                // so that no event is missed if the stream breaks before the first event arrives.
                 watcher.request.start_revision = header.revision + 1;
             }
             return None;
@@ -235,8 +234,8 @@ fn resume_revision(response: &pb::WatchResponse) -> i64 {
     match last {
         // The next fragment may hold more events of the same revision.
         Some(kv) if response.fragment => kv.mod_revision,
-        // Do not use the header's revision: while a watch catches up, etcd reports one that is
-        // ahead of the events.
+        // Resume after the last event, not after the header's revision. While a watch catches up,
+        // etcd's header reports a revision that is ahead of the delivered events.
         Some(kv) => kv.mod_revision + 1,
         None => response.header.map_or(0, |header| header.revision) + 1,
     }

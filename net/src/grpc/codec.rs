@@ -1,4 +1,5 @@
-//! gRPC protobuf codec that encodes with prost, decodes as leniently as Go, and uses small buffers.
+//! gRPC protobuf codec with small buffers. It encodes with prost, and decodes as leniently as
+//! etcd's Go protobuf code.
 //!
 //! tonic's default codec preallocates 8 KiB per call in each direction, which wastes server memory
 //! when a client has thousands of open calls or watches.
@@ -16,7 +17,8 @@ use tonic_prost::ProstEncoder;
 /// Initial buffer size. Most messages fit, and the buffer grows for larger ones.
 const INITIAL_BUFFER_BYTES: usize = 1024;
 
-/// Ready messages of a stream are batched until they reach this size. Same as tonic's default.
+/// The encoder batches a stream's pending messages into one write until they reach this size. Same
+/// as tonic's default.
 const YIELD_THRESHOLD_BYTES: usize = 32 * 1024;
 
 /// The protobuf codec that all generated stubs use.
@@ -59,8 +61,8 @@ impl<U: Fields> Decoder for MessageDecoder<U> {
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         let bytes = buffer.copy_to_bytes(buffer.remaining());
         decode(bytes).map(Some).map_err(|error| match error {
-            // Transactions are the only recursive messages, so report etcd's error for oversized
-            // transactions.
+            // Only transactions can be nested, so a message that is nested too deeply gets etcd's
+            // error for a transaction with too many operations.
             ReadError::TooDeep => Status::invalid_argument(RequestError::TooManyOps.message()),
             ReadError::Malformed(error) => Status::internal(error.to_string()),
         })

@@ -8,8 +8,9 @@ use super::metadata::find;
 pub use crate::compat::grpc_compression::*;
 
 const ENCODING: &str = "grpc-encoding";
-/// Header that holds the response encoding after [`negotiate`]. It is absent if the response is to
-/// be uncompressed.
+/// Name of the request header that lists the encodings that the client accepts. [`negotiate`] sets
+/// it to the encoding that the response must use, or removes it if the response must be
+/// uncompressed.
 pub const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 
 /// Validates the request's encoding, and rewrites the headers so that the response uses the same
@@ -19,8 +20,8 @@ pub const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 /// If the request is compressed with anything other than gzip.
 pub fn negotiate(headers: &mut HeaderMap) -> Result<(), Status> {
     match find(headers, ENCODING).map(HeaderValue::as_bytes) {
-        // Clients advertise their supported encodings on every call. Compression costs CPU time, so
-        // ignore that list unless the request itself is compressed.
+        // The request is uncompressed, so leave the response uncompressed too, which saves CPU
+        // time. Remove the list of accepted encodings, which clients send on every call.
         None | Some(b"" | b"identity") => {
             for name in [ENCODING, ACCEPT_ENCODING] {
                 if find(headers, name).is_some() {

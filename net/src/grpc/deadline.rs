@@ -17,13 +17,14 @@ use tonic::body::Body;
 
 use super::metadata;
 
-/// The name of the header.
+/// Name of the request header that carries a call's timeout.
 pub const HEADER: &str = "grpc-timeout";
 
-/// The gRPC protocol allows this many digits before the unit.
+/// Maximum number of digits in a `grpc-timeout` value, according to the gRPC protocol.
 const DIGITS_MAX: usize = 8;
 
-/// Longer timeouts count as none, which keeps time arithmetic from overflowing.
+/// A timeout longer than this is treated as no timeout, so that computing the deadline cannot
+/// overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The time at which a call is abandoned. The default is never.
@@ -66,7 +67,7 @@ impl Deadline {
         }
     }
 
-    /// Whether the deadline has passed. Such a call must not be started.
+    /// Returns whether the deadline has passed, in which case the call must not be started.
     pub fn has_passed(&self) -> bool {
         self.at.is_some_and(|at| at <= Instant::now())
     }
@@ -80,7 +81,8 @@ impl Deadline {
         timer.as_mut().poll(context)
     }
 
-    /// Runs a call. At the deadline, drops it or its response stream, and reports [`exceeded`].
+    /// Runs `call` under this deadline. If the deadline passes first, drops the call's future or
+    /// ends its response stream, and sends the client the status [`exceeded`].
     pub async fn limit_call<F>(mut self, call: impl FnOnce() -> F) -> Response<Body>
     where
         F: Future<Output = Response<Body>>,
@@ -110,7 +112,7 @@ impl Deadline {
 }
 
 impl MalformedTimeout {
-    /// The response that grpc-go sends.
+    /// Converts this error to the response that grpc-go sends for a malformed timeout.
     pub fn into_response(self) -> Response<Body> {
         let mut response = Status::internal(self.to_string()).into_http();
         *response.status_mut() = StatusCode::BAD_REQUEST;

@@ -7,8 +7,9 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 /// Size of a gRPC frame header: a compression flag and a 4-byte message length.
 pub const FRAME_HEADER_BYTES: usize = 5;
 
-/// Fields that etcd sets only from version 3.8. gRPC clients skip unknown fields, but JSON clients
-/// may reject them.
+/// Message and field names of the fields that etcd sets only from version 3.8 on. They are left out
+/// of JSON responses, because JSON clients may reject unknown fields, whereas gRPC clients skip
+/// them.
 const NEWER_FIELDS: [(&str, &str); 4] = [
     ("ResponseHeader", "leader_id"),
     ("DefragmentResponse", "header"),

@@ -1,7 +1,7 @@
 //! HTTP client for one-off requests to another member's peer port.
 //!
-//! These requests need neither a link nor a member ID, so a joining member can make them before it
-//! has either.
+//! These requests need only a peer URL. A joining member can therefore make them before it knows
+//! its member ID or has opened any Raft stream.
 
 use bytes::{Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap};
@@ -71,8 +71,9 @@ impl CallError {
         Self::Unreachable(text)
     }
 
-    /// Returns whether the peer reports that this member was removed. The status alone is not
-    /// enough: a proxy, or a peer that receives a misaddressed message, can return the same status.
+    /// Returns whether the peer reports that this member was removed from the cluster. The response
+    /// text is checked too, because a proxy, or a peer that receives a misaddressed message, can
+    /// return the same HTTP status.
     pub(crate) fn is_removal(&self) -> bool {
         matches!(
             self,
@@ -284,8 +285,9 @@ pub(crate) async fn call(
     request: Request<Full<Bytes>>,
     response_bytes_max: usize,
 ) -> Result<BufferedResponse, CallError> {
-    // This timeout includes dialing. The separate dial timeout is shorter, except in clusters
-    // configured for very high latency.
+    // This timeout covers both dialing and waiting for the response headers. The connector also has
+    // its own dial timeout, which is shorter unless the cluster is configured for very high
+    // latency.
     let response = timeout(2 * IO_TIMEOUT, http.request(request))
         .await
         .map_err(|_| CallError::timed_out())?;

@@ -1,10 +1,11 @@
 //! Detects two processes that use the same member ID, which happens when a data directory is
-//! copied.
+//! copied. This breaks Raft's safety, because neither process knows what the other has voted for or
+//! acknowledged.
 //!
-//! Each process picks a random ID at startup and sends it to its peers. After a restart, the old ID
-//! never appears again, so an old ID that reappears means that two processes are running. This
-//! breaks Raft's safety, because neither process knows what the other has voted for or
-//! acknowledged. The detector only reports the conflict; it does not choose a process.
+//! Each process picks a random process ID (not its OS PID) at startup and sends it to its peers.
+//! After a restart, the old process ID never appears again, so one that reappears means that two
+//! processes are running. The detector only reports the conflict; it does not reject either
+//! process.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,7 +18,7 @@ const HISTORY_MAX: usize = 8;
 /// Minimum time between reports, because duplicate processes reconnect continuously.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Tracks the process IDs that have connected as one member.
+/// Tracks the random process IDs of the processes that have connected with one member ID.
 #[derive(Debug, Default)]
 pub(super) struct DuplicateDetector {
     current: Option<String>,
@@ -27,16 +28,17 @@ pub(super) struct DuplicateDetector {
 }
 
 impl DuplicateDetector {
-    /// Records that `process` connected as this member. Returns whether to report a duplicate: the
-    /// process has reappeared after another one replaced it, and no report was made recently.
-    pub(super) fn observe(&mut self, process: &str, now: Instant) -> bool {
-        if self.current.as_deref() == Some(process) {
+    /// Records that the process `process_id` connected as the tracked member. Returns `true` if a
+    /// duplicate should be reported, which is when this process has reappeared after another
+    /// process replaced it, and no report was made recently.
+    pub(super) fn observe(&mut self, process_id: &str, now: Instant) -> bool {
+        if self.current.as_deref() == Some(process_id) {
             return false;
         }
-        let has_reappeared = self.history.iter().any(|past| past == process);
-        self.history.retain(|past| past != process);
+        let has_reappeared = self.history.iter().any(|past| past == process_id);
+        self.history.retain(|past| past != process_id);
         self.history
-            .extend(self.current.replace(process.to_owned()));
+            .extend(self.current.replace(process_id.to_owned()));
         if self.history.len() > HISTORY_MAX {
             self.history.pop_front();
         }
@@ -58,10 +60,10 @@ mod tests {
     fn duplicate_processes_are_distinguished_from_restarts() {
         let mut detector = DuplicateDetector::default();
         let now = Instant::now();
-        for process in ["a", "a", "b", "b", "c"] {
+        for process_id in ["a", "a", "b", "b", "c"] {
             assert!(
-                !detector.observe(process, now),
-                "{process} is not a duplicate"
+                !detector.observe(process_id, now),
+                "{process_id} is not a duplicate"
             );
         }
         assert!(detector.observe("b", now), "b reappeared after c");

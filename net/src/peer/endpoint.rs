@@ -78,7 +78,8 @@ impl Endpoint {
             reason,
         };
         if let Some(scheme) = url.split(':').next().filter(|it| UNIX_SCHEMES.contains(it)) {
-            // For dialing, accept any socket name, even if it is not valid URL syntax.
+            // If the URL does not parse, take everything after `://` as the socket path, because a
+            // socket name need not be valid URL syntax.
             let bare = || {
                 url.split_once("://")
                     .map_or("", |(_, path)| path)
@@ -88,7 +89,7 @@ impl Endpoint {
             let endpoint = Self::unix(scheme, &path);
             return endpoint.ok_or_else(|| malformed("missing socket path".to_owned()));
         }
-        // Member lists written by older versions may contain URLs with a trailing slash.
+        // Ignore one trailing slash, which member lists written by older versions may contain.
         let bare = url.strip_suffix('/');
         let bare = bare.filter(|bare| bare.starts_with("http") && !bare.ends_with('/'));
         let parsed =
@@ -104,7 +105,7 @@ impl Endpoint {
             return Err(malformed("missing host".to_owned()));
         }
         let port = match parsed.port {
-            // Use the scheme's default port.
+            // The URL's port is empty or 0, so use the scheme's default port.
             0 if parsed.scheme.is_tls() => 443,
             0 => 80,
             port => port,
@@ -152,8 +153,8 @@ impl fmt::Debug for Endpoint {
     }
 }
 
-/// Pooled HTTP client for requests to peers. Its idle timeout is shorter than the peer's, so the
-/// client closes idle connections first.
+/// Pooled HTTP client for requests to peers. Its idle timeout is shorter than that of the peer's
+/// server, so this side closes idle connections first.
 pub(crate) type HttpClient = Client<Connector, Full<Bytes>>;
 
 /// Builds a pooled HTTP/1.1 client with the given connection settings.

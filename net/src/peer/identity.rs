@@ -27,7 +27,8 @@ pub(crate) static X_MIN_CLUSTER_VERSION: HeaderName =
     HeaderName::from_static("x-min-cluster-version");
 pub(crate) static X_CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub(crate) static X_PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
-/// Quorate-specific header with the sender's random process ID. etcd ignores it.
+/// Quorate-specific header with a random ID that the sender chooses at startup, to detect two
+/// processes with the same member ID. etcd ignores it.
 pub(crate) static X_PROCESS: HeaderName = HeaderName::from_static("x-quorate-process");
 pub(crate) static X_RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
 

@@ -18,8 +18,8 @@ pub const PIPELINE_MESSAGES_MAX: usize = 64;
 /// Maximum number of concurrent POST requests to one peer.
 pub const PIPELINE_WORKERS: usize = 4;
 
-/// Maximum number of tracked senders that are not known members yet. etcd has no limit, but these
-/// senders are untrusted.
+/// Maximum number of senders outside this member's member list whose URLs are kept so that replies
+/// can reach them. etcd has no limit, but these senders are untrusted.
 pub const REMOTES_MAX: usize = 32;
 
 /// Maximum size of a Raft message on any stream. Same as in etcd.
@@ -48,7 +48,7 @@ pub const LEASE_RESPONSE_BYTES_MAX: usize = 100 << 20;
 /// declares.
 pub const BUFFER_STEP_BYTES: usize = 1 << 20;
 
-/// Number of bytes that a stream encodes into one batch before writing it.
+/// A stream encodes queued messages into one write until the batch reaches this many bytes.
 pub const WRITE_BATCH_BYTES: usize = 256 << 10;
 
 /// Number of bytes that a stream reader buffers before it decodes and delivers the messages.
@@ -69,8 +69,8 @@ pub const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// that start together become ready moments apart.
 pub const FIRST_REDIAL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Interval between health probes of a peer. It is below [`IO_TIMEOUT`], so the probe connection
-/// stays open.
+/// Interval between health probes of a peer. It is below [`IO_TIMEOUT`], so the peer does not close
+/// the probing connection as idle.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Timeout for a TLS handshake, on either side. Same as in Go.
@@ -79,15 +79,15 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent connections to the peer port. A cluster needs about ten per member.
 pub const CONNECTIONS_MAX: usize = 1024;
 
-/// Maximum number of lease renewals in flight to the leader. Each needs its own HTTP/1.1
-/// connection, so renewal throughput is at most this number per round trip.
+/// Maximum number of lease renewals that a follower has in flight to the leader. Each needs its own
+/// HTTP/1.1 connection, so renewal throughput is at most this number per round trip.
 pub const RENEWALS_MAX: usize = 64;
 
-/// Maximum number of other client requests (lease TTL queries, promotions) in flight to the leader.
-/// Each takes a file descriptor on both members, and one client connection can carry thousands of
-/// them.
+/// Maximum number of lease TTL queries and learner promotions that a follower has in flight to the
+/// leader. Each request takes a file descriptor on both members, and a single client connection
+/// could otherwise cause thousands of them.
 pub(crate) const FORWARDED_MAX: usize = 16;
 
-/// Time that the leader may take to apply its committed entries before it serves a forwarded lease
-/// request. Same as in etcd.
+/// Timeout for serving a lease request that a follower has forwarded. The leader spends this time
+/// waiting until it has applied its committed entries. Same as in etcd.
 pub const LEASE_APPLY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,5 +1,5 @@
-//! The link to one peer: its send queues, its POST pipeline, and its stream reader and health probe
-//! tasks.
+//! The link to one peer: a send queue for each stream, the pipeline (a fallback that sends messages
+//! by POST), and the tasks that read the peer's streams and probe its health.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -34,7 +34,8 @@ pub(super) struct Link {
     _tasks: AbortOnDrop,
 }
 
-/// A send-only link to a sender that is not a known member yet. Dropping it aborts its tasks.
+/// A send-only link for replying to a sender that is not in this member's member list yet. Dropping
+/// it aborts its tasks.
 #[derive(Debug)]
 pub(super) struct Remote {
     pub(super) pipeline: Arc<Pipeline>,
@@ -45,7 +46,8 @@ pub(super) struct Remote {
 #[derive(Debug)]
 struct AbortOnDrop(Vec<AbortHandle>);
 
-/// The route on which a message was queued, which determines the task to wake.
+/// Where a message was queued: in a stream's send queue, or in the pipeline, which sends it by
+/// POST. This determines the task to wake.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Route {
     Stream(Stream),
@@ -53,8 +55,8 @@ pub(super) enum Route {
 }
 
 impl Link {
-    /// Creates the link to `member` and spawns its stream readers, pipeline workers and health
-    /// probe.
+    /// Creates the link to `member` and spawns its tasks: the workers that send messages by POST, a
+    /// reader for each stream, and the health probe.
     pub(super) fn start(shared: &Arc<Shared>, member: MemberId, urls: Vec<String>) -> Self {
         info!(peer = %format_args!("{:x}", member.0), ?urls, "added remote peer");
         let picker = Arc::new(EndpointPicker::default());
@@ -86,14 +88,14 @@ impl Link {
         }
     }
 
-    /// Records that `process` opened a stream as `member`, and logs an error if two processes are
-    /// using that member ID.
-    pub(super) fn check_duplicate(&self, member: MemberId, process: &str) {
+    /// Records that the process with the random ID `process_id` opened a stream as `member`, and
+    /// logs an error if two processes are using that member ID.
+    pub(super) fn check_duplicate(&self, member: MemberId, process_id: &str) {
         let mut duplicates = self
             .duplicates
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if duplicates.observe(process, Instant::now()) {
+        if duplicates.observe(process_id, Instant::now()) {
             error!(
                 peer = %format_args!("{:x}", member.0),
                 "two processes are using the same member ID, so a data directory was copied. \
@@ -126,7 +128,7 @@ impl Link {
     }
 
     /// Queues a message on the first available route: the msgapp stream (appends only), the message
-    /// stream, or the POST pipeline. Returns `None` if the message was dropped.
+    /// stream, or the pipeline, which sends it by POST. Returns `None` if the message was dropped.
     pub(super) fn offer(&self, mut message: Message) -> Option<Route> {
         if message.r#type == i32::from(MessageType::MsgSnap) {
             // A snapshot message must travel with its data, through `Transport::send_snapshot`.
@@ -163,7 +165,8 @@ impl Link {
 }
 
 impl Remote {
-    /// Starts a POST pipeline to the comma-separated `urls`. Returns `None` if no URL is valid.
+    /// Starts the workers that send messages by POST to the comma-separated `urls`. Returns `None`
+    /// if no URL is valid.
     pub(super) fn start(shared: &Arc<Shared>, member: MemberId, urls: &str) -> Option<Self> {
         let picker = Arc::new(EndpointPicker::default());
         picker.replace(urls.split(','));

@@ -1,13 +1,17 @@
 //! Peer transport that implements etcd's rafthttp protocol: two long-lived HTTP/1.1 streams per
 //! direction.
 //!
+//! The receiver opens each stream with a `GET` request, and the sender writes Raft messages into
+//! the response body, which never ends. The msgapp stream carries appends, and the message stream
+//! carries everything else. This is how member A receives from member B; the other direction is
+//! symmetric:
+//!
 //! ```text
-//!   member A                                   member B
-//!   Transport ── GET /raft/stream/msgapp/A ──► Service              the receiver dials;
-//!       events ◄══ appends from B ════════════ msgapp send queue    the response is unbounded
-//!   Transport ── GET /raft/stream/message/A ─► Service
-//!       events ◄══ everything else from B ════ message send queue
-//!   (and the same from B to A)
+//!   member A (Transport)                      member B (Service)
+//!        ──── GET /raft/stream/msgapp/A ─────────►
+//!        ◄═══ response body: appends ═════════════
+//!        ──── GET /raft/stream/message/A ────────►
+//!        ◄═══ response body: other messages ══════
 //! ```
 //!
 //! [`Transport`] owns the links to peers and sends messages, [`Service`] serves the peer port, and

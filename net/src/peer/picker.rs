@@ -6,7 +6,7 @@ use tracing::warn;
 
 use super::endpoint::Endpoint;
 
-/// A peer's endpoints, one of which is current.
+/// A peer's endpoints. All connections use the current endpoint until it is marked unreachable.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointPicker {
     state: Mutex<PickerState>,
@@ -51,7 +51,8 @@ impl EndpointPicker {
     }
 
     fn lock(&self) -> MutexGuard<'_, PickerState> {
-        // Poisoning is harmless: both fields are replaced together.
+        // Ignore mutex poisoning: `endpoints` and `current` are replaced together, so they stay
+        // consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

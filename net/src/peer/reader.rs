@@ -65,8 +65,8 @@ impl Reader {
                 }
                 Err(error) => {
                     let reason = error.to_string();
-                    // A peer that is down fails ten dials per second, so log only when the error
-                    // changes.
+                    // While a peer is down, dialing fails ten times per second, so log only when
+                    // the error changes.
                     if reason != last_error {
                         self.log_dial_error(&error);
                         last_error.clone_from(&reason);
@@ -184,15 +184,16 @@ impl Reader {
     }
 
     fn deliver(&self, messages: Vec<Message>) {
-        let own = messages
+        let accepted = messages
             .into_iter()
             .filter(|message| self.shared.is_recipient(message));
         self.shared.deliver(
-            own.map(|message| PeerEvent::Received {
-                from: MemberId(message.from),
-                message,
-            })
-            .collect(),
+            accepted
+                .map(|message| PeerEvent::Received {
+                    from: MemberId(message.from),
+                    message,
+                })
+                .collect(),
         );
     }
 }

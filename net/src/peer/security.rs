@@ -1,7 +1,7 @@
 //! TLS for inbound and outbound peer connections.
 //!
-//! As in etcd, a member uses the same settings as a server and as a client: the CAs and the allowed
-//! names apply in both directions.
+//! As in etcd, a member uses the same settings as a TLS server and as a TLS client: the trusted CAs
+//! and the allowlists of certificate names apply in both directions.
 
 use std::io;
 
@@ -31,7 +31,8 @@ mod real {
         /// `None` if no certificate is configured. The member can then dial over TLS, but not
         /// listen.
         server: Option<ServerTls>,
-        /// Built lazily, because loading the system's CAs is slow.
+        /// Configuration for outbound connections. Built lazily, because loading the system's CAs
+        /// is slow.
         client: Arc<OnceLock<ClientTls>>,
     }
 

@@ -1,10 +1,9 @@
 //! Bounded send queue for one stream to one peer, and the HTTP response body that drains it.
 //!
-//! ```text
-//! send() ──> SendQueue ──poll_frame──> one buffer of many frames ──> hyper ──> one write
-//!                 │ full: dropped; the caller reports the peer unreachable
-//!                 └ no stream attached: returned; the caller tries the next route
-//! ```
+//! When the peer opens a stream, its response body attaches to the queue. The body encodes the
+//! queued messages in batches, so that many messages share one write. If the queue is full, a new
+//! message is dropped and the caller reports the peer unreachable. If no stream is attached, the
+//! message is returned, and the caller tries the other stream or a POST request.
 //!
 //! Only the most recently attached stream drains a queue; an older stream ends at its next poll.
 //! When a stream breaks, its unsent messages are discarded and the loss is reported once. Raft
@@ -30,7 +29,8 @@ use super::limits::{
 };
 use super::status::Status;
 
-/// A bounded queue of messages that one attached stream drains.
+/// A bounded queue of Raft messages for one peer. The stream that the peer opened most recently
+/// attaches to the queue and drains it.
 #[derive(Debug)]
 pub(crate) struct SendQueue {
     stream: Stream,
@@ -43,11 +43,12 @@ struct State {
     queue: VecDeque<Queued>,
     /// Total encoded size of the queued messages.
     bytes: usize,
-    /// ID of the attachment that may drain the queue, or 0 if no stream is attached.
+    /// ID of the stream that may drain the queue, or 0 if no stream is attached. Each call of
+    /// `attach` assigns a new ID.
     attached: u64,
-    /// The most recently assigned attachment ID.
+    /// The ID that `attach` assigned most recently.
     last_attachment: u64,
-    /// Waker of the attached response body.
+    /// Waker of the task that writes the attached stream.
     waker: Option<Waker>,
 }
 
@@ -67,7 +68,8 @@ pub(crate) enum OfferResult {
     Queued,
     /// The queue is full, and the message was dropped.
     Full,
-    /// No stream is attached. The message is returned so that the caller can try another route.
+    /// The peer has not opened this stream. The message is returned so that the caller can send it
+    /// another way.
     Detached(Message),
 }
 
@@ -120,8 +122,8 @@ impl SendQueue {
         self.wake();
     }
 
-    /// Attaches a new stream and returns its response body. Messages that the previous stream had
-    /// not sent are discarded.
+    /// Makes a newly opened stream the one that drains this queue, and returns its HTTP response
+    /// body. Messages that the previous stream had not sent are discarded.
     pub(crate) fn attach(self: &Arc<Self>, status: Arc<Status>, on_lost: OnLost) -> SendQueueBody {
         let attachment = {
             let mut state = self.lock();
@@ -170,8 +172,9 @@ pub struct SendQueueBody {
 }
 
 impl SendQueueBody {
-    /// Moves the queued messages into `pending` if it is empty, and registers the waker. Returns
-    /// `false` if the queue was closed or another stream has attached.
+    /// If `pending` is empty, moves the queued messages into it. Also registers the task's waker.
+    /// Returns `false` if this stream must end, because the queue was closed or a newer stream has
+    /// replaced this one.
     fn refill(&mut self, cx: &Context<'_>) -> bool {
         let mut state = self.send_queue.lock();
         if state.attached != self.attachment {

@@ -36,12 +36,13 @@ pub struct PeerStatus {
     pub member: MemberId,
     /// The time at which the link became active, or `None` if it is inactive.
     pub active_since: Option<Instant>,
-    /// Whether the peer has opened the msgapp stream and the message stream, in that order. These
-    /// streams carry messages to the peer.
+    /// Whether the peer has opened each of the streams that carry messages to it:
+    /// `[msgapp, message]`.
     pub streams: [bool; 2],
     /// Round-trip time of the last successful probe.
     pub round_trip: Option<Duration>,
-    /// Number of successful probes. A change means that `round_trip` holds a new sample.
+    /// Number of successful health probes. When this number changes, `round_trip` holds a new
+    /// sample.
     pub probes: u64,
     /// Whether the last probe succeeded.
     pub healthy: bool,
@@ -83,7 +84,8 @@ impl Status {
         }
     }
 
-    /// Marks the link inactive after a failure. `source` names the stream or route that failed.
+    /// Marks the link inactive after a failure. `source` names what failed: a stream, a POST of a
+    /// message (`pipeline`) or a snapshot transfer.
     pub(crate) fn deactivate(&self, source: &str, reason: &str) {
         let peer = format_args!("{:x}", self.member.0);
         let error = format_args!("{source}: {reason}");

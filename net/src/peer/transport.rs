@@ -1,13 +1,9 @@
 //! Best-effort delivery of Raft messages, over one link per peer.
 //!
-//! ```text
-//!                    ┌ msgapp send queue  ──┐ drained by the streams that the peer opened
-//! send() ── link ────┼ message send queue ──┘ (see `service`)
-//!                    └ pipeline: POST /raft, while no stream is open
-//!
-//! events ◄── two readers per peer: the streams that this member opened
-//!        ◄── POST /raft from the peer (see `service`)
-//! ```
+//! An outgoing message waits in a send queue, which is drained by a stream that the peer has opened
+//! (see `service`). While the peer has no stream open, each message is sent in its own `POST /raft`
+//! request. Incoming messages arrive the same two ways, on the streams that this member has opened
+//! or by POST, and are reported as [`PeerEvent`]s.
 //!
 //! An undeliverable message is dropped and the peer is reported unreachable, so that Raft
 //! retransmits. Messages stay in order within one stream, but not across streams.
@@ -76,7 +72,8 @@ pub struct Transport {
     snapshots: SnapshotClient,
     /// Permits that limit concurrent lease renewals forwarded to the leader.
     renewals: Semaphore,
-    /// Permits for other requests to the leader, which must not delay renewals.
+    /// Permits that limit the other requests forwarded to the leader: lease TTL queries and learner
+    /// promotions. They have their own limit so that they cannot delay lease renewals.
     forwarded: Semaphore,
 }
 
@@ -94,7 +91,8 @@ pub(crate) struct Shared {
 #[derive(Debug, Default)]
 struct Peers {
     members: BTreeMap<MemberId, Link>,
-    /// Senders that are not known members yet. Replies to them are sent only by POST.
+    /// Links to senders that are not in this member's member list yet. Replies to them are sent
+    /// only by POST.
     remotes: BTreeMap<MemberId, Remote>,
 }
 
@@ -144,8 +142,9 @@ impl Transport {
         &self.shared.client
     }
 
-    /// Sets the list of peers. Links to remaining peers are kept. A removed peer's link closes
-    /// after a grace period, so that it can still receive queued messages and learn of its removal.
+    /// Replaces the list of peers. Links to peers that are still listed stay open. The link to a
+    /// removed peer closes after a grace period, so that the peer can still receive queued messages
+    /// and learn of its removal.
     pub fn update_peers(&self, wanted: Vec<Peer>) {
         let mut peers = self.lock();
         let is_wanted = |member: &MemberId| wanted.iter().any(|peer| peer.member == *member);
@@ -177,8 +176,9 @@ impl Transport {
         }
     }
 
-    /// Queues messages without blocking, and wakes each affected route once. If a queue is full or
-    /// a peer is unreachable, the message is dropped and [`PeerEvent::Unreachable`] is reported.
+    /// Queues messages without blocking, and then wakes the task of each affected queue once. If a
+    /// queue is full or a peer is unreachable, the message is dropped and
+    /// [`PeerEvent::Unreachable`] is reported.
     pub fn send(&self, messages: Vec<(MemberId, Message)>) {
         let mut to_wake: Vec<(MemberId, Route)> = Vec::new();
         let mut dropped: Vec<MemberId> = Vec::new();
@@ -325,8 +325,9 @@ impl Transport {
         .await
     }
 
-    /// Acquires a permit to forward a request to the leader. Times out, so that requests queued for
-    /// an unresponsive leader can be retried at its successor.
+    /// Acquires one of the permits that limit concurrent requests forwarded to the leader. The wait
+    /// times out, so that requests queued for an unresponsive leader can be retried at the next
+    /// leader.
     async fn forwarding_permit(&self) -> Result<SemaphorePermit<'_>, CallError> {
         let permit = tokio::time::timeout(IO_TIMEOUT, self.forwarded.acquire()).await;
         Ok(permit
@@ -370,8 +371,9 @@ impl Transport {
         self.lock().members.contains_key(&member)
     }
 
-    /// Attaches a stream that `from` has opened to its send queue, and returns the response body.
-    /// Returns `None` if `from` is not a known member.
+    /// Connects a stream that the peer `from` has opened to the send queue for that peer, and
+    /// returns the HTTP response body that drains the queue. Returns `None` if `from` is not a
+    /// known member.
     pub(crate) fn attach(&self, from: MemberId, stream: Stream) -> Option<SendQueueBody> {
         let peers = self.lock();
         let link = peers.members.get(&from)?;
@@ -384,11 +386,11 @@ impl Transport {
         )
     }
 
-    /// Records the process that opened a stream as `from`, to detect two processes with the same
-    /// member ID.
-    pub(crate) fn check_duplicate(&self, from: MemberId, process: &str) {
+    /// Records the random ID of the process that opened a stream as member `from`, to detect two
+    /// processes with the same member ID.
+    pub(crate) fn check_duplicate(&self, from: MemberId, process_id: &str) {
         if let Some(link) = self.lock().members.get(&from) {
-            link.check_duplicate(from, process);
+            link.check_duplicate(from, process_id);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Bounds the connections that listeners accept, so that they cannot use up file descriptors.
 //!
-//! A permit is taken before `accept`. Excess connections wait in the kernel's backlog, where they
-//! cost no descriptor.
+//! A listener acquires a semaphore permit before it calls `accept`. Excess connections therefore
+//! wait in the kernel's backlog, where they cost no file descriptor.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,10 +12,11 @@ use tracing::warn;
 
 use super::{Listener, Remote, Stream};
 
-/// Backoff after a failed `accept`. The connection stays in the backlog, so retrying would spin.
+/// Backoff after a failed `accept`. The connection stays in the backlog, so retrying immediately
+/// would spin.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Minimum time between two warnings of one limit.
+/// Minimum time between two warnings logged by the same [`ConnectionLimit`].
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A limit on open connections. Clones share it.
@@ -34,8 +35,9 @@ pub struct ConnectionPermit {
 }
 
 impl ConnectionLimit {
-    /// Creates a limit. `kind` names the listeners in log lines. Each listener holds one permit
-    /// while it waits, so `connections_max` must be at least the number of listeners.
+    /// Creates a limit. `kind` names the connections in log lines, such as "peer". A listener that
+    /// is waiting for a connection already counts as one, so `connections_max` must be at least the
+    /// number of listeners.
     pub fn new(kind: &'static str, connections_max: usize) -> Self {
         let connections_max = connections_max.clamp(1, Semaphore::MAX_PERMITS);
         Self {

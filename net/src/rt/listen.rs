@@ -113,7 +113,8 @@ mod tests {
         }
     }
 
-    /// The address that gets bound on a host where binding IPv6 fails with `error`.
+    /// Returns the address that is bound for `address` on a simulated host where every IPv6 bind
+    /// fails with `error`, or `None` if listening fails.
     fn bound_if_ipv6_fails(address: &str, error: io::ErrorKind) -> Option<String> {
         let bind = |address: SocketAddr| match address {
             SocketAddr::V4(_) => Ok(address.to_string()),

@@ -1,12 +1,11 @@
-//! Async runtime abstraction over tokio and madsim, its deterministic simulator.
+//! Async runtime abstraction over tokio and madsim, a deterministic simulator with tokio's API.
 //!
-//! ```text
-//!   normal build     tokio and hyper-util's adapters, re-exported under the names below
-//!   --cfg madsim     `tokio` is madsim-tokio, and `simulated` adds the features that it lacks
-//! ```
+//! A normal build re-exports the types of tokio and hyper-util, and contains no madsim code. With
+//! `--cfg madsim`, the `tokio` crate is replaced by madsim-tokio, and the `simulated` module adds
+//! the features that madsim-tokio lacks.
 //!
 //! Code that needs sockets, task sets or a hyper timer imports them from here, so that the same
-//! source works in both builds. A normal build contains no madsim code.
+//! source works in both builds.
 
 mod connection_limit;
 #[cfg(not(madsim))]

@@ -55,7 +55,8 @@ pub enum Detached {
     Unix(std::os::unix::net::UnixStream),
 }
 
-/// A connection that is moving between threads. Under madsim, it needs no deregistration.
+/// A connection that is moving between threads. In the madsim simulator, a stream is not tied to a
+/// runtime, so this is just [`Stream`].
 #[cfg(madsim)]
 pub type Detached = Stream;
 
@@ -69,7 +70,8 @@ pub enum Bound {
     Unix(std::os::unix::net::UnixListener, SocketFile),
 }
 
-/// A bound listening socket. Under madsim, it needs no registration with a runtime.
+/// A bound listening socket. In the madsim simulator, a listener is not tied to a runtime, so this
+/// is just [`Listener`].
 #[cfg(madsim)]
 pub type Bound = Listener;
 
@@ -191,8 +193,8 @@ pub(super) fn canonical(mut address: net::SocketAddr) -> net::SocketAddr {
     address
 }
 
-/// Deregisters a stream from the current thread's runtime, so that another runtime can [`attach`]
-/// it.
+/// Deregisters a stream from the current thread's runtime, so that it can be moved to another
+/// runtime with [`attach`].
 pub fn detach(stream: Stream) -> io::Result<Detached> {
     #[cfg(madsim)]
     return Ok(stream);

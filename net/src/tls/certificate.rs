@@ -28,8 +28,8 @@ impl PeerCertificate {
         let mut dns_names = Vec::new();
         let mut addresses = Vec::new();
         let alternatives = certificate.subject_alternative_name().ok()?;
-        // Go ignores extensions before X.509 version 3, so path validation has not checked these
-        // names.
+        // Use the alternative names only if the certificate is X.509 version 3. Like Go, chain
+        // validation ignores the extensions of older versions, so it has not checked their names.
         let alternatives = alternatives.filter(|_| certificate.version() == X509Version::V3);
         let alternatives = alternatives.map(|extension| extension.value.general_names.as_slice());
         for name in alternatives.unwrap_or_default() {

@@ -22,7 +22,8 @@ use super::verify::{AccessRules, InsecureServerVerifier, ServerVerifier};
 /// Opens TLS connections.
 #[derive(Clone, Debug)]
 pub struct ClientTls {
-    /// Rebuilt whenever a file changes, because the configuration embeds the trusted CAs.
+    /// The rustls configuration. It embeds the trusted CAs, so it is rebuilt whenever one of the
+    /// TLS files changes.
     config: Arc<Reloadable<LoadedConfig>>,
     protocols: Arc<[Vec<u8>]>,
     /// Name to verify instead of the dialed host. Empty means no override.
@@ -79,9 +80,9 @@ impl ClientTls {
             .and_then(|host| host.strip_suffix(']'));
         let (loaded, _) = self.config.current();
         let mut config = loaded.config.clone();
-        // Go accepts hosts that are not valid DNS names, such as `etcd.1` or the file name of a
-        // socket. Pass such a host directly to the verifier, and give rustls a dummy IP address,
-        // for which it sends no SNI.
+        // rustls rejects hosts that are not valid DNS names, such as `etcd.1` or the file name of a
+        // socket, but Go accepts them. Pass such a host directly to the certificate verifier, and
+        // give rustls a dummy IP address, for which it sends no SNI.
         let name = ServerName::try_from(bare.unwrap_or(host).to_owned()).unwrap_or_else(|_| {
             if let Some(verifier) = &loaded.verifier {
                 let verifier = Arc::new(verifier.for_host(host));

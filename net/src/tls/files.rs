@@ -120,8 +120,8 @@ pub(super) fn trusted_roots(ca_file: &str) -> Result<Roots, TlsError> {
 
 /// Reads the trusted CAs from a PEM file.
 ///
-/// A certificate that Go rejects is skipped with a warning. etcd rejects the whole file, but one
-/// old certificate in a large bundle should not stop a member.
+/// A certificate that Go's X.509 parser would reject is skipped with a warning. etcd rejects the
+/// whole file in that case, but one old certificate in a large bundle should not stop a member.
 fn read_ca_bundle(path: &Path) -> Result<Roots, TlsError> {
     let certificates =
         pem::ca_bundle(&read(path)?).map_err(|message| invalid_content(path, message))?;
@@ -157,8 +157,8 @@ pub(super) struct RevocationList {
 }
 
 impl RevocationList {
-    /// Reads a CRL in DER, as etcd does, or in PEM. Like etcd, uses only the serial numbers and
-    /// does not verify the signer.
+    /// Reads a CRL in DER, which is the format that etcd reads, or in PEM. Like etcd, this uses
+    /// only the serial numbers and does not verify the CRL's signature.
     pub(super) fn read(files: &[PathBuf]) -> Result<Self, TlsError> {
         let [path] = files else {
             panic!("expected exactly one CRL file");

@@ -60,8 +60,8 @@ fn describe_rustls_error(error: &Error) -> String {
 
 pub(super) fn describe_certificate_error(error: &CertificateError) -> String {
     match error {
-        // `BadSignature` usually means that a different CA with the same name signed the
-        // certificate.
+        // Report `BadSignature` as an unknown issuer too, because it usually means that a different
+        // CA with the same name signed the certificate.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "certificate signed by unknown authority".to_owned()
         }

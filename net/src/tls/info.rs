@@ -57,7 +57,7 @@ impl TlsVersion {
 /// TLS settings for a server or a client. An empty string or list means that the setting is unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsInfo {
-    /// Path of the server certificate and its chain. A client also presents it, unless
+    /// Path of the certificate and its chain. A server presents it, and so does a client unless
     /// [`Self::client_cert_file`] is set.
     pub cert_file: String,
     /// Path of the private key for [`Self::cert_file`].
@@ -118,8 +118,8 @@ impl TlsInfo {
     /// Checks that the settings are consistent, without reading any file.
     ///
     /// # Errors
-    /// If a certificate or key lacks its counterpart, or both allowlists are set. The message
-    /// matches etcd's.
+    /// If a certificate or its key is missing, or both `allowed_cns` and `allowed_hostnames` are
+    /// set. The message matches etcd's.
     pub fn check(&self) -> Result<(), TlsError> {
         if self.cert_file.is_empty() || self.key_file.is_empty() {
             return Err(TlsError::Settings(format!(

@@ -1,10 +1,8 @@
 //! TLS on top of rustls, with etcd's settings, certificate rules and error messages.
 //!
-//! ```text
-//!   TlsInfo (etcd's flags) ──► ServerTls::new ──► accept(io, address) ──► Accepted
-//!                          └─► ClientTls::new ──► connect(host, io)   ──► stream
-//!   self_signed::certificate(directory) ──► TlsInfo                   (--auto-tls)
-//! ```
+//! [`TlsInfo`] holds the values of etcd's TLS flags. [`ServerTls`] is built from it and accepts
+//! connections, and [`ClientTls`] is built from it and opens them. For `--auto-tls`,
+//! [`self_signed::certificate`] generates a certificate and returns its [`TlsInfo`].
 //!
 //! Certificates, keys, CA bundles and certificate revocation lists (CRLs) are reloaded when their
 //! files change. New handshakes use the new files, and open connections are unaffected. If a reload
@@ -13,7 +11,7 @@
 //!
 //! As in etcd, a server with a `trusted_ca_file` requires client certificates, with or without
 //! `client_cert_auth`. This module does not decide what a certificate's user may do, and never logs
-//! a key.
+//! a private key.
 
 mod certificate;
 mod client;

@@ -10,7 +10,8 @@ use crate::srv::SrvResolver;
 /// Returns whether the certificate name `pattern` matches `host`. A leading `*.` matches exactly
 /// one label.
 ///
-/// If either is not a valid host name, they must be equal, ignoring case.
+/// If `pattern` or `host` is not a valid host name, the two match only if they are equal, ignoring
+/// case.
 pub(super) fn matches(pattern: &str, host: &str) -> bool {
     let relative = host.strip_suffix('.').unwrap_or(host);
     let parent = pattern.strip_prefix("*.");
@@ -78,8 +79,9 @@ async fn matches_reverse_lookup(address: IpAddr, dns_names: &[String]) -> bool {
     if is_listed(&first, dns_names) {
         return true;
     }
-    // The C library returns one name, but etcd tries all: the aliases in the hosts file, or else
-    // every PTR record. A Kubernetes pod has one for each service that selects it.
+    // The C library's reverse lookup above returns only one name, but etcd tries every name of the
+    // address: its aliases in `/etc/hosts`, or else all its PTR records. A Kubernetes pod has a PTR
+    // record for each service that selects it.
     let hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     let mut names = names_in_hosts_file(&hosts, address);
     if names.is_empty() {
@@ -90,7 +92,8 @@ async fn matches_reverse_lookup(address: IpAddr, dns_names: &[String]) -> bool {
 
 fn is_listed(name: &str, dns_names: &[String]) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
-    // As in etcd, a wildcard matches any number of labels here.
+    // As in etcd, a wildcard matches any number of labels in the result of a reverse lookup, not
+    // just one.
     dns_names.iter().any(|known| match known.strip_prefix('*') {
         Some(parent) if parent.starts_with('.') => name.ends_with(parent),
         _ => known == name,

@@ -63,8 +63,8 @@ pub(super) fn pair(
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, String> {
     const UNREADABLE: &str = "tls: failed to parse private key";
-    // Detect the key format from the DER bytes instead of trusting the PEM tag. An encrypted key
-    // matches no format.
+    // Detect the key format from the DER bytes instead of trusting the label in the PEM `BEGIN`
+    // line. An encrypted key matches no format, so it is rejected here.
     let key = PrivateKeyDer::try_from(key).map_err(|_| UNREADABLE)?;
     let key = provider.key_provider.load_private_key(key);
     let pair = CertifiedKey::new(chain, key.map_err(|_| UNREADABLE)?);
@@ -150,7 +150,7 @@ pub(super) fn check_certificate(der: &[u8]) -> Result<(), String> {
     Err(message.to_owned())
 }
 
-/// Formats the blocks' tags as Go prints a slice.
+/// Formats the blocks' type labels as Go prints a slice, such as `[CERTIFICATE PRIVATE KEY]`.
 fn tags(blocks: &[Block]) -> String {
     let tags: Vec<_> = blocks.iter().map(|block| block.tag.as_str()).collect();
     format!("[{}]", tags.join(" "))
@@ -204,8 +204,8 @@ GyoooOsG7ug5ET9dX+MGaxE8PoODzXYQDE8+5kzojBk=
         pair.map_or_else(|message| message, |_| String::new())
     }
 
-    /// Covers a byte-order mark, UTF-16 as written by PowerShell, CR and CRLF line endings, and
-    /// indentation copied from YAML.
+    /// A certificate must parse the same with a byte-order mark, in UTF-16 as written by
+    /// PowerShell, with CR or CRLF line endings, and with indentation copied from YAML.
     #[test]
     fn pem_accepts_any_encoding_and_line_ending() {
         let key = KeyPair::generate().unwrap();

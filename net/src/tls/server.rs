@@ -31,11 +31,13 @@ const LINGER_BYTES_MAX: usize = 64 * 1024;
 /// Accepts TLS connections.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
-    /// Rebuilt whenever a file changes, because the configuration embeds the trusted CAs.
+    /// The rustls configuration. It embeds the trusted CAs, so it is rebuilt whenever one of the
+    /// TLS files changes.
     config: Arc<Reloadable<ServerConfig>>,
     /// ALPN protocols that override the default of `h2` and `http/1.1`.
     protocols: Option<Arc<[Vec<u8>]>>,
-    /// Whether a client's certificate must cover the client's IP address.
+    /// Whether a client's certificate must be valid for the IP address that the client connects
+    /// from.
     checks_client_address: bool,
 }
 
@@ -73,9 +75,9 @@ impl ServerTls {
         self
     }
 
-    /// Requires a client certificate with subject alternative names to cover the client's IP
-    /// address, unless `info.skip_client_san_verify` is set. etcd applies this check on its peer
-    /// and metrics listeners.
+    /// Enables the check that a client's certificate is valid for the IP address that the client
+    /// connects from, unless `info.skip_client_san_verify` is set. A certificate without subject
+    /// alternative names always passes. etcd applies this check on its peer and metrics listeners.
     #[must_use]
     pub fn with_client_address_check(mut self, info: &TlsInfo) -> Self {
         self.checks_client_address = !info.skip_client_san_verify;

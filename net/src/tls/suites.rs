@@ -9,8 +9,8 @@ use tracing::warn;
 
 use super::info::{TlsError, TlsInfo, TlsVersion};
 
-/// Supported cipher suites by their Go names, in Go's order of preference. The last two are Go's
-/// legacy aliases.
+/// Supported cipher suites by their Go names, in Go's order of preference. The last two entries are
+/// older Go names for the ChaCha20 suites.
 const SUPPORTED: [(&str, CipherSuite); 11] = [
     (
         "TLS_AES_128_GCM_SHA256",

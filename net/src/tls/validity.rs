@@ -6,10 +6,11 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::pem;
 
-/// Maximum time before expiration at which renewal becomes due.
+/// Renewal of a certificate becomes due at most this long before the certificate expires.
 const RENEWAL_SECONDS_MAX: i64 = 30 * 24 * 3600;
 
-/// The validity period of the certificate in a chain that expires first.
+/// The validity period of a certificate. For a chain, this is the period of the certificate that
+/// expires first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
     /// The certificate's `notBefore` time, in Unix seconds.
@@ -35,9 +36,9 @@ impl Validity {
         valid.min_by_key(|validity| validity.ends)
     }
 
-    /// Returns whether renewal is overdue at `now`: within 30 days of expiration and in the last
-    /// quarter of the lifetime. Automatic renewal tools act earlier, after two thirds of the
-    /// lifetime.
+    /// Returns whether the certificate should have been renewed by `now`, in Unix seconds. That is
+    /// the case once it is both within 30 days of expiration and in the last quarter of its
+    /// lifetime. Automatic renewal tools act earlier, after two thirds of the lifetime.
     pub fn is_renewal_due(self, now: i64) -> bool {
         let quarter = self.ends.saturating_sub(self.begins) / 4;
         now >= self.ends.saturating_sub(quarter.min(RENEWAL_SECONDS_MAX))

@@ -37,8 +37,8 @@ impl AccessRules {
         }
     }
 
-    /// Checks the certificate against the allowlists, and the whole chain against the revocation
-    /// list.
+    /// Checks `certificate` against the allowed common names or host names, and checks that neither
+    /// it nor any of its `intermediates` is revoked.
     fn check(
         &self,
         certificate: &CertificateDer<'_>,
@@ -55,8 +55,9 @@ impl AccessRules {
             hosts.any(|host| peer.is_for_host(host))
         };
         if !is_allowed {
-            // This error produces the same "bad certificate" alert as Go. A host name mismatch uses
-            // another variant, whose message names the host.
+            // `NotValidForName` makes rustls send the same "bad certificate" alert as etcd. It is
+            // used only for this allowlist failure: `check_host` reports a host name mismatch with
+            // an error that names the host.
             return Err(CertificateError::NotValidForName.into());
         }
         let Some(revoked) = &self.revoked else {
@@ -245,8 +246,8 @@ fn check_host(certificate: &CertificateDer<'_>, host: &str) -> Result<(), Certif
     })
 }
 
-/// Verifier that accepts any server certificate. It also skips handshake signatures, because a man
-/// in the middle could present its own certificate anyway.
+/// Verifier that accepts any server certificate. It does not verify handshake signatures either,
+/// because a man in the middle could present its own certificate anyway.
 #[derive(Debug)]
 pub(super) struct InsecureServerVerifier {
     provider: Arc<CryptoProvider>,

@@ -24,8 +24,8 @@ use super::member::{Member, config, peer_client};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Longer than Quorate's stream read timeout, so that only heartbeats keep the streams open. etcd
-/// 3.7 enforces no such timeout itself.
+/// How long the test waits without sending requests. This exceeds Quorate's stream read timeout, so
+/// the streams stay open only if heartbeats arrive. etcd 3.7 enforces no such timeout itself.
 const IDLE_PERIOD: Duration = Duration::from_secs(7);
 
 /// A running etcd process, which is killed on drop.
@@ -83,7 +83,7 @@ async fn free_address() -> SocketAddr {
     listener.local_addr().unwrap()
 }
 
-/// A follower that grants every vote and accepts every append.
+/// A fake Raft follower of the real etcd. It grants every vote and accepts every append.
 struct Follower {
     member: Member,
     /// Raft index and value of each received put, in order of arrival.
@@ -163,7 +163,8 @@ impl Follower {
     }
 }
 
-/// Polls etcd's member list, and returns the cluster ID, the test member's ID and etcd's member ID.
+/// Polls etcd's member list, and returns the cluster ID, the ID of the member at `our_url`, and the
+/// ID of the etcd process.
 async fn learn_ids(endpoint: &Endpoint, our_url: &str) -> (ClusterId, MemberId, MemberId) {
     let client = peer_client();
     let mut attempts = interval(Duration::from_millis(20));

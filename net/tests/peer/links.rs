@@ -58,8 +58,8 @@ async fn large_message_arrives_intact() {
 async fn message_is_posted_while_no_stream_is_open() {
     let one = Member::start(1).await;
     let mut two = Member::start(2).await;
-    // Member 2 does not know member 1, so it opens no streams and rejects member 1's stream
-    // requests.
+    // Only member 1 is told about the other member. Member 2 therefore opens no streams, and member
+    // 1 has to send its message by POST.
     one.transport.update_peers(vec![two.peer()]);
     one.send(two.id, [heartbeat(4)]);
     assert_eq!(two.message().await.commit, 4);
@@ -95,7 +95,8 @@ async fn a_peer_that_is_down_is_reported() {
 async fn pipeline_overflow_is_dropped_and_reported() {
     let mut one = Member::start(1).await;
     let _silent = one.set_fake_peer(MemberId(2)).await;
-    // There is no await between these sends, so the workers cannot drain the queue.
+    // Fill the queue of messages that wait to be sent by POST, and then overflow it. There is no
+    // await between the two sends, so no task can drain the queue.
     one.send(
         MemberId(2),
         (0..PIPELINE_MESSAGES_MAX as u64).map(heartbeat),
@@ -151,8 +152,9 @@ async fn heartbeats_keep_idle_streams_open() {
     let (one, two) = pair().await;
     one.wait_for_streams(two.id).await;
     two.wait_for_streams(one.id).await;
-    // A heartbeat is 1 byte on the msgapp stream and 10 bytes on the message stream. Four
-    // heartbeats take longer than the read timeout.
+    // Wait until each member has received four heartbeats on both streams, which takes longer than
+    // the read timeout. A heartbeat is 1 byte on the msgapp stream and 10 bytes on the message
+    // stream.
     let heartbeat_bytes = 4 * (1 + 10);
     assert!(STREAM_HEARTBEAT * 4 > IO_TIMEOUT);
     for (member, peer) in [(&one, two.id), (&two, one.id)] {

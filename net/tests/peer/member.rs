@@ -94,14 +94,15 @@ impl Member {
         Endpoint::parse(&self.peer().peer_urls[0]).unwrap()
     }
 
-    /// Makes `member` at `url` the only peer.
+    /// Replaces this member's peer list with the single peer `member`, at `url`.
     pub(crate) fn set_peer(&self, member: MemberId, url: String) {
         let peer_urls = vec![url];
         self.transport
             .update_peers(vec![Peer { member, peer_urls }]);
     }
 
-    /// Makes `member` the only peer, and returns a raw TCP listener at its address.
+    /// Replaces this member's peer list with the single peer `member`. Returns a raw TCP listener
+    /// at that peer's URL, so that the test can play the peer.
     pub(crate) async fn set_fake_peer(&self, member: MemberId) -> TcpListener {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         self.set_peer(member, format!("http://{}", listener.local_addr().unwrap()));

@@ -13,13 +13,14 @@ async fn exchange(member: &Member, request: &[u8]) -> String {
     let mut stream = TcpStream::connect(member.address).await.unwrap();
     stream.write_all(request).await.unwrap();
     let mut response = Vec::new();
-    // A connection reset after the response counts as EOF.
+    // Ignore read errors, because the server may reset the connection after its response.
     let _ = stream.read_to_end(&mut response).await;
     String::from_utf8_lossy(&response).into_owned()
 }
 
-/// Sends a request with member 2's headers and returns the response. `changes` overrides headers,
-/// and an empty value removes one.
+/// Sends an HTTP request to `member` as if from member 2, and returns the response. `line` is the
+/// method and path. `changes` overrides the default peer headers, and an empty value removes a
+/// header.
 async fn send_request(
     member: &Member,
     line: &str,

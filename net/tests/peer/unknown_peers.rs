@@ -10,8 +10,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::member::{CLUSTER, Member, config, heartbeat};
 
-/// Connects both members and waits for a message from `peer`. Panics if `member` is reported as
-/// removed first.
+/// Makes `member` and `peer` each other's peers, sends a message from `peer`, and waits until
+/// `member` receives it. Panics if `member` is first told that it was removed from the cluster.
 async fn expect_message_from(member: &mut Member, peer: &Member) {
     peer.transport.update_peers(vec![member.peer()]);
     member.transport.update_peers(vec![peer.peer()]);
@@ -55,8 +55,8 @@ async fn invalid_peer_responses_only_mark_the_peer_unreachable() {
         "200 OK\r\nX-Server-Version: nonsense\r\n",
         "200 OK\r\nX-Server-Version: \r\nX-Min-Cluster-Version: 3\r\n",
     ] {
-        // Start new members in each iteration, because a stream left from the previous one could
-        // lose a message.
+        // Start new members in each iteration, because a stream left over from the previous
+        // iteration could lose a message.
         let (mut one, two) = (Member::start(1).await, Member::start(2).await);
         let fake_peer = one.set_fake_peer(two.id).await;
         one.send(two.id, [heartbeat(1)]);
@@ -84,7 +84,8 @@ async fn silent_peer_becomes_inactive() {
     let one = Member::serve(MemberId(1), CLUSTER, listener, config);
     let two = MemberId(2);
     let fake_peer = one.set_fake_peer(two).await;
-    // Accept both streams and then send nothing, not even EOF.
+    // Play the peer: accept the member's requests for the msgapp and message streams, and then send
+    // nothing, not even EOF. Both streams must hit the read timeout.
     let mut open = Vec::new();
     while open.len() < 2 {
         let (request_line, mut stream) = next_request(&fake_peer).await;

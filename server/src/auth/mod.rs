@@ -1,13 +1,11 @@
 //! Authentication: verifies passwords with bcrypt, and issues and validates simple tokens and JWTs.
 //!
+//! A login first has its password verified. It is then proposed through Raft, and the client gets a
+//! token once the entry is applied. A simple token is valid from then until it has gone unused for
+//! its TTL. A JWT is signed with the configured key and carries the auth revision of its login.
+//!
 //! Authorization is in `quorate_core::auth`. The state in this module is not replicated. The module
 //! must never block an IO thread, so passwords are hashed on the blocking thread pool.
-//!
-//! ```text
-//!   token  ──► simple: valid from when its login is applied until it is unused for the TTL
-//!          ──► JWT:    signed with the cluster's key, bound to the auth revision of its login
-//!   password ──► bcrypt, bounded concurrency ──► login proposed through Raft ──► token
-//! ```
 
 mod jwt;
 mod keys;
@@ -45,8 +43,9 @@ pub struct Authenticator {
 pub(crate) enum TokenLookup {
     /// The token is valid and belongs to this user.
     User(Identity),
-    /// The token is unknown, but this member may not have applied its login yet. Holds the Raft
-    /// index in the token; the login is the entry after that index.
+    /// The token is unknown, but it may come from a login that this member has not applied yet.
+    /// Holds the Raft index that is embedded in the token. The login is the Raft entry after that
+    /// index.
     PendingLogin(Index),
     /// The token is invalid.
     Invalid,
@@ -76,12 +75,13 @@ impl Authenticator {
     pub(crate) fn look_up(&self, token: &str) -> TokenLookup {
         match &self.kind {
             TokenKind::Simple => {
-                // Read the auth revision before the token, so that a concurrent auth change makes
-                // the identity stale instead of going unnoticed.
+                // Read the auth revision before looking up the token. If users or roles change in
+                // between, the identity then carries the older revision and is later rejected as
+                // stale.
                 let revision = self.rules.rules().revision();
                 match self.tokens.use_token(self.clock.now(), token) {
                     Some(user) => TokenLookup::User(Identity { user, revision }),
-                    None => tokens::index_of(token)
+                    None => tokens::parse_index(token)
                         .map_or(TokenLookup::Invalid, TokenLookup::PendingLogin),
                 }
             }
@@ -101,8 +101,9 @@ impl Authenticator {
         }
     }
 
-    /// Returns the token for an applied login: `simple_token`, which applying the entry produced,
-    /// or a newly signed JWT.
+    /// Returns the token to send to a client whose login has been applied. For simple tokens, this
+    /// is `simple_token`, which the state machine produced from the login's Raft entry. For JWTs,
+    /// it is a newly signed token for `identity`.
     pub(crate) fn issue(
         &self,
         simple_token: String,

@@ -49,14 +49,14 @@ impl TokenKind {
         }
         match kind {
             "simple" => Ok(Self::Simple),
-            "jwt" => Ok(Self::Jwt(Box::new(jwt(&options)?))),
+            "jwt" => Ok(Self::Jwt(Box::new(load_jwt(&options)?))),
             "" => Ok(Self::None),
             _ => Err(AuthOptionsError::Shape),
         }
     }
 }
 
-fn jwt(options: &BTreeMap<&str, &str>) -> Result<Jwt, AuthOptionsError> {
+fn load_jwt(options: &BTreeMap<&str, &str>) -> Result<Jwt, AuthOptionsError> {
     let option = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
     let ttl = match option("ttl") {
         Some(text) => go_duration(text).map_err(AuthOptionsError::Option)?,

@@ -99,8 +99,9 @@ impl PasswordHasher {
         }
     }
 
-    /// Runs `work` on the blocking thread pool once a permit is available. Dropping the future
-    /// releases its queue slot, but does not cancel work that has started.
+    /// Runs `work` on the blocking thread pool, as soon as fewer than [`Self::max_concurrency`]
+    /// hashes are running. Fails immediately if too many are already queued. Dropping the future
+    /// frees its place in the queue, but does not cancel work that has started.
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -171,13 +172,15 @@ mod tests {
 
     #[tokio::test]
     async fn verifies_hashes_generated_by_go() {
-        // bcrypt.GenerateFromPassword([]byte("allmine"), 10) of golang.org/x/crypto, from its own
-        // tests.
+        // This is Go's hash of the password "allmine" at cost 10, taken from the tests of
+        // golang.org/x/crypto/bcrypt.
         let auth = rules(b"$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga");
         let result = passwords().check(auth.rules(), "alice", "allmine").await;
         assert!(result.is_ok());
-        let damaged = rules(b"\xff");
-        let result = passwords().check(damaged.rules(), "alice", "allmine").await;
+        let corrupted = rules(b"\xff");
+        let result = passwords()
+            .check(corrupted.rules(), "alice", "allmine")
+            .await;
         assert_eq!(result, Err(RequestError::AuthFailed));
     }
 

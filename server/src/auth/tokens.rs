@@ -85,7 +85,7 @@ impl TokenTable {
 }
 
 /// Parses the Raft index from a token of the form `<letters>.<index>`.
-pub(super) fn index_of(token: &str) -> Option<Index> {
+pub(super) fn parse_index(token: &str) -> Option<Index> {
     let (_, number) = token.split_once('.')?;
     // Accept only digits, as Go's parser does. This rejects a sign or a second dot.
     let has_digits = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn token_index_is_parsed_as_in_etcd() {
-        assert_eq!(index_of("abc.27"), Some(Index(27)));
+        assert_eq!(parse_index("abc.27"), Some(Index(27)));
         for bad in [
             "abc",
             "abc.",
@@ -153,7 +153,7 @@ mod tests {
             "abc.-1",
             "abc.99999999999999999999",
         ] {
-            assert_eq!(index_of(bad), None, "{bad}");
+            assert_eq!(parse_index(bad), None, "{bad}");
         }
     }
 

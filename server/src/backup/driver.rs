@@ -1,4 +1,5 @@
-//! Executes the actions of the backup protocol's state machine. It makes no decisions itself.
+//! Performs the IO that the backup's sans-IO state machine, [`Writer`], requests. All decisions are
+//! made by the state machine.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use super::snapshots::{CapturedSnapshot, SnapshotSource, upload_snapshot};
 use super::wal::WalReader;
 use crate::state::ServerState;
 
-/// The interval at which new observations are passed to the state machine.
+/// The interval at which new samples of the member's Raft status are passed to the backup state
+/// machine.
 const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -38,14 +40,16 @@ pub(super) struct Executor {
     pub(super) state: Arc<ServerState>,
     pub(super) wal: Mutex<WalReader>,
     pub(super) snapshots: SnapshotSource,
-    /// The snapshot that `TakeImage` created and `UploadImage` has not yet consumed.
+    /// The snapshot that is waiting to be uploaded. `Action::TakeImage` stores it here, and
+    /// `Action::UploadImage` or `Action::DiscardImage` removes it.
     pub(super) pending_snapshot: Mutex<Option<CapturedSnapshot>>,
 }
 
 impl Driver {
-    /// Runs until `stopped` fires and the final upload has succeeded or failed. Acknowledges each
-    /// request on `flushes` once the upload of all entries applied before it has succeeded or
-    /// failed.
+    /// Runs the backup until `stopped` fires and the final upload has finished.
+    ///
+    /// Each message on `flushes` requests an upload of all entries applied so far. The request is
+    /// acknowledged when that upload has finished, even if it failed.
     pub(super) async fn run(
         mut self,
         mut flushes: mpsc::Receiver<oneshot::Sender<()>>,
@@ -100,16 +104,18 @@ impl Driver {
     }
 }
 
-/// Executes an action in its own task. Operations on a directory target block, so they run on the
-/// blocking thread pool: a hung mount must not stall the other lanes or the metrics.
+/// Executes an action in its own task. If the backup target is a directory, its file operations
+/// block, so they run on the blocking thread pool. A hung mount must not stall metrics updates or
+/// the actions of other lanes (the state machine's independent action queues).
 async fn run_action(
     executor: Arc<Executor>,
     lane: Lane,
     action: Action,
 ) -> (Lane, Result<Outcome, String>) {
-    let blocks = executor.target.directory().is_some() && !matches!(action, Action::CopyLog { .. });
+    let is_blocking =
+        executor.target.directory().is_some() && !matches!(action, Action::CopyLog { .. });
     let execution = async move { executor.execute(action).await.map_err(|it| it.to_string()) };
-    let task = if blocks {
+    let task = if is_blocking {
         spawn_blocking(move || Handle::current().block_on(execution))
     } else {
         tokio::spawn(execution)
@@ -159,7 +165,8 @@ impl Executor {
         }
     }
 
-    /// Executes an action that involves only the target.
+    /// Executes an action that accesses only the backup target, and needs neither the WAL nor a
+    /// snapshot.
     async fn execute_on_target(&self, action: Action) -> Result<Outcome, BackupTargetError> {
         let (target, cluster) = (&self.target, self.state.cluster.0);
         Ok(match action {

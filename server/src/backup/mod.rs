@@ -1,14 +1,13 @@
-//! Continuous backup: the leader uploads snapshots and applied Raft entries to a backup target.
+//! Continuous backup: the leader uploads snapshots and applied Raft entries to the backup target
+//! that `--backup-dir` names.
 //!
-//! ```text
-//!   main thread ─► status observations ─► Writer (sans-IO) ─► actions ─► Driver ─► target
-//!   WAL thread ──► copies of applied entries ─────────────────────────────┤
-//!   main thread ─► snapshots ─────────────────────────────────────────────┘
-//! ```
+//! The main thread samples the member's Raft status. [`Writer`], a sans-IO state machine, turns
+//! those samples into actions, and [`Driver`] executes the actions. The driver gets Raft entries
+//! from the WAL thread and snapshots from the main thread.
 //!
 //! The backup runs on a background thread that request handling never waits for. A slow, full or
-//! unreachable target adds neither latency nor memory use: at most one segment is buffered, and
-//! newer entries are read from the WAL later.
+//! unreachable target adds neither latency nor memory use: at most one segment (a batch of entries
+//! that is uploaded together) is buffered, and newer entries are read from the WAL later.
 
 mod driver;
 mod observer;
@@ -39,14 +38,15 @@ use crate::queue::Queue;
 /// The total time that shutdown waits for the last writes to be backed up.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The part of [`SHUTDOWN_TIMEOUT`] that may be spent flushing before the leadership transfer.
+/// The part of [`SHUTDOWN_TIMEOUT`] that a leader may spend uploading applied entries before it
+/// transfers leadership at shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle to the backup thread.
 #[derive(Debug)]
 pub(crate) struct Backup {
     flush: mpsc::Sender<oneshot::Sender<()>>,
-    /// The time that the shutdown has already spent on flushing.
+    /// The time already spent in [`Backup::flush`], which counts against [`SHUTDOWN_TIMEOUT`].
     flush_time: Duration,
     stop: oneshot::Sender<()>,
     exited: oneshot::Receiver<()>,
@@ -90,7 +90,8 @@ impl Backup {
         let (exit, exited) = oneshot::channel();
         let run = move || async move {
             driver.run(flushes, stopped).await;
-            // The receiver may already have been dropped.
+            // Sending fails if `close` has already stopped waiting for this thread, which is
+            // harmless.
             let _ = exit.send(());
         };
         host::Runtime::new()?.start("backup", ThreadPriority::Background, run)?;

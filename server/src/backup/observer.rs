@@ -14,11 +14,12 @@ use tokio::time::{sleep, timeout};
 use crate::event_loop::EventLoop;
 use crate::state::ServerState;
 
-/// The minimum time between two observations, which is the usual precision of a restore with
-/// `--time`.
+/// The minimum time between two samples of a changing Raft status. The backup derives entry
+/// timestamps from the samples, so this is the usual precision of a restore with `--time`.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The time between two linearizable reads. Each costs one round of Raft heartbeats.
+/// The time between the linearizable reads that confirm that this member's status is up to date.
+/// Each read costs one round of Raft heartbeats.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug)]
@@ -28,13 +29,15 @@ pub(super) struct Observer {
 }
 
 impl Observer {
-    /// Starts observing on the thread of `event_loop`, until the receiver is dropped.
+    /// Starts sampling the member's Raft status on the thread of `event_loop`. Sampling continues
+    /// until the returned receiver is dropped.
     pub(super) fn start(event_loop: &EventLoop) -> (Self, mpsc::UnboundedReceiver<Observation>) {
         let observer = Self {
             state: Arc::clone(event_loop.state()),
             origin: Instant::now(),
         };
-        // An unbounded channel is safe here: the driver drains it on every tick and never blocks.
+        // An unbounded channel is safe here, because the backup thread never blocks and drains the
+        // channel every 100 ms.
         let (sender, receiver) = mpsc::unbounded_channel();
         // Take the first observation before any client is served, so that no write predates it.
         let _ = sender.send(observer.observe(None));
@@ -47,16 +50,16 @@ impl Observer {
         let mut status = self.state.watch_status();
         while sender.send(self.observe(None)).is_ok() {
             sleep(CHANGE_INTERVAL).await;
-            // The timeout forces an observation even if the status is unchanged, so the last one
-            // before an election is recent.
+            // The timeout forces a sample even if the status is unchanged, so that a recent sample
+            // exists whenever an election happens.
             let _ = timeout(CONFIRM_INTERVAL, status.changed()).await;
         }
     }
 
     async fn confirm(self, event_loop: EventLoop, sender: mpsc::UnboundedSender<Observation>) {
         while !sender.is_closed() {
-            // Until the member has published its attributes, the Raft log may contain no request
-            // that identifies this member.
+            // Wait until this member has published its name and client URLs through Raft. Before
+            // that, the Raft log may contain no request that identifies this member.
             let is_ready = self.state.leader().is_some() && self.state.status().is_published;
             let before = self.now();
             if is_ready && event_loop.request(Request::ReadIndex).await.is_ok() {

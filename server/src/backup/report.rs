@@ -97,8 +97,8 @@ impl Reporter {
         self.metrics.work.backups.failures.increment();
         self.failing_since.get_or_insert_with(Instant::now);
         self.logged.retain(|(_, at)| at.elapsed() < REPEAT_INTERVAL);
-        // Deduplicate by the root cause at the end of the message, because the path before it
-        // differs between attempts.
+        // Suppress repeats by comparing only the root cause, which follows the last ": " in the
+        // message. The text before it includes a file path, which differs between attempts.
         let cause = error.rsplit(": ").next().unwrap_or_default();
         if self.logged.iter().all(|(known, _)| known != cause) {
             self.logged.push((cause.to_owned(), Instant::now()));

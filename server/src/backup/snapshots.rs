@@ -12,7 +12,8 @@ use crate::event_loop::EventLoop;
 use crate::metrics::BackupMetrics;
 use crate::services::{SnapshotChunk, SnapshotReceiver, StreamedSnapshot, start_snapshot};
 
-/// The size of each read from a spill file.
+/// The size of each read from a spill file, the temporary file that buffers a snapshot when the
+/// upload is too slow.
 const SPILL_CHUNK_BYTES: usize = 1 << 20;
 
 /// A handle through which any thread can request a snapshot.
@@ -37,7 +38,7 @@ impl SnapshotSource {
                 let result = start_snapshot(&event_loop).await;
                 let time = Moment::now();
                 let result = result.map(|snapshot| CapturedSnapshot { snapshot, time });
-                // The requester may have been dropped.
+                // Sending fails if the requester has stopped waiting, which is harmless.
                 let _ = reply.send(result.map_err(|status| status.message().to_owned()));
             }
         });
@@ -70,7 +71,8 @@ pub(super) async fn upload_snapshot(
     loop {
         match next_chunk(&mut receiver).await? {
             SnapshotChunk::Data(pages) => write(&mut upload, pages, metrics).await?,
-            // The writer spilled the rest of the snapshot to disk because the target was slow.
+            // The upload was too slow, so the thread that generates the snapshot wrote the rest of
+            // it to a temporary file.
             SnapshotChunk::Spilled(mut file) => loop {
                 let mut chunk = vec![0; SPILL_CHUNK_BYTES];
                 let read = file.read(&mut chunk)?;

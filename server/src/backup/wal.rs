@@ -41,7 +41,8 @@ impl WalReader {
             .await
             .ok_or("the member is shutting down")?;
         assert_eq!(copied.first, first, "only one copy request is outstanding");
-        // Treat an unreadable entry like a purged one: the backup cannot obtain either.
+        // Return no entries on a read error, just as if they had been purged from the WAL. In both
+        // cases they are unavailable to the backup.
         Ok(copied.entries.unwrap_or_else(|error| {
             warn!(entry = first.0, %error, "cannot read the WAL for the backup");
             Vec::new()

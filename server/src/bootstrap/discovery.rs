@@ -27,13 +27,14 @@ const BACKOFF_EXPONENT_MAX: u32 = 8;
 /// An error from v3 discovery.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
-    /// The token has no size key.
+    /// The discovery service has no `_config/size` key (the expected cluster size) under the
+    /// discovery token.
     #[error("discovery: size key not found")]
     SizeNotFound,
-    /// The size key does not hold a positive integer.
+    /// The `_config/size` key does not hold a positive integer.
     #[error("discovery: size key is bad")]
     BadSize,
-    /// The expected number of members registered before this one.
+    /// The cluster reached its expected size before this member registered.
     #[error("discovery: cluster is full")]
     Full,
     /// A member registered an invalid peer URL.
@@ -112,15 +113,16 @@ fn security(discovery: &Discovery) -> Result<Security, DiscoveryError> {
     Ok(Security::default())
 }
 
-/// A client for the keys under one discovery token.
+/// A client for the registry: the keys that the discovery service stores under one discovery token.
 struct Registry {
     client: Client,
     prefix: String,
-    /// This member's ID in hex, which is the last segment of its key.
+    /// This member's ID in hex. The member registers under the key `<prefix>/members/<member_id>`.
     member_id: String,
 }
 
-/// The contents of the registry at one revision.
+/// The expected cluster size and the registered members, as read from the discovery service at
+/// `revision`.
 #[derive(Debug, PartialEq, Eq)]
 struct RegistryState {
     size: usize,
@@ -134,7 +136,8 @@ impl Registry {
         format!("{}/members/", self.prefix)
     }
 
-    /// Returns the start and the exclusive end of the member keys. `0` is the byte after `/`.
+    /// Returns the key range of all member registrations, as (start, exclusive end). The end has
+    /// `0` in place of the trailing `/`, because `0` is the next byte value.
     fn members_range(&self) -> (String, String) {
         (self.members_prefix(), format!("{}/members0", self.prefix))
     }
@@ -172,7 +175,8 @@ impl Registry {
             value: entry.to_owned().into(),
             ..pb::PutRequest::default()
         };
-        // Retrying is safe, because only the key's create revision determines the order.
+        // Repeating the put is safe: members are ordered by the create revision of their keys,
+        // which a second put does not change.
         let put = async || self.client.put(request.clone()).await;
         retry_with_backoff("register member itself", put).await;
         info!(
@@ -182,8 +186,8 @@ impl Registry {
         );
     }
 
-    /// Blocks until a member key changes at or after `revision`. Also returns if the watch fails,
-    /// so the caller must read the registry again.
+    /// Waits until a member's registration changes at or after `revision`. Also returns if the
+    /// watch fails, so the caller must read the registrations again.
     async fn wait_for_change(&self, revision: i64) {
         let (prefix, end) = self.members_range();
         let mut watches = self.client.watches();
@@ -234,8 +238,8 @@ fn parse_size(value: &[u8]) -> Option<usize> {
     (size > 0).then_some(size)
 }
 
-/// Parses a range response over the member keys. Fails if the cluster is complete without
-/// `own_key`.
+/// Parses the member registrations in `response`. Fails if at least `size` members have registered
+/// and this member, whose key is `own_key`, is not among the first `size`.
 fn parse_registry(
     size: usize,
     response: &pb::RangeResponse,

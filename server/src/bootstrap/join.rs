@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use super::{BootstrapError, BootstrapState, lease_config};
 use crate::config::{Config, ETCD_VERSION, Url, resolve, texts};
 
-/// The oldest cluster version that this member can join. The newest is its own version.
+/// The oldest cluster version that this member can join. The newest is `ETCD_VERSION`.
 const CLUSTER_VERSION_MIN: (u64, u64) = (3, 0);
 
 /// Fetches this member's IDs from the running cluster, checks version compatibility, and creates an
@@ -67,8 +67,8 @@ async fn running_members(
     Err(BootstrapError::NoMemberList)
 }
 
-/// Returns this member's ID. The members in `--initial-cluster` must match the running members one
-/// to one, by peer URLs.
+/// Returns the ID of the member named `local`. Fails unless the members `listed` in
+/// `--initial-cluster` match the `running` members one to one, by peer URLs.
 fn find_local_id(
     listed: &[(&str, &[Url])],
     local: &str,

@@ -1,15 +1,15 @@
 //! Member bootstrap: restarts from existing data, creates a new cluster, or joins a running one.
+//! The contents of the data directory decide which:
 //!
-//! ```text
-//!   member/wal has data     ──► restart from checkpoint and WAL; cluster flags are ignored
-//!                           ──► --force-new-cluster: also append the removal of all others
-//!   no WAL, no checkpoint   ──► new cluster: IDs derive from --initial-cluster and its token
-//!                           ──► --discovery-srv: DNS provides the initial members
-//!                           ──► --discovery-token: another cluster provides them
-//!                           ──► --initial-cluster-state=existing: join; the running members
-//!                               provide the IDs, and the leader sends the data
-//!   checkpoint but no WAL   ──► error, because only the WAL identifies the member
-//! ```
+//! - If the WAL has data, the member restarts from its checkpoint (the `db` file) and WAL, and
+//!   ignores the initial cluster flags. With `--force-new-cluster`, it also appends entries that
+//!   remove all other members.
+//! - If there is neither a WAL nor a checkpoint, the member creates a new cluster. The initial
+//!   members come from `--initial-cluster`, from DNS (`--discovery-srv`) or from another etcd
+//!   cluster (`--discovery-token`), and the IDs derive from that list and the cluster token. With
+//!   `--initial-cluster-state=existing`, it joins a running cluster instead: the running members
+//!   provide the IDs, and the leader sends the data.
+//! - A checkpoint without a WAL is an error, because only the WAL identifies the member.
 //!
 //! Bootstrap never silently falls back to an empty state. An unreadable or invalid file causes an
 //! error that names the file, before anything on disk is modified.
@@ -51,8 +51,8 @@ use crate::vitals::{Phase, StartupProgress};
 /// Timeout for fetching the member list from a peer, the same as in etcd.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum number of dropped top-level v2 keys to log: enough to identify the application, without
-/// flooding the log.
+/// Maximum number of top-level keys to log when a migration from etcd drops v2 API data. It is
+/// enough to identify the application that wrote them, without flooding the log.
 const V2_KEYS_LOGGED: usize = 20;
 
 /// The result of bootstrap: everything needed to start the node.
@@ -61,7 +61,8 @@ pub(crate) struct BootstrapState<D: Disk> {
     pub(crate) recovered: Recovered,
     /// The member's WAL and checkpoint files, ready for writing.
     pub(crate) replica: Replica<D>,
-    /// The timestamp, in milliseconds, from which this process generates request IDs.
+    /// The timestamp, in milliseconds, that seeds this process's request IDs. It is chosen so that
+    /// they do not repeat IDs from before a restart.
     pub(crate) request_ids_start_ms: u64,
 }
 
@@ -100,8 +101,8 @@ pub enum BootstrapError {
     /// has lost its data.
     #[error("member {:x} has already been bootstrapped", .0.0)]
     AlreadyBootstrapped(MemberId),
-    /// An interrupted bootstrap left a WAL without entries, and the flags specify a different
-    /// member or cluster than that WAL.
+    /// An interrupted bootstrap left a WAL without entries, and the member or cluster ID in that
+    /// WAL differs from the ID derived from the flags.
     #[error(
         "member/wal has no entries, but it was created for a different member or cluster than the \
          flags specify; delete the data directory and start again"
@@ -116,7 +117,7 @@ pub enum BootstrapError {
     /// Two discovered members have the same peer URL.
     #[error("discovery cluster {0} has duplicate url")]
     DuplicateUrl(String),
-    /// No member of the cluster to join returned a member list.
+    /// This member is joining an existing cluster, but none of its peers returned a member list.
     #[error(
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
     )]
@@ -141,13 +142,13 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
     transport: &TransportConfig,
     disk: D,
     log: wal::Options,
-    start: &StartupProgress,
+    progress: &StartupProgress,
 ) -> Result<BootstrapState<D>, BootstrapError> {
-    start.enter(Phase::Log);
+    progress.enter(Phase::Log);
     #[cfg(not(madsim))]
     let prefetched = prefetch::spawn(disk.clone(), lease_config(config));
     let opened = replica::open(disk, log)?;
-    start.enter(match opened {
+    progress.enter(match opened {
         Opened::Ready(_) => Phase::Checkpoint,
         Opened::Empty(_) | Opened::Begun(_) => Phase::Others,
     });
@@ -333,8 +334,8 @@ async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata
     Ok(discovered.initial_members()?)
 }
 
-/// Whether a peer reports that this member has run before. Such a member may have voted, so it must
-/// not start with an empty WAL.
+/// Whether a peer reports that the member `local` has run before, which shows in its published
+/// client URLs. Such a member may have voted, so it must not start with an empty WAL.
 async fn is_already_bootstrapped(
     transport: &TransportConfig,
     members: &[MemberRecord],
@@ -346,8 +347,8 @@ async fn is_already_bootstrapped(
         .flat_map(|member| &member.peer_urls)
         .filter_map(|url| Endpoint::parse(url).ok())
         .collect();
-    // Members that start simultaneously have bound their ports but do not respond yet, so a timeout
-    // counts as "not bootstrapped".
+    // Query all peers concurrently. A peer that is starting at the same time has bound its port but
+    // does not respond yet, so a timeout is not an error and the peer is ignored.
     let requests = endpoints
         .iter()
         .map(|endpoint| timeout(MEMBER_LIST_TIMEOUT, client.members(endpoint)));

@@ -1,5 +1,5 @@
-//! Prefetches the checkpoint at startup. Loading it, verifying its checksum and opening the WAL
-//! dominate startup time, so the three run in parallel.
+//! Prefetches the checkpoint (the `db` file) at startup. Three tasks dominate startup time, so they
+//! run in parallel: loading the checkpoint, verifying its checksum, and opening the WAL.
 
 use std::thread::{self, JoinHandle};
 

@@ -35,7 +35,7 @@ async fn resolve_initial_cluster(
     by_dns: &SrvDiscovery,
     resolver: &SrvResolver,
 ) -> Result<Config, BootstrapError> {
-    let results = find(config, by_dns, resolver).await;
+    let results = query_members(config, by_dns, resolver).await;
     if !results.errors.is_empty() {
         let error = results.errors.join("\n");
         warn!(error, "failed to resolve during SRV discovery");
@@ -75,19 +75,23 @@ struct SrvResults {
     errors: Vec<String>,
 }
 
-async fn find(config: &Config, by_dns: &SrvDiscovery, resolver: &SrvResolver) -> SrvResults {
+async fn query_members(
+    config: &Config,
+    by_dns: &SrvDiscovery,
+    resolver: &SrvResolver,
+) -> SrvResults {
     let mut results = SrvResults::default();
     for (is_tls, scheme, base) in [
         (true, "https", "etcd-server-ssl"),
         (false, "http", "etcd-server"),
     ] {
         let service = service_name("etcd-server", is_tls, &by_dns.service_name);
-        let search = SrvQuery {
+        let query = SrvQuery {
             config,
             service: &service,
             scheme,
         };
-        let error = match search.entries(resolver, &by_dns.domain).await {
+        let error = match query.entries(resolver, &by_dns.domain).await {
             Ok(entries) => {
                 results.entries.extend(entries);
                 String::new()

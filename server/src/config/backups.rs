@@ -14,7 +14,7 @@ const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// The backup target, snapshot schedule and retention.
 #[derive(Clone, Debug)]
 pub struct Backups {
-    /// The backup target, parsed from `--backup-dir`.
+    /// The directory or S3 location that backups are written to, parsed from `--backup-dir`.
     pub place: BackupTarget,
     /// The value of `--backup-dir` as given, for display.
     pub address: String,

@@ -11,8 +11,8 @@ use quorate_core::wal::Metadata;
 use super::url::{has_duplicate_url, parse_cluster, sort, texts};
 use super::{Config, ConfigError, Notice, Scheme, Url};
 
-/// The default flag values that `advertise_default_host` replaces, using the host's address and the
-/// member's name.
+/// The default values of `--initial-advertise-peer-urls`, `--advertise-client-urls` and
+/// `--initial-cluster`. `advertise_default_host` replaces a value only if it equals its default.
 const PEER_URL_DEFAULT: &str = "http://localhost:2380";
 const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
 const CLUSTER_DEFAULT: &str = "default=http://localhost:2380";
@@ -41,9 +41,9 @@ impl Config {
             .filter(|_| self.gates.enabled("SetMemberLocalAddr"))
     }
 
-    /// Replaces the default advertise URLs with the host's address if the member listens on
-    /// `0.0.0.0`. If `--name` is set but `--initial-cluster` has its default value, the member
-    /// becomes a single-member cluster.
+    /// Adapts default flag values to this member. If the member listens on `0.0.0.0`, the default
+    /// advertise URLs get the host's address instead of `localhost`. If `--name` is set, the
+    /// default `--initial-cluster` is replaced by a list that contains only this member.
     pub(super) fn advertise_default_host(&mut self, default_host: impl FnOnce() -> Option<String>) {
         let wildcard_port = |listen: &[Url]| {
             listen
@@ -88,8 +88,8 @@ impl Config {
         entries.collect::<Vec<_>>().join(",")
     }
 
-    /// Returns the sorted peer URLs of each initial member, by name. They apply only to a member
-    /// without data.
+    /// Parses `--initial-cluster` into the sorted peer URLs of each member, by name. The flag
+    /// matters only when this member starts without data.
     ///
     /// # Errors
     /// Returns etcd's error message if `--initial-cluster` cannot be parsed.
@@ -129,10 +129,11 @@ impl Config {
         Ok((members, metadata))
     }
 
-    /// Validates the flags of a member that has no data and is starting a new cluster.
+    /// Validates the flags of a member that has no data and is starting a new cluster. Returns the
+    /// peer URLs of each initial member, by name.
     ///
-    /// The `resolve` callback looks up a URL's addresses. The [`resolve`] function does so with the
-    /// system resolver, and may block.
+    /// `resolve` looks up a URL's addresses. To use the system resolver, which may block, pass the
+    /// free function [`resolve`].
     ///
     /// # Errors
     /// Returns etcd's error message if the flags are invalid.

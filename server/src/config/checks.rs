@@ -12,7 +12,8 @@ use super::settings::Settings;
 use super::url::Url;
 use crate::retention::Retention;
 
-/// The source of the settings. etcd validates the two sources slightly differently.
+/// The source of the settings. etcd validates a command line and a configuration file slightly
+/// differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// Command-line flags and environment variables.
@@ -48,7 +49,7 @@ pub(super) fn check(settings: &Settings, origin: Origin) -> Result<Vec<Notice>, 
         return Err(format!("--compact-hash-check-time must be >0 (set to {given})").into());
     }
     for flag in [
-        "corrupt-check-time", // etcd accepts a negative value, then panics in its ticker.
+        "corrupt-check-time", // etcd accepts a negative interval, and panics later.
         "promote-learners-after",
         "replace-members-after",
         "leave-slow-disk-after",
@@ -114,7 +115,8 @@ fn check_reachable(urls: &[Url]) -> Result<(), String> {
 fn check_cluster(settings: &Settings) -> Result<(), ConfigError> {
     let endpoints = settings.list("discovery-endpoints");
     let by_dns = !settings.text("discovery-srv").is_empty();
-    // `--initial-cluster` conflicts with discovery only if it is set explicitly.
+    // `--initial-cluster` has a non-empty default, so it conflicts with discovery only if it is set
+    // explicitly.
     let given = settings.is_set("initial-cluster") && !settings.text("initial-cluster").is_empty();
     let sources = [given, by_dns, !endpoints.is_empty()];
     if sources.into_iter().filter(|is_set| *is_set).count() > 1 {
@@ -200,7 +202,7 @@ pub(super) fn retention(settings: &Settings) -> Result<Retention, ConfigError> {
         })?,
     };
     let Ok(amount) = u64::try_from(nanos) else {
-        // etcd accepts a negative retention, then panics at startup.
+        // Reject a negative retention. etcd does not check for it, and panics at startup.
         let message = format!("--auto-compaction-retention must be >=0 (set to {text})");
         return Err(message.into());
     };
@@ -262,7 +264,8 @@ fn check_tls(settings: &Settings) -> Result<(), ConfigError> {
     check_listeners(settings)
 }
 
-/// Checks for the errors that etcd reports only when it opens its listeners.
+/// Checks the listen URLs for address conflicts and missing TLS certificates. etcd reports these
+/// errors only later, when it opens its listeners.
 fn check_listeners(settings: &Settings) -> Result<(), ConfigError> {
     let client_urls = settings.urls("listen-client-urls");
     let http_urls = settings.urls("listen-client-http-urls");
@@ -320,7 +323,8 @@ fn check_supported(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(),
             Support::NotYet if settings.is_changed(flag) => {
                 return Err(format!("--{} is not supported yet", flag.name).into());
             }
-            // Use etcd's log message, because tools search for it.
+            // Quorate never defragments at startup. Log the message that etcd logs when it skips
+            // defragmentation, because tools search for it.
             Support::NoEffect(reason) if flag.name == DEFRAG_THRESHOLD_FLAG => {
                 notices.push(Notice::info("Skipping defragmentation").with("reason", reason))
             }
@@ -342,8 +346,8 @@ fn check_supported(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(),
     Ok(())
 }
 
-/// The number of file descriptors that etcd reserves for internal use. It requires a higher limit
-/// to start.
+/// The number of file descriptors that etcd reserves for internal use. As in etcd, a member starts
+/// only if its open file limit is above this number.
 const FILE_DESCRIPTORS_RESERVED: u64 = 150;
 
 /// Checks that the open file limit is high enough. `limit` is `None` if the limit is unknown.

@@ -15,12 +15,12 @@ pub(super) enum CommandLine {
     Flags(Settings),
     /// `-h` or `--help` was given.
     Help,
-    /// The first positional argument.
+    /// The command line contained an argument that is not a flag. Holds the first such argument.
     Positional(String),
 }
 
-/// Parses the arguments that follow the binary's name. The caller prints an error together with the
-/// usage text.
+/// Parses the arguments that follow the binary's name. On failure, returns a message that the
+/// caller prints together with the usage text.
 pub(super) fn parse(arguments: &[String]) -> Result<CommandLine, String> {
     let mut settings = Settings::default();
     let mut rest = arguments.iter();
@@ -48,7 +48,8 @@ pub(super) fn parse(arguments: &[String]) -> Result<CommandLine, String> {
             let unknown = || format!("flag provided but not defined: -{name}");
             let legacy = find_legacy(name).ok_or_else(unknown)?;
             let text = take_value(name, legacy.is_bool(), given, &mut rest)?;
-            // A value that requests a removed feature is reported like an unknown flag.
+            // If a flag from an older etcd version asks for a removed feature (such as
+            // `--enable-v2=true`), report it as an unknown flag.
             let value = legacy.parse(text).ok_or_else(unknown)?;
             let value = value.map_err(|reason| invalid_value_message(name, text, &reason))?;
             settings.set_legacy(legacy, value);
@@ -64,8 +65,8 @@ pub(super) fn parse(arguments: &[String]) -> Result<CommandLine, String> {
     Ok(CommandLine::Flags(settings))
 }
 
-/// Returns the value of a flag: the text `given` after `=`, or else `true` for a boolean flag and
-/// the next argument for any other flag.
+/// Returns the value of a flag. `given` is the text after `=`, if there was one. Without it, a
+/// boolean flag is `true`, and any other flag consumes the next argument from `rest`.
 fn take_value<'a>(
     name: &str,
     is_bool: bool,

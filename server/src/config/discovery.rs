@@ -93,8 +93,9 @@ impl SrvDiscovery {
 }
 
 impl Config {
-    /// Resets `initial_cluster` until discovery has run: to this member alone for v3 discovery, or
-    /// to empty for SRV discovery. The v3 discovery token also becomes the cluster token.
+    /// Sets a provisional `initial_cluster`, which discovery later replaces: only this member for
+    /// v3 discovery, or an empty string for SRV discovery. With v3 discovery, also uses the
+    /// discovery token as the initial cluster token.
     pub(super) fn prepare_discovery(&mut self) {
         if let Some(discovery) = &self.discovery {
             self.initial_cluster_token.clone_from(&discovery.token);

@@ -8,8 +8,8 @@ use std::path::Path;
 use super::flags::{FLAGS, Section, Support};
 use super::gates::GATES;
 
-/// Returns how `support` differs from etcd's behavior, or `None` if it does not. Obsolete flags do
-/// not differ, because etcd ignores them too.
+/// Returns how a flag or gate with this level of support differs from etcd, or `None` if it behaves
+/// the same. Obsolete flags behave the same, because etcd ignores them too.
 fn difference(support: Support) -> Option<&'static str> {
     match support {
         Support::Works | Support::Obsolete => None,
@@ -21,8 +21,8 @@ fn difference(support: Support) -> Option<&'static str> {
 /// The maximum line width of the documentation.
 const ROW_WIDTH_MAX: usize = 120;
 
-/// Renders a Markdown table that groups names by reason. A group that does not fit on one line
-/// continues in another row.
+/// Renders a Markdown table of the flags or gates that differ from etcd. Names that differ for the
+/// same reason share a row, and continue in another row when the line is full.
 fn table(title: &str, differences: impl Iterator<Item = (String, Support)>) -> String {
     let mut rows: Vec<(&str, Vec<String>)> = Vec::new();
     for (name, support) in differences {
@@ -59,7 +59,8 @@ fn with_table(page: &str, name: &str, table: &str) -> String {
     format!("{before}{start}{table}<!-- end -->{after}")
 }
 
-/// Set the `REWRITE` environment variable to regenerate the tables, then review the diff.
+/// Checks the flag and gate tables in `compatibility.md`. To regenerate them, run this test with
+/// the `REWRITE` environment variable set, then review the diff.
 #[test]
 fn compatibility_tables_match_the_code() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");

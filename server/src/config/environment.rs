@@ -55,9 +55,11 @@ pub(super) fn value_of<'a>(
 /// An error in the environment variables.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum EnvironmentError {
-    /// The named variable is also set as a command-line flag, which is fatal in etcd.
+    /// The named variable belongs to a flag that is also given on the command line. As in etcd,
+    /// this is a fatal error.
     Shadowed(String),
-    /// A value is invalid, or differs between the two prefixes.
+    /// A variable has an invalid value, or the `ETCD_` and `QUORATE_` variables of one flag
+    /// disagree. Holds the error message.
     Value(String),
 }
 
@@ -100,7 +102,8 @@ pub(super) fn apply(
             && let Some(Ok(parsed)) = legacy.parse(value)
             && !value.is_empty()
         {
-            // A command-line flag takes precedence over the legacy variable.
+            // This variable sets a flag from an older etcd version. If that flag is also on the
+            // command line, the command line wins.
             if !from_flags.is_legacy_set(legacy) {
                 settings.set_legacy(legacy, parsed);
             }
@@ -117,8 +120,8 @@ pub(super) fn apply(
     result
 }
 
-/// Redacts passwords for logging. Container images pass passwords to their scripts in variables
-/// that the server also sees.
+/// Returns the value to log for an environment variable, hiding it if the name contains `PASSWORD`.
+/// Container images pass passwords to their scripts in variables that the server also sees.
 fn redact<'a>(name: &str, value: &'a str) -> &'a str {
     if name.contains("PASSWORD") && !value.is_empty() {
         return "***";

@@ -42,7 +42,7 @@ pub(crate) enum Kind {
     /// One of the listed strings.
     Choice(&'static [&'static str]),
     Gates,
-    /// Any value or no value. The value is discarded.
+    /// An obsolete flag, which may be given with or without a value. Any value is discarded.
     Obsolete,
 }
 
@@ -67,7 +67,8 @@ pub(crate) struct Flag {
     pub(crate) name: &'static str,
     pub(crate) section: Section,
     pub(crate) kind: Kind,
-    /// The default value in command-line syntax. An empty string also denotes an empty list.
+    /// The default value in command-line syntax. For a list flag, an empty string means an empty
+    /// list.
     pub(crate) default: &'static str,
     pub(crate) support: Support,
     pub(crate) help: &'static str,

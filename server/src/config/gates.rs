@@ -125,7 +125,9 @@ impl FeatureGates {
         self.set.extend(pairs.iter());
         for (group, stage) in [("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)] {
             let Some(on) = pairs.get(group) else { continue };
-            // The group's own gate is already set, so it keeps its value.
+            // Apply `AllAlpha` or `AllBeta` to every gate of that stage that has not been set yet.
+            // Gates that are already set, including `AllAlpha` or `AllBeta` itself, keep their
+            // values.
             for gate in GATES.iter().filter(|gate| gate.stage == stage) {
                 self.set.entry(gate.name).or_insert(*on);
             }

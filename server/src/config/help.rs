@@ -4,7 +4,7 @@ use super::ETCD_VERSION;
 use super::flags::{FLAGS, Flag, Kind, Section, Support};
 use super::gates::GATES;
 
-/// Returns the usage summary, which starts the help text and follows a flag error.
+/// Returns the usage summary, which is printed at the top of `--help` and after a flag error.
 pub(super) fn usage() -> String {
     "Usage:
 

@@ -24,10 +24,11 @@ enum Successor {
     Flag(&'static str),
     /// Replaced by the given feature gate.
     Gate(&'static str),
-    /// A boolean flag that is equivalent to setting the given flag to the given value.
+    /// A boolean flag that sets another flag to a fixed value, given as (flag, value). For example,
+    /// `--debug` means `--log-level=debug`.
     Setting(&'static str, &'static str),
-    /// A boolean flag without a replacement. `false` is always accepted; `true` is rejected if it
-    /// enables a removed feature.
+    /// A boolean flag without a replacement. If `enables_feature` is set, the flag turns on a
+    /// removed feature, so only `false` is accepted. Otherwise any value is accepted.
     RemovedBool { enables_feature: bool },
     /// A flag without a replacement. Only the listed values are accepted, or any value if the list
     /// is empty.
@@ -90,9 +91,9 @@ pub(super) fn find_legacy(name: &str) -> Option<&'static LegacyFlag> {
     LEGACY_FLAGS.iter().find(|entry| entry.name == name)
 }
 
-/// Looks up a legacy flag by its environment variable name, without the prefix. Only
-/// `experimental-` flags match: etcd has always ignored unknown variables, so other names may be in
-/// use for something else.
+/// Looks up a legacy flag by its environment variable name, without the `ETCD_` or `QUORATE_`
+/// prefix. Only `experimental-` flags match. etcd ignores unknown variables, so a deployment may
+/// use a generic name such as `ETCD_DEBUG` for something else.
 pub(super) fn find_variable(suffix: &str) -> Option<&'static LegacyFlag> {
     let mut experimental = LEGACY_FLAGS
         .iter()
@@ -110,7 +111,7 @@ impl LegacyFlag {
         }
     }
 
-    /// Returns the current flag if this flag was simply renamed.
+    /// Returns the flag's replacement in etcd 3.7 if only the name changed, otherwise `None`.
     pub(super) fn renamed_flag(&self) -> Option<&'static Flag> {
         match self.successor {
             Successor::Flag(name) => Some(successor(name)),
@@ -142,7 +143,7 @@ impl LegacyFlag {
     /// Applies `value` to this flag's replacement, unless the replacement was set explicitly, and
     /// adds a warning to `notices`.
     pub(super) fn apply(&self, value: Value, settings: &mut Settings, notices: &mut Vec<Notice>) {
-        let (replacement, is_set) = match (&self.successor, value) {
+        let (replacement, was_applied) = match (&self.successor, value) {
             (Successor::Flag(name), value) => (
                 format!("--{name}"),
                 settings.set_if_unset(successor(name), value),
@@ -162,7 +163,7 @@ impl LegacyFlag {
             let message = format!("flag from an older etcd version {effect}");
             Notice::warn(&message).with("flag", format!("--{}", self.name))
         };
-        let notice = match (replacement.is_empty(), is_set) {
+        let notice = match (replacement.is_empty(), was_applied) {
             (true, _) => warn("has no effect"),
             (false, true) => warn("has been renamed").with("use", replacement),
             (false, false) => {

@@ -12,7 +12,8 @@ use super::ConfigError;
 use super::settings::Settings;
 
 const MEGABYTE: u64 = 1 << 20;
-/// The rotation size used when `maxsize` is 0.
+/// The file size at which the log is rotated if `maxsize` in `--log-rotation-config-json` is 0 or
+/// absent.
 const MEGABYTES_DEFAULT: u64 = 100;
 
 /// If this path is among the outputs, all log output is discarded.
@@ -33,7 +34,7 @@ pub(super) fn log_config(settings: &Settings) -> Result<LogConfig, ConfigError> 
     if outputs.len() > 1 && outputs.iter().any(|output| output == "default") {
         return Err("multi logoutput for \"default\" is not supported yet".into());
     }
-    let rotated = if settings.bool("enable-log-rotation") {
+    let rotation = if settings.bool("enable-log-rotation") {
         check_rotation_outputs(&outputs)?;
         Some(parse_rotation(&settings.text("log-rotation-config-json"))?)
     } else {
@@ -52,7 +53,7 @@ pub(super) fn log_config(settings: &Settings) -> Result<LogConfig, ConfigError> 
         level: parse_level(&settings.text("log-level"))?,
         console: is_console_format(&settings.text("log-format"))?,
         outputs: parse_outputs(outputs),
-        rotation: rotated,
+        rotation,
     })
 }
 
@@ -96,8 +97,8 @@ fn parse_outputs(outputs: Vec<String>) -> Vec<LogOutput> {
     parsed
 }
 
-/// Checks the outputs for log rotation: at most one may be a file, and a single output must be a
-/// file.
+/// Checks that `--log-outputs` is compatible with log rotation. At most one output may be a file,
+/// and if there is only one output, it must be a file.
 fn check_rotation_outputs(outputs: &[String]) -> Result<(), ConfigError> {
     let files = outputs
         .iter()
@@ -140,7 +141,7 @@ fn parse_rotation(text: &str) -> Result<Rotation, ConfigError> {
             _ => {}
         }
     }
-    // etcd accepts a negative `maxsize`, and then logs nothing at all.
+    // Reject a negative `maxsize`. etcd accepts it, and then logs nothing at all.
     let megabytes = u64::try_from(megabytes)
         .map_err(|_| "invalid log rotation config: maxsize must not be negative")?;
     let megabytes = if megabytes == 0 {

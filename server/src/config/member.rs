@@ -152,7 +152,7 @@ pub struct Config {
     #[cfg(not(madsim))]
     pub backups: Option<Backups>,
 
-    /// Flag values that are kept only for the startup log line.
+    /// Flag values that are kept only so that the member can log them at startup.
     pub announced: LoggedFlags,
     /// Messages about the configuration, to be logged once logging is initialized.
     pub notices: Vec<Notice>,
@@ -329,8 +329,9 @@ fn saturating_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// Raises a peer timeout to at least the default, as etcd does, because peers time their link
-/// heartbeats by the default.
+/// Reads a timeout for peer connections. As in etcd, a value below the default (5 s) is raised to
+/// the default, because the interval at which peers send heartbeats on an idle connection is
+/// derived from the default.
 fn peer_timeout(settings: &Settings, flag: &str) -> Duration {
     settings.duration_or_zero(flag).max(limits::IO_TIMEOUT)
 }
@@ -347,7 +348,7 @@ pub(super) fn positive(nanoseconds: i64) -> Option<Duration> {
     (nanoseconds > 0).then(|| Duration::from_nanos(nanoseconds.unsigned_abs()))
 }
 
-/// Parses a positive duration in Go's syntax, for an option within a flag's value.
+/// Parses a positive duration in Go's syntax, such as the `ttl` option of `--auth-token`.
 pub(crate) fn go_duration(text: &str) -> Result<Duration, String> {
     let nanoseconds = duration::parse(text).map_err(|error| error.short_reason().to_owned())?;
     positive(nanoseconds).ok_or_else(|| format!("the TTL must be positive, got {text}"))

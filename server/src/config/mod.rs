@@ -1,16 +1,13 @@
 //! Parses and validates the server configuration: etcd's flags, environment variables and
 //! configuration file.
 //!
-//! A table of flags drives the parser, and the result is a [`Config`] of validated values. This
-//! module never opens a listener or the data directory. It queries the OS for the open file limit,
-//! and for the host's address when a member listens on `0.0.0.0` and advertises the default URLs.
+//! [`parse`] reads the values according to the table of flags in `flags.rs`, validates them, and
+//! returns an [`Outcome`]: a [`Config`] with which to start a member, a help or version text to
+//! print, or an error.
 //!
-//! ```text
-//! arguments ─┐                                   ┌─ Run(Config)      start a member
-//! environment├─ settings ── checks ── Outcome ───┼─ Print(text)      stdout, exit 0
-//! file ──────┘  (per the flag table)             ├─ Misused(text)    stderr, exit 2
-//!                                                └─ Refused(..)      log line, exit 1
-//! ```
+//! This module never opens a listener or the data directory. It queries the OS for the open file
+//! limit, and for the host's address when a member listens on `0.0.0.0` and advertises the default
+//! URLs.
 
 #[cfg(not(madsim))]
 mod backups;

@@ -1,6 +1,7 @@
 //! Parses flag values into the types given by the flag table, and stores them by flag name.
 //!
-//! This module does not interpret or cross-check the values; `checks` and `member` do that.
+//! This module does not interpret or cross-check the values; the modules `checks` and `member` do
+//! that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,7 +60,8 @@ impl Value {
             }
             Kind::List if text.is_empty() => Self::List(Vec::new()),
             Kind::List => Self::List(list()),
-            // A default that is not among the choices means "unset".
+            // Always accept the default, even if it is not one of the choices. Such a default (an
+            // empty string) means that the flag is unset.
             Kind::Choice(_) if text == flag.default => Self::Text(text.to_owned()),
             Kind::Choice(choices) if choices.contains(&text) => Self::Text(text.to_owned()),
             Kind::Choice(_) => return Err("invalid value".to_owned()),
@@ -81,7 +83,8 @@ impl Value {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Settings {
     values: BTreeMap<&'static str, Value>,
-    /// Legacy flags in the order given, pending [`Settings::apply_legacy`].
+    /// The values of flags from older etcd versions, in the order given. [`Settings::apply_legacy`]
+    /// later moves them to the flags that replace them.
     legacy_values: Vec<(&'static LegacyFlag, Value)>,
 }
 
@@ -132,8 +135,8 @@ impl Settings {
         self.legacy_values.iter().any(|(other, _)| *other == legacy)
     }
 
-    /// Maps the recorded legacy flags to their replacements. Call this after all other flags are
-    /// set.
+    /// Applies the recorded flags from older etcd versions to the flags that replace them. Call
+    /// this after all current flags are set, because a current flag takes precedence.
     pub(super) fn apply_legacy(&mut self, notices: &mut Vec<Notice>) {
         for (legacy, value) in std::mem::take(&mut self.legacy_values) {
             legacy.apply(value, self, notices);

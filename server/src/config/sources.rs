@@ -112,8 +112,9 @@ fn config_file(
     Ok(environment::value_of(environment, "config-file")?.map(|(_, path)| path.to_owned()))
 }
 
-/// Removes the `VERSION` variables from the environment, with a warning. Container images set
-/// `ETCD_VERSION` at build time, and it must not act as `--version`.
+/// Returns the environment without `ETCD_VERSION` and `QUORATE_VERSION`, and adds a warning for
+/// each that had a value. Container images set `ETCD_VERSION` at build time, and it must not act as
+/// `--version`.
 fn without_version(
     environment: &[(String, String)],
     notices: &mut Vec<Notice>,

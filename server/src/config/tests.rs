@@ -392,32 +392,32 @@ fn wildcard_listener_advertises_the_host_address() {
 
 #[test]
 fn initial_cluster_must_list_the_advertised_peer_urls() {
-    let refused = |line: &str| {
+    let error = |line: &str| {
         let checked = config(line).check_bootstrap(|_| Err("no such host".to_owned()));
         checked.unwrap_err().0
     };
     assert_eq!(
-        refused("--name=x --initial-cluster=a=http://a:1"),
+        error("--name=x --initial-cluster=a=http://a:1"),
         "couldn't find local name \"x\" in the initial cluster configuration"
     );
     assert_eq!(
-        refused("--name=a --initial-cluster=a=http://a:1 --initial-advertise-peer-urls=http://b:1"),
+        error("--name=a --initial-cluster=a=http://a:1 --initial-advertise-peer-urls=http://b:1"),
         "--initial-cluster has a=http://a:1 but missing from --initial-advertise-peer-urls=http://b:1 (no such host)"
     );
     assert_eq!(
-        refused(
+        error(
             "--name=a --initial-cluster=a=http://a:1 --initial-advertise-peer-urls=http://a:1,http://b:1"
         ),
         "--initial-advertise-peer-urls has http://b:1 but missing from --initial-cluster=a=http://a:1,a=http://b:1"
     );
     assert_eq!(
-        refused(
+        error(
             "--name=a --initial-cluster=a=http://a:1,b=http://a:1 --initial-advertise-peer-urls=http://a:1"
         ),
         "initial cluster a=http://a:1,b=http://a:1 has duplicate url"
     );
     assert_eq!(
-        refused("--name=a --initial-cluster=a=nonsense --initial-advertise-peer-urls=http://a:1"),
+        error("--name=a --initial-cluster=a=nonsense --initial-advertise-peer-urls=http://a:1"),
         "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: nonsense"
     );
     let cluster = config("--name=a --initial-cluster=b=http://b:1,a=http://a:1 --initial-advertise-peer-urls=http://a:1")

@@ -1,6 +1,7 @@
 //! Parses `--initial-cluster`, and re-exports the URL type that flags use.
 //!
-//! The URL type is defined in the core, because the membership also stores URLs.
+//! The URL type is defined in `quorate-core`, because the cluster membership there also stores
+//! URLs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Creates directories durably, however their paths are spelled.
+//! Creates directories durably, by fsyncing the parent of each new one. Paths may be relative or
+//! contain symbolic links.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -33,7 +34,8 @@ pub(super) fn create_all(path: &Path, fsync: bool) -> io::Result<()> {
 fn explain(path: &Path, error: &io::Error) -> io::Error {
     let name = path.strip_prefix(".").unwrap_or(path).display();
     let message = match std::fs::read_link(path) {
-        // Creating the target could put an empty member where a volume should have been mounted.
+        // Report a dangling symbolic link instead of creating its target. The target may be on a
+        // volume that is not mounted, and the member would then start without its data.
         Ok(target) if !path.exists() => format!(
             "{name} is a symbolic link to {}, which does not exist or is not accessible; mount or \
              create that directory",

@@ -13,8 +13,9 @@ use super::mappings::Mapping;
 use super::truncation;
 use crate::sys;
 
-/// Only files larger than this keep a descriptor open for incremental truncation. This excludes WAL
-/// segments, of which there may be hundreds.
+/// A mapped file that is larger than this keeps its descriptor open, so that it can be truncated in
+/// steps after it is unlinked. WAL segments are smaller, which matters because there may be
+/// hundreds of them.
 const SMALL_BYTES: u64 = if cfg!(test) { 8192 } else { 128 << 20 };
 
 /// A read-only memory map of a file at any path, such as a backup or a stopped member's checkpoint.
@@ -22,7 +23,8 @@ const SMALL_BYTES: u64 = if cfg!(test) { 8192 } else { 128 << 20 };
 pub struct Mapped {
     /// `None` for an empty file, which cannot be mapped.
     map: Option<Arc<Mapping>>,
-    /// Declared after the map so that it is dropped later, because a mapped file is never
+    /// Dropping the last clone of this handle truncates the file if it has been unlinked. It is
+    /// declared after `map` so that the file is unmapped first, because a mapped file is never
     /// truncated.
     _file: Option<Arc<GradualClose>>,
 }
@@ -76,7 +78,7 @@ impl Mapped {
     }
 
     /// Converts the map to the core's [`Content`]. `on_release` is called whenever the core
-    /// releases its pages.
+    /// releases the resident pages of the map.
     pub(super) fn into_content(self, on_release: impl Fn() + Send + Sync + 'static) -> Content {
         let released = self.clone();
         let release = move || {
@@ -141,7 +143,8 @@ mod tests {
         let length = 10 * SMALL_BYTES;
         let (file, bytes) = random_file(length as usize);
         let (file, path) = file.into_parts();
-        // An `O_PATH` descriptor is the only kind that a file lease does not count as a reader.
+        // Observe the file's length through an `O_PATH` descriptor. Any other kind of descriptor
+        // counts as a user of the file, and would prevent the truncation.
         let mut options = File::options();
         let probe = options.read(true).custom_flags(libc::O_PATH).open(&path);
         let probe = probe.unwrap();

@@ -1,8 +1,8 @@
 //! Tracks which files this process has mapped, so that it never truncates one of them.
 //!
-//! Touching a mapped page beyond the end of its file raises `SIGBUS`. The kernel cannot be asked
-//! instead: on overlayfs a mapping refers to the underlying file, where a lease does not see it.
-//! Every mapping of a data file must therefore be a [`Mapping`].
+//! Touching a mapped page beyond the end of its file raises `SIGBUS`. A Linux file lease cannot
+//! reliably detect mappings: on overlayfs, a mapping refers to the underlying file, which the lease
+//! does not cover. Every mapping of a data file must therefore be a [`Mapping`].
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,7 +16,8 @@ use memmap2::Mmap;
 /// Device and inode number.
 type FileId = (u64, u64);
 
-/// Global, because the same file can be reached through any number of paths and handles.
+/// The files that this process has mapped or is truncating. The table is global, because the same
+/// file can be reached through any number of paths and handles.
 static USES: Mutex<BTreeMap<FileId, Use>> = Mutex::new(BTreeMap::new());
 
 #[derive(Debug)]
@@ -29,7 +30,8 @@ enum Use {
 #[derive(Debug)]
 pub(super) struct Mapping {
     map: Mmap,
-    /// Declared last, so that it is released after the file is unmapped.
+    /// Prevents truncation of the file. Declared last, so that it is dropped after the file is
+    /// unmapped.
     _claim: Claim,
 }
 
@@ -55,12 +57,14 @@ impl AsRef<[u8]> for Mapping {
     }
 }
 
-/// Permission to map a file, or to truncate it. The two exclude each other.
+/// Permission either to map a file or to truncate it. A file cannot be claimed for both purposes at
+/// once.
 #[derive(Debug)]
 pub(super) struct Claim(FileId);
 
 impl Claim {
-    /// Permission to truncate `file`, unless this process maps it or truncates it already.
+    /// Claims `file` for truncation. Returns `None` if this process has mapped it or is already
+    /// truncating it.
     pub(super) fn exclusive(file: &File) -> Option<Self> {
         let id = id_of(file).ok()?;
         let mut uses = uses();

@@ -1,15 +1,14 @@
 //! The real [`Disk`]: files are written with positional writes and read through memory maps.
 //!
-//! This module implements the guarantees of [`Disk`] on Linux, and uses file locks to give one
-//! process exclusive use of a data directory. It never interprets file contents.
+//! This module implements the guarantees of [`Disk`] on Linux. It never interprets file contents.
+//! These file locks give one process exclusive use of a data directory:
 //!
-//! ```text
-//! <data directory>    flock by MmapDisk            excludes a second quorate
-//!   member/snap/db    flock by MmapDisk, retaken   excludes etcd, which waits for this lock
-//!                     when the file is replaced    before it reads anything else
-//!   --wal-dir         flock by MmapDisk            excludes a second quorate
-//!   member/wal/*.wal  OFD lock by each open file   excludes etcd, which fails on this lock
-//! ```
+//! - [`MmapDisk`] holds an `flock` on the data directory and on `--wal-dir`, which excludes a
+//!   second Quorate process.
+//! - [`MmapDisk`] holds an `flock` on `member/snap/db`, and takes it again when that file is
+//!   replaced. This excludes etcd, which waits for this lock before it reads anything else.
+//! - Each open WAL segment holds an open file description (OFD) lock. etcd fails if it finds a
+//!   segment locked.
 
 mod directories;
 mod mapped;
@@ -53,7 +52,7 @@ struct DirectoryLocks {
     directory: File,
     /// The lock on the WAL directory, if that is a separate one.
     wal_directory: OnceLock<File>,
-    /// The lock on the database file, if there is one.
+    /// The lock on the database file (`member/snap/db`), if that file exists.
     database: Mutex<Option<File>>,
 }
 
@@ -133,8 +132,8 @@ impl MmapDisk {
         }
     }
 
-    /// Takes etcd's lock on a file that is about to be renamed to the database. The caller releases
-    /// the old database's lock after the rename.
+    /// Locks the file `from`, which is about to replace the database file, with the same `flock`
+    /// that etcd uses. The caller releases the lock on the old database file after the rename.
     fn lock_new_database(&self, from: &str) -> Result<File, DiskError> {
         let file =
             open_to_lock(&self.full_path(from)).map_err(|error| failed("open", from, &error))?;
@@ -224,7 +223,8 @@ impl Disk for MmapDisk {
     }
 
     fn map(&mut self, path: &str) -> Result<Content, DiskError> {
-        // Bypass `open`, which would take the segment lock that the WAL already holds.
+        // Bypass `Self::open`. For a WAL segment, it would try to take the file lock that the WAL
+        // already holds.
         let mapped = open_to_lock(&self.full_path(path)).and_then(Mapped::with_gradual_close);
         let mapped = mapped.map_err(|error| failed("map", path, &error))?;
         Ok(mapped.into_content(|| {}))
@@ -347,8 +347,9 @@ impl MmapFile {
         Ok(())
     }
 
-    /// Keeps a checkpoint or snapshot that grows to `end` from filling the disk. Small ones are
-    /// exempt: they take little, and writing one may free whole segments.
+    /// Fails if growing a checkpoint or snapshot file to `end` bytes would use the free space that
+    /// is reserved for the WAL. Small files are exempt, because they take little space and a new
+    /// checkpoint may allow whole WAL segments to be deleted.
     fn check_reserve(&self, end: u64) -> io::Result<()> {
         let reserve = space::CHECKPOINT_RESERVE_BYTES;
         if end > self.length.max(reserve / 8) && self.path.starts_with(checkpoint::DIRECTORY) {
@@ -357,7 +358,8 @@ impl MmapFile {
         Ok(())
     }
 
-    /// Takes etcd's lock on the file if it is a WAL segment. Closing the file releases the lock.
+    /// If the file is a WAL segment, takes the same lock on it that etcd does. Closing the file
+    /// releases the lock.
     fn lock(&self) -> Result<(), DiskError> {
         // A new segment is created under a temporary name, and keeps its lock when it is renamed.
         if ![".wal", "/0.tmp", "/1.tmp"]

@@ -20,7 +20,8 @@ pub(crate) fn install_handler() -> io::Result<()> {
     Ok(())
 }
 
-/// Logs the first fault. Closing `socket` then lets the handler kill the process.
+/// Waits for the signal handler to send a faulting address, and logs the affected file. Returning
+/// closes `socket`, which tells the handler that it may kill the process.
 fn report(mut socket: UnixStream) -> io::Result<()> {
     let mut address = [0; size_of::<usize>()];
     socket.read_exact(&mut address)?;

@@ -8,13 +8,17 @@ use std::time::Duration;
 
 use tracing::warn;
 
-/// Free space that checkpoints and received snapshots leave for directory entries, and for WAL
-/// appends on copy-on-write file systems. It is less than a segment, because the checkpoint that
-/// just fits is what lets old segments be purged. The WAL gets a whole segment by [`wait`]ing.
+/// The free space that checkpoints and received snapshots must leave, for directory entries and for
+/// WAL appends on copy-on-write file systems.
+///
+/// The reserve is smaller than a WAL segment. A larger one could reject a checkpoint that just
+/// fits, and old segments can only be purged after a checkpoint. If the WAL lacks space for a new
+/// segment, it retries after [`wait`].
 pub(super) const CHECKPOINT_RESERVE_BYTES: u64 = 8 << 20;
 
-/// A checkpoint that leaves less than a segment free has at most a segment left to write before it
-/// ends or fails. These retries allow ten seconds for that.
+/// How often the WAL retries allocating a segment on a full disk, for ten seconds in total. A
+/// checkpoint that is taking the space ends within that time: less than one segment is free, so it
+/// can write at most that much before it completes or fails.
 const RETRIES_MAX: u32 = 100;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -32,7 +36,8 @@ pub(crate) fn check(file: &File, bytes: u64, reserve: u64) -> io::Result<()> {
     }
 }
 
-/// Pauses before the WAL retries an allocation. Returns `false` when it is time to give up.
+/// Sleeps before the WAL retries allocating a segment on a full disk. Returns `false` if `retries`
+/// has reached the limit.
 pub(super) fn wait(retries: u32) -> bool {
     if retries == 0 {
         warn!("no space for the next WAL segment; writes wait up to 10 seconds for free space");
@@ -47,17 +52,17 @@ pub(super) fn wait(retries: u32) -> bool {
 /// Returns the free space in bytes, or `None` if the file system does not report its size, as with
 /// some FUSE file systems.
 fn available(file: &File) -> Option<u64> {
-    let system = rustix::fs::fstatvfs(file)
+    let stats = rustix::fs::fstatvfs(file)
         .ok()
         .filter(|it| it.f_blocks > 0)?;
     // Root may use the blocks that the file system reserves.
     let is_root = rustix::process::geteuid().is_root();
     let blocks = if is_root {
-        system.f_bfree
+        stats.f_bfree
     } else {
-        system.f_bavail
+        stats.f_bavail
     };
-    Some(blocks.saturating_mul(system.f_frsize))
+    Some(blocks.saturating_mul(stats.f_frsize))
 }
 
 #[cfg(test)]

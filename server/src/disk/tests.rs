@@ -31,8 +31,9 @@ fn a_new_file_is_private_allocated_and_zero() {
         (1_000_000, 0o600)
     );
     let mut stat = std::process::Command::new("stat");
-    let system = stat.args(["-f", "-c", "%T"]).arg(disk.root()).output();
-    let is_hole = system.unwrap().stdout == b"btrfs\n" && file.write_mode == WriteMode::CopyOnWrite;
+    let fs_type = stat.args(["-f", "-c", "%T"]).arg(disk.root()).output();
+    let is_hole =
+        fs_type.unwrap().stdout == b"btrfs\n" && file.write_mode == WriteMode::CopyOnWrite;
     assert_eq!(
         metadata.blocks() * 512 >= 1_000_000,
         !is_hole,
@@ -83,7 +84,8 @@ fn truncate_extends_with_zeros_and_shortens() {
 #[test]
 fn without_syncs_never_calls_fsync() {
     let (directory, disk) = disk();
-    // Neither target supports fsync, so any attempt to sync them fails.
+    // Neither `/dev/null` nor `/proc/self` supports fsync, so syncing these links succeeds only if
+    // the fsync is skipped.
     std::os::unix::fs::symlink("/dev/null", disk.root().join("file")).unwrap();
     std::os::unix::fs::symlink("/proc/self", disk.root().join("directory")).unwrap();
     let mut synced = disk.clone();
@@ -239,8 +241,8 @@ fn wal_is_written_and_recovered_on_real_files() {
         if index % 10 == 0 {
             wal.sync().unwrap();
         }
-        if let Some(order) = wal.needs_segment() {
-            let mut file = disk.create(&order.path, order.length).unwrap();
+        if let Some(request) = wal.needs_segment() {
+            let mut file = disk.create(&request.path, request.length).unwrap();
             file.sync().unwrap();
             wal.supply_segment(file);
         }
@@ -317,7 +319,8 @@ fn resident_bytes(path: &Path) -> u64 {
     bytes
 }
 
-/// Allows a restore to finish, or aborts it at the last step.
+/// A restore observer that lets the restore finish if it holds `true`, and aborts it at the last
+/// step otherwise.
 struct FixedVerdict(bool);
 
 impl RestoreObserver for FixedVerdict {

@@ -37,8 +37,9 @@ impl FileState {
 
 /// Truncates and closes an unlinked file on a new thread.
 pub(super) fn close_gradually(file: File) {
-    // Unlock first, so that a process waiting for the lock need not wait for the truncation to find
-    // that the file was replaced. Closing the file also unlocks it, so errors are ignored.
+    // Unlock first. Another process may be waiting for this lock, and can only notice that the file
+    // was replaced once it has the lock. Errors are ignored, because closing the file also unlocks
+    // it.
     let _ = file.unlock();
     let builder = thread::Builder::new().name("closing".to_owned());
     // If the thread cannot start, the file is closed and freed all at once.
@@ -73,8 +74,9 @@ pub(super) fn truncate_gradually(file: &File) {
     }
 }
 
-/// Whether a lease on this file system accounts for every user of a file. On a stacked or network
-/// file system, such as overlayfs, FUSE or NFS, others can use the underlying file unnoticed.
+/// Returns whether a Linux file lease (`F_SETLEASE`) detects every user of `file`. On a stacked or
+/// network file system, such as overlayfs, FUSE or NFS, other processes can use the underlying file
+/// unnoticed.
 #[cfg(target_os = "linux")]
 pub(super) fn has_reliable_leases(file: &File) -> bool {
     const EXT4: u32 = 0xef53;
@@ -91,7 +93,8 @@ pub(super) fn has_reliable_leases(_: &File) -> bool {
     false
 }
 
-/// Returns whether a file lease proves that no process has another descriptor or mapping.
+/// Returns whether it is certain that no process has another descriptor or mapping of `file`. The
+/// kernel grants a write lease only in that case.
 #[cfg(target_os = "linux")]
 fn is_only_user(file: &File) -> bool {
     has_reliable_leases(file) && crate::sys::probe_write_lease(file).is_ok()

@@ -66,11 +66,12 @@ impl WriteMode {
     }
 }
 
-/// Writes `bytes` at `offset`, padded with zeros to the next block boundary if the padding lies
-/// within the known range of `zeros`.
+/// Writes `bytes` at `offset`. `zeros` is a range of the file that is known to contain only zeros.
+/// If the rest of the last block lies within that range, the write is padded with zeros to the end
+/// of the block.
 ///
 /// Padding avoids a read-modify-write. Under memory pressure the block may have left the page
-/// cache, and every put would wait while the kernel reads it back.
+/// cache, and every WAL append would wait while the kernel reads it back.
 pub(super) fn write(file: &File, offset: u64, bytes: &[u8], zeros: Range<u64>) -> io::Result<()> {
     let padding = padding_bytes(offset + bytes.len() as u64, zeros);
     let mut written = 0;
@@ -124,8 +125,16 @@ mod tests {
         assert_eq!(padding_bytes(100, 40..8192), 3996);
         assert_eq!(padding_bytes(4097, 4097..8192), 4095);
         assert_eq!(padding_bytes(4096, 0..8192), 0);
-        assert_eq!(padding_bytes(100, 101..8192), 0, "a byte would be lost");
-        assert_eq!(padding_bytes(100, 0..4095), 0, "the file would grow");
+        assert_eq!(
+            padding_bytes(100, 101..8192),
+            0,
+            "padding would overwrite a byte of data"
+        );
+        assert_eq!(
+            padding_bytes(100, 0..4095),
+            0,
+            "padding would extend the file"
+        );
     }
 
     #[test]

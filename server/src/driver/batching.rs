@@ -16,7 +16,7 @@ const IN_FLIGHT_MIN: usize = 32;
 /// The longest time for which a proposal is held.
 const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
 
-/// Holds proposals back from the node until they form a large enough batch.
+/// Holds proposals back from the Raft node until they form a large enough batch.
 #[derive(Debug)]
 pub(super) struct ProposalBatcher {
     held: Vec<Input>,
@@ -37,15 +37,15 @@ impl ProposalBatcher {
     }
 
     /// Either moves the proposals out of `inputs` to hold them, or prepends all held proposals to
-    /// `inputs`.
+    /// `inputs`. `in_flight` is the number of earlier proposals that are still pending.
     ///
-    /// Held proposals are released when they number half of `in_flight`, when the load drops, at
-    /// their deadline, or when an input must not overtake them.
+    /// Held proposals are released when their number reaches half of `in_flight`, when the load
+    /// drops, at their deadline, or when `inputs` contains a request that must not overtake them.
     pub(super) fn hold_or_release(&mut self, now: Time, in_flight: usize, inputs: &mut Vec<Input>) {
         let is_busy = in_flight >= IN_FLIGHT_MIN;
         if is_busy && now < self.due && !inputs.iter().any(must_follow_proposals) {
             self.held
-                .extend(inputs.extract_if(.., |batcher| is_proposal(batcher)));
+                .extend(inputs.extract_if(.., |input| is_proposal(input)));
             if self.held.is_empty() {
                 return;
             }
@@ -70,8 +70,8 @@ fn is_proposal(input: &Input) -> bool {
     matches!(as_request(input), Some(Request::Propose(_)))
 }
 
-/// Returns whether `input` must not overtake held proposals, such as a leadership transfer or a
-/// membership change.
+/// Returns whether `input` must stay behind the held proposals. That is the case for a leadership
+/// transfer or a membership change, for example.
 fn must_follow_proposals(input: &Input) -> bool {
     use Request::{LeaseRenew, Propose, ReadIndex};
     as_request(input).is_some_and(|it| !matches!(it, Propose(_) | ReadIndex | LeaseRenew(_)))
@@ -95,7 +95,7 @@ mod tests {
         tickets.map(propose).collect()
     }
 
-    /// Passes `inputs` through the batcher and returns the tickets that it lets through.
+    /// Passes `inputs` to the batcher, and returns the IDs of the requests that it releases.
     fn hold_or_release(
         batcher: &mut ProposalBatcher,
         now: Time,
@@ -110,7 +110,7 @@ mod tests {
         inputs.into_iter().map(ticket).collect()
     }
 
-    /// Returns a batcher that has held ticket 0 since time 0.
+    /// Returns a batcher that has held one proposal, with request ID 0, since time 0.
     fn batcher_with_held_proposal() -> ProposalBatcher {
         let mut batcher = ProposalBatcher::new();
         assert!(hold_or_release(&mut batcher, Time(0), MANY, proposals(0..1)).is_empty());

@@ -24,7 +24,8 @@ use crate::state::{CheckpointInfo, ServerState};
 pub(crate) enum Work {
     /// Write a checkpoint.
     Write(Box<Job>),
-    /// Send the current checkpoint as a snapshot, then report `Input::SnapshotSent` to the node.
+    /// Send the current checkpoint as a snapshot, then report `Input::SnapshotSent` to the
+    /// consensus thread.
     Send {
         /// The follower that receives the snapshot.
         to: MemberId,
@@ -38,7 +39,7 @@ pub(crate) enum Work {
 pub(crate) struct Checkpointer<D> {
     /// The disk that checkpoints are written to.
     pub(crate) disk: IncrementalSyncDisk<D>,
-    /// The node's inbox, which receives the result of each job.
+    /// The consensus thread's input queue, which receives the result of each job.
     pub(crate) inbox: Arc<Queue<Input>>,
     /// The shared state, in which the latest checkpoint's size and hash are published.
     pub(crate) state: Arc<ServerState>,

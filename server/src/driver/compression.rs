@@ -1,5 +1,6 @@
-//! The compression thread: reduces the store's memory in the background, one chunk at a time, by
-//! compressing values and offloading them to files.
+//! The compression thread, which reduces the store's memory usage in small background steps. It
+//! compresses values, and *offloads* incompressible ones: it replaces them with references to their
+//! copies in the WAL or the checkpoint.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -11,8 +12,8 @@ use quorate_core::wal;
 use crate::host::{SharedDisk, Worker};
 use crate::priority::ThreadPriority;
 
-/// The interval between scans for files that can back values, and the delay after a step that found
-/// no work.
+/// The interval between scans for WAL and checkpoint files from which values can be served instead
+/// of from memory. The thread also sleeps this long when it finds no work.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The state of the compression thread. It is driven only by its deadline, so its queue stays
@@ -29,8 +30,8 @@ impl<D: SharedDisk> CompressionWorker<D> {
     pub(crate) fn new(view: &View, disk: D, wal: wal::Options) -> Self {
         let mut compressor = view.compressor();
         let mut offloader = Offloader::new(view, disk, wal);
-        // Simulated members hold little data, so lower the thresholds to exercise both compression
-        // and offloading.
+        // Simulated members hold little data, so lower the thresholds. Some values are then
+        // compressed, and others are served from files.
         if cfg!(madsim) {
             (compressor, offloader) = (compressor.eager_skipping_half(), offloader.eager());
         }

@@ -1,14 +1,14 @@
 //! The consensus thread: owns the `Node`, feeds it batches of inputs and routes its outputs.
 //!
 //! ```text
-//! inbox ─► node.handle × n ─► node.flush ─► publish status ─► route ─┬► writes: WAL thread
-//!                                                                    ├► messages: peers
-//!                                                                    └► replies: event loops
+//! inputs ─► node.handle (each) ─► node.flush ─► publish status ─┬► writes, to the WAL thread
+//!                                                               ├► messages, to peers
+//!                                                               └► replies, to event loops
 //! ```
 //!
 //! Each destination receives one batch and at most one wakeup. The thread never touches a file or a
-//! socket, and blocks only on its inbox (in `host`). While it sleeps, an event loop may run its
-//! own batch of requests inline (see `inline`).
+//! socket, and blocks only on its input queue (see `host`). While it sleeps, an event loop may pass
+//! its own requests to the node directly, on the event loop's thread (see `inline`).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -36,17 +36,18 @@ use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::state::ServerState;
 
-/// The destinations of the node's outputs.
+/// The destinations of the Raft node's outputs.
 #[derive(Debug)]
 pub(crate) struct OutputSinks {
-    /// The mailboxes of the event loops, indexed by ticket slot.
+    /// The mailboxes through which the event loops receive replies. [`slot_of`] maps a request ID
+    /// to an index in this vector.
     pub(crate) mailboxes: Vec<Arc<Mailbox>>,
     pub(crate) wal: Arc<Queue<replica::Work>>,
     pub(crate) checkpoints: Arc<Queue<checkpointer::Work>>,
     pub(crate) peers: PeerOutbox,
     /// Asks the peer thread to fetch KV hashes for a corruption check.
     pub(crate) hash_queries: tokio::sync::mpsc::UnboundedSender<HashQuery>,
-    /// Reports to the main thread why the node has stopped itself.
+    /// Reports to the main thread why the Raft node has stopped itself.
     pub(crate) stop: tokio::sync::mpsc::UnboundedSender<String>,
 }
 
@@ -58,7 +59,8 @@ pub(crate) struct Consensus {
     state: Arc<ServerState>,
     sinks: OutputSinks,
     batcher: ProposalBatcher,
-    /// The replies of the current batch, indexed by ticket slot. The vectors are reused.
+    /// The replies of the current batch, with one vector per event loop, in the order of
+    /// `sinks.mailboxes`. The vectors are reused.
     replies: Vec<Vec<Reply>>,
     /// The current batch's work for the WAL thread.
     wal_work: Vec<replica::Work>,
@@ -73,8 +75,8 @@ impl Worker for Consensus {
 
     const PRIORITY: ThreadPriority = ThreadPriority::Critical;
 
-    /// Applying a transaction is recursive, and etcd accepts transactions nested 4,998 deep.
-    /// Untouched stack pages cost no memory.
+    /// The stack is large because applying a transaction is recursive, and etcd accepts
+    /// transactions that are nested 4,998 levels deep. Untouched stack pages cost no memory.
     const STACK_BYTES: usize = 64 << 20;
 
     fn on_start(&self) {
@@ -100,8 +102,8 @@ impl Worker for Consensus {
         if is_timer_due || !inputs.is_empty() {
             self.step(now, is_timer_due, inputs);
         }
-        // The step may have completed enough in-flight proposals to release the ones held for
-        // batching.
+        // Check the held proposals again. Processing the inputs above may have completed enough
+        // in-flight proposals for the batcher to release them.
         self.batch_proposals(now, inputs);
         if !inputs.is_empty() {
             self.step(now, false, inputs);
@@ -144,8 +146,8 @@ impl Consensus {
     }
 
     fn batch_proposals(&mut self, now: Time, inputs: &mut Vec<Input>) {
-        // A single member has no replication rounds, and the WAL's group commit already batches its
-        // writes.
+        // Disable batching in a single-member cluster by reporting no proposals in flight. It has
+        // no replication rounds to save, and the WAL's group commit already batches its writes.
         let in_flight = match self.published.members.len() {
             1 => 0,
             _ => self.published.proposals_pending,
@@ -174,8 +176,9 @@ impl Consensus {
         self.flush_outputs();
     }
 
-    /// Applies auth token changes and removes them from `outputs`. This must precede publishing the
-    /// status, so that a token is valid once a client sees that its login was applied.
+    /// Passes auth token changes to the authenticator and removes them from `outputs`. This must
+    /// happen before the node's status is published, so that a token is valid by the time a client
+    /// sees that its `Authenticate` request was applied.
     fn apply_token_changes(&self, outputs: &mut Vec<Output>) {
         outputs.retain_mut(|output| match output {
             Output::Token(change) => {
@@ -186,7 +189,8 @@ impl Consensus {
         });
     }
 
-    /// Publishes the node's status. This must happen before any reply of the batch is delivered.
+    /// Makes the Raft node's status (leader, term and so on) visible to the other threads. This
+    /// must happen before any reply of the current batch is delivered.
     fn publish(&mut self) {
         let status = self.node.status();
         if status != self.published {
@@ -199,7 +203,8 @@ impl Consensus {
         }
     }
 
-    /// Records the node's measurements for this batch in metrics and in the log.
+    /// Updates the metrics after a batch, and logs slow applies, automatic cluster management
+    /// decisions and finished compactions.
     fn record_metrics(&mut self) {
         let (work, slow) = (&self.state.metrics.work, self.state.limits.slow_apply);
         for applied in self.node.take_applied() {
@@ -305,8 +310,9 @@ fn log_versions(before: &Status, after: &Status) {
         };
         info!(from, to, "{message}");
     }
-    // A downgrade to this server's version ends when all members run it, which is logged. A
-    // downgrade to an earlier version can end here only by being canceled.
+    // Log the end of a downgrade only if its target is this server's version, because it ends when
+    // all members run the target version. If the target is older, this server can only see the
+    // downgrade end by cancellation.
     let target = |status: &Status| {
         let downgrade = status.downgrade.as_ref().filter(|it| it.enabled)?;
         major_minor(&downgrade.target_version)

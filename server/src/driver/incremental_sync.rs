@@ -22,7 +22,8 @@ pub(crate) struct IncrementalSyncDisk<D> {
     disk: D,
     /// Records the duration of each sync, if set.
     metrics: Option<Arc<Metrics>>,
-    /// Once set, writes to any of this disk's files fail at their next step.
+    /// Once this flag is set, a write to any of this disk's files fails at the point where it would
+    /// trigger the next sync.
     pub(crate) cancel: CancelFlag,
 }
 
@@ -60,8 +61,9 @@ impl<D> IncrementalSyncDisk<D> {
         }
     }
 
-    /// Wraps a disk for checkpoints. Each sync is reported as a backend commit, etcd's closest
-    /// equivalent: a small write followed by an fsync.
+    /// Wraps a disk for checkpoints. Each sync is recorded in etcd's backend commit duration
+    /// metric, because a bbolt commit is the closest equivalent: a small write followed by an
+    /// fsync.
     pub(crate) fn with_metrics(disk: D, metrics: Arc<Metrics>) -> Self {
         let metrics = Some(metrics);
         Self {
@@ -89,7 +91,8 @@ impl<F> IncrementalSyncFile<F> {
 }
 
 impl<F: DiskFile> IncrementalSyncFile<F> {
-    /// Counts written bytes. After a full step, syncs the file, or fails if the work was canceled.
+    /// Counts written bytes. Once [`STEP_BYTES`] are unsynced, syncs the file, or fails if the work
+    /// was canceled.
     fn on_written(&mut self, bytes: u64) -> Result<(), DiskError> {
         self.unsynced_bytes += bytes;
         if self.unsynced_bytes >= STEP_BYTES {

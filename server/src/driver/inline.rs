@@ -1,15 +1,18 @@
-//! Caller-runs policy: which batches an event loop may pass to the node on its own thread.
+//! Caller-runs policy: decides which batches of requests an event loop may pass to the Raft node
+//! *inline*, on its own thread, instead of waking the consensus thread.
 //!
 //! Waking the consensus thread takes longer than starting a read, so running the node inline lowers
 //! the latency of a lightly loaded member. Only inputs that take constant time qualify. Inputs that
-//! can commit entries never do, so entries are always applied on the consensus thread.
+//! can commit entries never qualify, so entries are always applied on the consensus thread.
 
 use quorate_core::boundary::{Input, Request};
 
-/// The state of the node that determines whether a batch may run inline.
+/// The state of the Raft node that determines whether an event loop may process a batch on its own
+/// thread.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InlinePolicy {
-    /// Whether a compaction is in progress. Any batch may then run one of its steps.
+    /// Whether an MVCC compaction is in progress. The node may then do part of the compaction
+    /// during any batch, so no batch is cheap.
     pub(super) is_compacting: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Drives the node: the consensus thread that owns it, and the WAL, checkpoint, snapshot and
-//! compression threads.
+//! Drives the core's sans-IO Raft node: the consensus thread that owns it, and the WAL, checkpoint,
+//! snapshot and compression threads that work for it.
 
 mod batching;
 pub(crate) mod checkpointer;

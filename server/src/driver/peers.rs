@@ -7,7 +7,8 @@ use quorate_core::types::MemberId;
 use quorate_net::peer::Transport;
 use quorate_proto::raftpb::Message;
 
-/// Buffers the outgoing Raft messages of one batch.
+/// Buffers the Raft messages that the node emits for one batch of inputs, so that they are sent
+/// together.
 #[derive(Debug)]
 pub(crate) struct PeerOutbox {
     transport: Arc<Transport>,
@@ -22,12 +23,12 @@ impl PeerOutbox {
         }
     }
 
-    /// Adds a message to the batch.
+    /// Buffers a message until the next [`Self::flush`].
     pub(crate) fn send(&mut self, to: MemberId, message: Message) {
         self.buffered.push((to, message));
     }
 
-    /// Sends the batch.
+    /// Passes all buffered messages to the transport.
     pub(crate) fn flush(&mut self) {
         if !self.buffered.is_empty() {
             self.transport.send(std::mem::take(&mut self.buffered));

@@ -21,8 +21,8 @@ fn prepare<D: SharedDisk>(
     disk: &mut IncrementalSyncDisk<D>,
     request: &SegmentRequest,
 ) -> Result<D::File, DiskError> {
-    // A failure is not fatal here. The WAL retries when it needs the segment, and that failure is
-    // fatal.
+    // A failure is not fatal here. The WAL tries again when it needs the segment, and only a
+    // failure of that attempt stops the member.
     let preallocated = request.make(disk).map(IncrementalSyncFile::into_inner);
     if let Some(error) = preallocated
         .as_ref()
@@ -72,7 +72,8 @@ mod threaded {
         disk: D,
         jobs: Sender<SegmentJob<D::File>>,
         preallocated: Receiver<Result<D::File, DiskError>>,
-        /// The path of the most recently requested segment.
+        /// The path of the most recently preallocated segment. The file is removed at shutdown if
+        /// the WAL has not used it.
         spare: Option<String>,
         cancel: CancelFlag,
         thread: Option<JoinHandle<()>>,
@@ -115,7 +116,8 @@ mod threaded {
                         self.purges.pop_front();
                         continue;
                     }
-                    // Pause between deletions to leave the disk to the WAL.
+                    // Wait for a new job for `pause` before each deletion, so that deletions leave
+                    // disk bandwidth for WAL writes.
                     Some(purge) => self.receiver.recv_timeout(self.pause).inspect_err(|_| {
                         let started = Instant::now();
                         remove(purge);
@@ -213,7 +215,8 @@ mod simulated {
     pub(crate) struct SegmentWorker<D: SharedDisk> {
         disk: IncrementalSyncDisk<D>,
         preallocated: Option<Result<D::File, DiskError>>,
-        /// The path of the most recently requested segment.
+        /// The path of the most recently preallocated segment. The file is removed at shutdown if
+        /// the WAL has not used it.
         spare: Option<String>,
     }
 
@@ -319,14 +322,17 @@ mod tests {
         sender
             .send(SegmentJob::Preallocate(request.clone()))
             .unwrap();
-        let mut own = disk.clone();
+        let mut purge_disk = disk.clone();
         assert_eq!(
-            jobs.next_request(|purge| remove_one(&mut own, purge)),
+            jobs.next_request(|purge| remove_one(&mut purge_disk, purge)),
             Some(request)
         );
         assert_eq!(count(), all);
         drop(sender);
-        assert_eq!(jobs.next_request(|purge| remove_one(&mut own, purge)), None);
+        assert_eq!(
+            jobs.next_request(|purge| remove_one(&mut purge_disk, purge)),
+            None
+        );
         assert_eq!(count(), all - left);
     }
 }

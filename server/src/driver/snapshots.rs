@@ -1,14 +1,12 @@
 //! Receives snapshots from the leader, and writes them on a dedicated thread so that a slow disk
 //! cannot delay heartbeats.
 //!
-//! ```text
-//! peer thread ─ chunk ─► snapshot thread: temp file, fsync, load ─► Input::SnapshotReceived
-//!      ▲                        │
-//!      └───────── ack ──────────┘
-//! ```
-//!
+//! The peer thread passes each chunk to the snapshot thread, which appends it to a temporary file.
 //! Each chunk is acknowledged before the next is read from the connection, so at most one chunk is
-//! in memory. The node decides whether to install the stored snapshot.
+//! in memory.
+//!
+//! After the last chunk, the snapshot thread syncs and loads the file, and sends
+//! `Input::SnapshotReceived` to the Raft node, which decides whether to install the snapshot.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -31,7 +29,8 @@ use crate::host::{SharedDisk, Worker};
 use crate::metrics::Metrics;
 use crate::queue::Queue;
 
-/// Acknowledges a step of a transfer, or reports why it failed.
+/// The channel on which the snapshot thread reports whether it has written a chunk or finished a
+/// transfer.
 type Ack = oneshot::Sender<Result<(), String>>;
 
 /// One step of an incoming snapshot transfer. `id` identifies the transfer.
@@ -64,7 +63,7 @@ pub(crate) struct SnapshotReceiver {
     next_id: AtomicU64,
     /// Admits one transfer at a time. A leader never sends two at once, and a second would double
     /// the disk load.
-    slot: Semaphore,
+    permit: Semaphore,
 }
 
 /// Abandons an unfinished transfer on drop, including when a closed connection cancels the
@@ -80,7 +79,7 @@ impl SnapshotReceiver {
         Self {
             work,
             next_id: AtomicU64::new(0),
-            slot: Semaphore::new(1),
+            permit: Semaphore::new(1),
         }
     }
 
@@ -94,8 +93,9 @@ impl SnapshotReceiver {
         B: Body<Data = Bytes> + Send + Unpin,
         B::Error: Display,
     {
-        let slot = self.slot.try_acquire();
-        let _slot = slot.map_err(|_| "another snapshot is already being received".to_owned())?;
+        let permit = self.permit.try_acquire();
+        let _permit =
+            permit.map_err(|_| "another snapshot is already being received".to_owned())?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed) + 1;
         let snapshot = message
             .snapshot
@@ -144,13 +144,14 @@ pub(crate) struct SnapshotWriter<D: SharedDisk> {
     inbox: Arc<Queue<Input>>,
     lease: lease::Config,
     metrics: Arc<Metrics>,
-    /// The transfers in progress by ID, or the error that prevented each from starting.
+    /// The transfers in progress, by ID. A transfer whose file could not be created holds that
+    /// error instead.
     transfers: BTreeMap<u64, Result<IncomingTransfer<D>, String>>,
 }
 
 /// A snapshot that is being written, and the time at which its transfer started.
 struct IncomingTransfer<D: SharedDisk> {
-    arrival: SnapshotFileWriter<D>,
+    writer: SnapshotFileWriter<D>,
     started: Instant,
 }
 
@@ -164,28 +165,28 @@ impl<D: SharedDisk> Worker for SnapshotWriter<D> {
                     let transfer = SnapshotFileWriter::begin(self.disk.clone(), index, id);
                     let started = Instant::now();
                     let transfer = transfer
-                        .map(|arrival| IncomingTransfer { arrival, started })
+                        .map(|writer| IncomingTransfer { writer, started })
                         .map_err(|error| error.to_string());
                     self.transfers.insert(id, transfer);
                 }
                 Work::Chunk { id, bytes, ack } => {
                     let written = match self.transfers.get_mut(&id) {
                         Some(Ok(transfer)) => {
-                            transfer.arrival.write(&bytes).map_err(|e| e.to_string())
+                            transfer.writer.write(&bytes).map_err(|e| e.to_string())
                         }
                         Some(Err(error)) => Err(error.clone()),
                         None => Err("the snapshot transfer was aborted".to_owned()),
                     };
-                    // The receiving task may have been canceled.
+                    // The send fails if the task that receives the snapshot was canceled.
                     let _ = ack.send(written);
                 }
                 Work::Finish { id, message, ack } => {
                     let _ = ack.send(self.finish(id, *message));
                 }
                 Work::Abandon { id } => {
-                    if let Some(Ok(IncomingTransfer { arrival, .. })) = self.transfers.remove(&id) {
+                    if let Some(Ok(IncomingTransfer { writer, .. })) = self.transfers.remove(&id) {
                         // If this fails, the next start removes the file.
-                        let _ = arrival.abandon();
+                        let _ = writer.abandon();
                     }
                 }
             }
@@ -195,7 +196,7 @@ impl<D: SharedDisk> Worker for SnapshotWriter<D> {
     fn on_close(self) {
         for transfer in self.transfers.into_values().flatten() {
             // If this fails, the next start removes the file.
-            let _ = transfer.arrival.abandon();
+            let _ = transfer.writer.abandon();
         }
     }
 }
@@ -216,7 +217,8 @@ impl<D: SharedDisk> SnapshotWriter<D> {
         }
     }
 
-    /// Syncs and loads the received snapshot, then passes it to the node with its Raft message.
+    /// Syncs and loads the received snapshot, then passes it to the consensus thread together with
+    /// its Raft message.
     fn finish(&mut self, id: u64, message: Message) -> Result<(), String> {
         let transfer = self
             .transfers
@@ -224,7 +226,7 @@ impl<D: SharedDisk> SnapshotWriter<D> {
             .ok_or("the snapshot transfer was aborted")??;
         let work = &self.metrics.work;
         let sync_started = Instant::now();
-        let finished = transfer.arrival.finish();
+        let finished = transfer.writer.finish();
         let arrived = finished.map_err(|error| error.to_string())?;
         work.image_synced.observe(sync_started.elapsed());
         work.image_saved.observe(transfer.started.elapsed());

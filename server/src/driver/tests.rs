@@ -60,7 +60,7 @@ fn follower(state: &Arc<ServerState>) -> Consensus {
         runtime,
         drop,
     );
-    let exits = OutputSinks {
+    let sinks = OutputSinks {
         mailboxes: vec![Arc::default()],
         wal: Arc::default(),
         checkpoints: Arc::default(),
@@ -68,9 +68,9 @@ fn follower(state: &Arc<ServerState>) -> Consensus {
         hash_queries: unbounded_channel().0,
         stop: unbounded_channel().0,
     };
-    let log = Arc::clone(&exits.wal);
+    let wal_queue = Arc::clone(&sinks.wal);
     let node = Node::without_tick_advance(config, recovered, clock.now());
-    let mut consensus = Consensus::new(node, clock, Arc::clone(state), exits);
+    let mut consensus = Consensus::new(node, clock, Arc::clone(state), sinks);
     let message = Message {
         r#type: MessageType::MsgHeartbeat.into(),
         from: LEADER.0,
@@ -82,9 +82,9 @@ fn follower(state: &Arc<ServerState>) -> Consensus {
         from: LEADER,
         message,
     }]);
-    while !log.is_empty() {
+    while !wal_queue.is_empty() {
         let mut work = Vec::new();
-        log.take(&mut work, None);
+        wal_queue.take(&mut work, None);
         let written = work.into_iter().filter_map(|work| match work {
             Work::Append(write) => Some(Input::Written(write.number)),
             _ => None,
@@ -110,15 +110,15 @@ async fn proposal_is_held_under_load_until_the_batch_deadline() {
         }
     };
     let before = state.status().proposals_pending;
-    let open = || state.status().proposals_pending - before;
+    let in_flight = || state.status().proposals_pending - before;
     consensus.work(&mut (1_000..1_100).map(propose).collect());
-    assert_eq!(open(), 100);
+    assert_eq!(in_flight(), 100);
     let tick = consensus.deadline().unwrap();
     consensus.work(&mut vec![propose(2_000)]);
-    assert_eq!(open(), 100);
+    assert_eq!(in_flight(), 100);
     let due = consensus.deadline().unwrap();
     assert!(due < tick);
     tokio::time::sleep_until(due.into()).await;
     consensus.work(&mut Vec::new());
-    assert_eq!(open(), 101);
+    assert_eq!(in_flight(), 101);
 }

@@ -1,16 +1,19 @@
-//! Maps a ticket to the thread that issued it. Each thread generates tickets in its own slot of the
-//! ID space.
+//! Maps a ticket (a request ID) to the thread that issued it.
+//!
+//! The IDs are divided into interleaved sequences, called slots, and each thread draws from its
+//! own.
 
 use quorate_core::types::Ticket;
 
-/// Returns the slot of the generator that issued `ticket`. `slots` is the number of generators, and
-/// must be a power of two.
+/// Returns the index of the request ID generator that issued `ticket`. `slots` is the number of
+/// generators, and must be a power of two.
 pub fn slot_of(ticket: Ticket, slots: usize) -> usize {
     debug_assert!(
         slots.is_power_of_two(),
         "the number of ticket slots must be a power of two"
     );
-    // Subtract 1 because the IDs of slot 0 start at 1. See `RequestIds`.
+    // Subtract 1 because generator `n` issues the IDs `n + 1`, `n + 1 + slots` and so on. See
+    // `RequestIds`.
     (ticket.0.wrapping_sub(1) as usize) & (slots - 1)
 }
 

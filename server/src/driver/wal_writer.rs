@@ -1,8 +1,10 @@
-//! The WAL thread: group commit. Appends all queued writes, syncs once, and notifies the node.
+//! The WAL thread: group commit. Appends all queued writes, syncs once, and notifies the consensus
+//! thread.
 //!
-//! The core's `Replica` determines the disk operations and their order. This module runs it on a
-//! thread, records metrics, and exits the process if it fails. Segments are preallocated in the
-//! background (see `segments`), so that writes do not wait for zero-filling.
+//! The core's `Replica` determines the disk operations and their order. This module runs the
+//! `Replica` on a thread, records metrics, and exits the process if a WAL operation fails. Segments
+//! are preallocated in the background (see `segments`), so that writes do not wait for
+//! zero-filling.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +32,10 @@ pub(crate) struct WalWriter<D: SharedDisk> {
     inbox: Arc<Queue<Input>>,
     state: Arc<ServerState>,
     segments: SegmentWorker<D>,
-    /// Receives the entries that the automatic backup requested from the WAL, one request at a
-    /// time.
+    /// Sends the automatic backup the Raft entries that it has requested from the WAL. The backup
+    /// makes one request at a time.
     copies: UnboundedSender<Copied>,
-    /// The inputs that report the current batch's results to the node.
+    /// The results of the current batch of writes, which are sent to the consensus thread together.
     completions: Vec<Input>,
 }
 
@@ -92,8 +94,8 @@ impl<D: SharedDisk> WalWriter<D> {
         let installs = batch.iter().filter(installs).count() as i64;
         let installing = &self.state.metrics.work.installing;
         installing.add(installs);
-        // Exclude snapshot installs from the sync latency, because they are slow even on a healthy
-        // disk.
+        // Do not count a batch that installs a snapshot toward the monitored sync latency, because
+        // an install is slow even on a healthy disk.
         let syncs = (installs == 0).then_some(&self.state.metrics.vitals.syncs);
         syncs.inspect(|syncs| syncs.begin(stopwatch()));
         self.replica.append(batch)?;
@@ -106,7 +108,8 @@ impl<D: SharedDisk> WalWriter<D> {
             // The send fails if the backup has already stopped.
             let _ = self.copies.send(copied);
         }
-        // Purge and preallocate only after notifying the node, so that no request waits for it.
+        // Purge and preallocate segments only after notifying the consensus thread, so that this
+        // work delays no request.
         if let Some(purge) = self.replica.take_purge() {
             self.segments.remove(purge);
         }
@@ -150,9 +153,9 @@ impl<D: SharedDisk> WalWriter<D> {
     /// CPU and the disk.
     fn request_next_segment(&mut self) {
         if self.state.leader().is_some()
-            && let Some(order) = self.replica.needs_segment()
+            && let Some(request) = self.replica.needs_segment()
         {
-            self.segments.preallocate(order);
+            self.segments.preallocate(request);
         }
     }
 }

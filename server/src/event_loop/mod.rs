@@ -1,13 +1,14 @@
-//! A per-thread event loop that batches requests to the node and writes to sockets.
+//! A per-thread event loop that batches both the requests to the Raft node and the socket writes.
 //!
-//! ```text
-//! ready connections ─┬► requests ─► outbox ───┐           1. take replies, wake their futures
-//!                    └► writes ─► dirty list ─┼─► tick ─► 2. send the outbox as one batch
-//! replies from the node ─► mailbox ───────────┘           3. write each dirty socket once
-//! ```
+//! Connections do not send anything themselves. They queue their requests, and append their output
+//! to a buffer, which makes the socket *dirty*. One task per event loop then performs a *tick*:
 //!
-//! Each event loop runs on a single-threaded runtime. Its *tick* task is woken by the first
-//! request, dirty socket or reply, and runs after the connections that were ready at that time. An
+//! 1. It takes the node's replies from the event loop's mailbox and wakes their futures.
+//! 2. It sends all queued requests to the node as one batch.
+//! 3. It writes each dirty socket once.
+//!
+//! Each event loop runs on a single-threaded runtime. The tick task is woken by the first request,
+//! dirty socket or reply, and runs after the connections that were ready at that time. An
 //! [`EventLoop`] is a handle that connections and services hold, and it works only on the event
 //! loop's own thread.
 
@@ -56,7 +57,7 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 pub struct LoopParts {
     /// The consensus thread's inbox, which receives this event loop's requests.
     pub inbox: Arc<Queue<Input>>,
-    /// The mailbox in which the node's replies arrive.
+    /// The mailbox in which the consensus thread's replies arrive.
     pub mailbox: Arc<Mailbox>,
     /// The state shared by all threads of the member.
     pub state: Arc<ServerState>,
@@ -86,13 +87,14 @@ struct LoopState {
     clock: Clock,
     peers: Option<Arc<Transport>>,
     dirty: RefCell<Vec<Arc<Socket>>>,
-    /// A socket that became dirty during a time-sliced quantum. It is written when the quantum
-    /// ends, so that writing it does not delay responses to other connections.
+    /// The sockets that a connection wrote to while its scheduling quantum was split into time
+    /// slices. They are flushed when the quantum ends, so that flushing them does not delay
+    /// responses to other connections.
     deferred_sockets: RefCell<Vec<Arc<Socket>>>,
-    /// Whether a tick is already scheduled, so that new requests and dirty sockets need not wake
-    /// it.
+    /// Whether [`EventLoop::tick_forever`] has already been woken, so that further requests and
+    /// socket writes need not wake it again.
     scheduled: Cell<bool>,
-    /// The time at which the tick task wakes up if nothing else wakes it.
+    /// The time at which [`EventLoop::tick_forever`] wakes up if nothing else wakes it.
     sleep_deadline: Cell<Time>,
     scheduler: Scheduler,
 }
@@ -108,14 +110,14 @@ impl EventLoop {
     /// [`EventLoop::tick_forever`] on this thread's runtime.
     pub(crate) fn new(parts: LoopParts) -> Self {
         let limits = &parts.state.limits;
-        let hub = HubConfig {
+        let watch_config = HubConfig {
             response_bytes_max: limits.receive_bytes_max(),
             progress_interval: limits.watch_progress_interval,
             seed: parts.seed,
         };
         let local = LoopState {
             watches: RefCell::new(Watches::new(
-                hub,
+                watch_config,
                 parts.clock,
                 parts.state.view.clone(),
                 parts.state.register_watch_gauges(),
@@ -159,19 +161,19 @@ impl EventLoop {
         self.local().inbox.len() as u64
     }
 
-    /// Sends a request to the node. Dropping the future discards the response, but does not cancel
-    /// the request.
+    /// Sends a request to the Raft node. Dropping the future discards the response, but does not
+    /// cancel the request.
     pub(crate) fn request(&self, request: Request) -> ResponseFuture<'_> {
         self.request_with_ticket(self.take_ticket(), request)
     }
 
-    /// Allocates a ticket for [`EventLoop::request_with_ticket`]. A proposal needs its ticket in
-    /// advance, to encode it in its header.
+    /// Allocates a ticket (a request ID) for [`EventLoop::request_with_ticket`]. A proposal needs
+    /// the ID before it is sent, because the ID is part of the encoded Raft entry.
     pub(crate) fn take_ticket(&self) -> Ticket {
         self.local().requests.borrow_mut().take_ticket()
     }
 
-    /// Sends a request to the node under a ticket from [`EventLoop::take_ticket`].
+    /// Sends a request to the Raft node, with a request ID from [`EventLoop::take_ticket`].
     pub(crate) fn request_with_ticket(
         &self,
         ticket: Ticket,
@@ -190,13 +192,14 @@ impl EventLoop {
         }
     }
 
-    /// Returns whether this event loop has reached its limit on open requests.
+    /// Returns whether this event loop has reached its limit on requests that are waiting for a
+    /// reply.
     pub(crate) fn is_overloaded(&self) -> bool {
         self.local().requests.borrow().is_full()
     }
 
-    /// Calls `work` with this event loop's watch streams, and schedules a tick if their deadline
-    /// has moved earlier.
+    /// Calls `work` with this event loop's watch streams. If that moves their next timer earlier,
+    /// wakes [`EventLoop::tick_forever`] so that it does not oversleep.
     pub(crate) fn watches<R>(&self, work: impl FnOnce(&mut Watches) -> R) -> R {
         let local = self.local();
         let mut watches = local.watches.borrow_mut();
@@ -207,16 +210,16 @@ impl EventLoop {
         output
     }
 
-    /// Runs the tick task, which dispatches replies, sends queued requests and writes dirty
-    /// sockets.
+    /// Runs the event loop's batching task. Each iteration, called a tick, dispatches the Raft
+    /// node's replies, sends the queued requests and flushes the sockets that have buffered output.
     pub(crate) async fn tick_forever(self) {
         let mut delivery = Delivery::default();
         let mut wakers = Vec::new();
         loop {
             self.wait().await;
             self.local().dispatch_delivery(&mut delivery, &mut wakers);
-            // Let the tasks that were just woken run first, so that this tick includes their writes
-            // and requests.
+            // Let the tasks that were just woken run first, so that their requests and socket
+            // writes are part of the batches below.
             scheduler::yield_to_ready().await;
             self.local().send_requests();
             self.local().write_sockets();
@@ -234,7 +237,8 @@ impl EventLoop {
         }
     }
 
-    /// Waits until a tick is scheduled, a delivery arrives or the watch hub's deadline passes.
+    /// Waits until there are requests or socket writes to flush, a reply or new revision arrives,
+    /// or a timer of the watch streams expires.
     async fn wait(&self) {
         let (mailbox, due) = self.local().next_tick();
         match due {
@@ -248,7 +252,7 @@ impl EventLoop {
         }
     }
 
-    /// Queues `socket` to be written by the tick.
+    /// Queues `socket` so that [`EventLoop::tick_forever`] flushes its buffered output.
     fn schedule_write(&self, socket: Arc<Socket>) {
         let local = self.local();
         if local.scheduler.is_slice() {
@@ -259,13 +263,14 @@ impl EventLoop {
     }
 }
 
-/// A future for the node's response to one request.
+/// A future for the Raft node's response to one request.
 #[derive(Debug)]
 pub(crate) struct ResponseFuture<'a> {
     event_loop: &'a EventLoop,
     ticket: Ticket,
     rejection: Option<RequestError>,
-    /// Whether the future has not completed yet, and so must abandon its ticket if it is dropped.
+    /// Whether the future has not completed yet. Dropping it in that state marks the request as
+    /// abandoned, so that the reply is discarded.
     open: bool,
 }
 
@@ -302,7 +307,8 @@ impl LoopState {
         }
     }
 
-    /// Ends a time-sliced quantum by scheduling a tick for its deferred requests and writes.
+    /// Schedules the requests and socket writes that were held back while a connection ran in time
+    /// slices. Called when that connection's scheduling quantum ends.
     fn release_deferred(&self) {
         self.dirty
             .borrow_mut()
@@ -310,14 +316,14 @@ impl LoopState {
         self.schedule();
     }
 
-    /// Returns whether the tick has work: requests to send, sockets to write or replies to
-    /// dispatch.
+    /// Returns whether [`EventLoop::tick_forever`] has work: requests to send, sockets to flush or
+    /// replies to dispatch.
     fn is_tick_due(&self) -> bool {
         self.scheduled.get() || self.mailbox.has_delivery()
     }
 
-    /// Returns the mailbox that wakes the tick task, and the deadline at which it must wake
-    /// regardless.
+    /// Returns the mailbox that [`EventLoop::tick_forever`] waits on, and the time at which it must
+    /// stop waiting to serve the timers of the watch streams.
     fn next_tick(&self) -> (&Mailbox, Option<std::time::Instant>) {
         let deadline = self.watches.borrow().deadline();
         self.sleep_deadline.set(deadline);
@@ -337,8 +343,8 @@ impl LoopState {
         self.watches
             .borrow_mut()
             .tick(delivery.store_advanced, wakers);
-        // Wake only after the borrows have ended, because a waker may run code that makes a
-        // request.
+        // Wake the tasks only after the `RefCell` borrows above have ended, because a waker may run
+        // code that makes a request.
         for waker in wakers.drain(..) {
             waker.wake();
         }

@@ -1,9 +1,9 @@
-//! Tracks an event loop's in-flight requests to the node, and bounds their number and size.
+//! Tracks an event loop's in-flight requests to the Raft node, and bounds their number and size.
 //!
-//! A request gets a ticket and joins the outbox. The tick sends the whole outbox to the consensus
-//! thread. The reply arrives in the mailbox and wakes the waiting future. If that future is dropped
-//! first, for example because the client disconnected, its ticket stays open until the node
-//! replies.
+//! Each request gets a ticket (a request ID) and is queued. The event loop sends all queued
+//! requests to the consensus thread as one batch, and each reply wakes the future that waits for
+//! it. If that future is dropped first, for example because the client disconnected, the request
+//! still counts as in flight until the node replies.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -21,14 +21,14 @@ type RequestResult = Result<Response, RequestError>;
 #[derive(Debug)]
 pub(super) struct OpenRequests {
     ids: RequestIds,
-    /// The requests that the next tick sends to the consensus thread.
+    /// The requests that will be sent to the consensus thread in the next batch.
     outbox: Vec<Input>,
     open: HashMap<u64, OpenRequest, BuildHasherDefault<TicketHasher>>,
     /// The total size of the proposals that are waiting for a reply.
     open_bytes: usize,
     requests_max: usize,
     bytes_max: usize,
-    /// Whether the node has stopped.
+    /// Whether the Raft node has stopped.
     stopped: bool,
 }
 
@@ -65,13 +65,14 @@ impl OpenRequests {
         Ticket(self.ids.take())
     }
 
-    /// Returns whether a limit has been reached, so that new requests are rejected.
+    /// Returns whether the number or total size of the in-flight requests has reached its limit, so
+    /// that new requests are rejected.
     pub(super) fn is_full(&self) -> bool {
         self.open.len() >= self.requests_max || self.open_bytes >= self.bytes_max
     }
 
-    /// Registers a request and queues it for the next tick. Fails if the node has stopped or a
-    /// limit has been reached.
+    /// Registers a request and queues it for the next batch to the consensus thread. Fails if the
+    /// Raft node has stopped or too many requests are in flight.
     pub(super) fn open(&mut self, ticket: Ticket, request: Request) -> Result<(), RequestError> {
         if self.stopped {
             return Err(RequestError::Stopped);
@@ -159,7 +160,7 @@ impl OpenRequests {
         }
     }
 
-    /// Fails all open and future requests with `RequestError::Stopped`.
+    /// Fails all in-flight requests, and all later ones, with `RequestError::Stopped`.
     pub(super) fn stop(&mut self, wakers: &mut Vec<Waker>) {
         self.stopped = true;
         self.outbox.clear();
@@ -174,7 +175,7 @@ impl OpenRequests {
     }
 }
 
-/// A multiplicative hasher for tickets. They are sequential and not chosen by clients, so no
+/// A multiplicative hasher for request IDs. They are sequential and not chosen by clients, so no
 /// stronger hash is needed.
 #[derive(Debug, Default)]
 pub(super) struct TicketHasher(u64);

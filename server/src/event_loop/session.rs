@@ -44,12 +44,12 @@ mod real {
             self.0.writer().write(bytes)
         }
 
-        /// Whether there are records to send.
+        /// Returns whether there are TLS records to send.
         pub(crate) fn wants_write(&self) -> bool {
             self.0.wants_write()
         }
 
-        /// Writes records to the socket.
+        /// Writes pending TLS records to the socket.
         pub(crate) fn send(&mut self, stream: &Stream) -> io::Result<usize> {
             self.0.write_tls(&mut NonBlockingIo(stream))
         }

@@ -1,11 +1,12 @@
-//! Write coalescing: a stream that buffers writes until the event loop's next tick.
+//! Write coalescing: a stream that buffers writes, so that the event loop can flush them together.
 //!
 //! HTTP/2 libraries flush after every frame. Here `poll_write` only appends to a buffer and
-//! `poll_flush` does nothing. The tick runs after all ready connections, and writes each dirty
-//! buffer with one system call. If a socket does not accept everything, a background task writes
-//! the rest. A full buffer blocks the writer, which bounds the memory that a slow client can use.
+//! `poll_flush` does nothing. After all ready connections have run, the event loop writes each
+//! non-empty buffer with one system call. If a socket does not accept everything, a background task
+//! writes the rest. A full buffer blocks the writer, which bounds the memory that a slow client can
+//! use.
 //!
-//! With TLS, the tick also encrypts the buffer, which yields fewer and larger records.
+//! With TLS, encryption is deferred in the same way, which yields fewer and larger TLS records.
 
 use std::io;
 use std::mem;
@@ -30,13 +31,15 @@ const WRITE_BUFFER_BYTES_MAX: usize = 256 * 1024;
 /// connections.
 const READ_BYTES_MAX: usize = 16 * 1024;
 
-/// The maximum size of one read during a time slice. This can hold about a dozen small RPCs.
+/// The maximum size of one read while the scheduler runs the connection in short time slices, so
+/// that it does not delay others. This is enough for about a dozen small RPCs.
 const SLICE_BYTES_MAX: usize = 1024;
 
 /// A write buffer with a larger capacity is freed once it is empty.
 const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
 
-/// A connection's socket and write buffer, shared by the connection, the tick and the drain task.
+/// A connection's socket and write buffer. The connection fills the buffer, and the event loop or
+/// [`drain_in_background`] writes it to the socket.
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: Stream,
@@ -44,7 +47,8 @@ pub(super) struct Socket {
     /// means no limit.
     write_timeout: Option<Duration>,
     outgoing: Mutex<Outgoing>,
-    /// Held here because a socket with unsent data outlives its connection's task.
+    /// Counts the socket against its listener's connection limit. The permit is held here because a
+    /// socket with unsent data outlives its connection's task.
     _permit: Option<ConnectionPermit>,
 }
 
@@ -54,8 +58,8 @@ struct Outgoing {
     /// The TLS session, which encrypts the buffer and holds unsent records. `None` for a plaintext
     /// connection.
     session: Option<TlsSession>,
-    /// Whether the buffer will be written: the socket is in the event loop's dirty list, or has a
-    /// drain task.
+    /// Whether a write of the buffer is already arranged: the socket is queued for the event loop
+    /// to flush, or [`drain_in_background`] is running for it.
     scheduled: bool,
     /// The task that is waiting for the buffer to have free space, or to be empty at shutdown.
     blocked: Option<Waker>,
@@ -64,7 +68,8 @@ struct Outgoing {
 }
 
 impl Socket {
-    /// Writes the buffer, and spawns a drain task for any remainder. Called by the tick.
+    /// Writes the buffer to the socket, and spawns a task for whatever the socket does not accept.
+    /// The event loop calls this after all ready connections have run.
     pub(super) fn flush(self: &Arc<Self>) {
         let mut outgoing = self.lock();
         self.drain(&mut outgoing);
@@ -101,7 +106,8 @@ impl Socket {
         }
     }
 
-    /// Queues the socket for the next tick, unless it is already queued or has a drain task.
+    /// Asks the event loop to flush this socket, unless it is already queued or a background task
+    /// is writing it.
     fn schedule(self: &Arc<Self>, event_loop: &EventLoop, mut outgoing: MutexGuard<'_, Outgoing>) {
         if !mem::replace(&mut outgoing.scheduled, true) {
             drop(outgoing);
@@ -192,15 +198,15 @@ impl LastRead {
 pub(crate) struct CoalescingStream {
     event_loop: EventLoop,
     socket: Arc<Socket>,
-    /// Bytes already read from the socket but not yet consumed: from protocol detection, or in
-    /// excess of a time slice's read limit.
+    /// Bytes that were read from the socket but not yet consumed. They were either read to detect
+    /// the HTTP version, or exceeded the amount that [`Self::read_limit`] lets one read return.
     read_ahead: Bytes,
     /// Whether the traffic counts toward the gRPC client byte metrics.
     is_grpc: bool,
     /// Whether the socket carries TLS.
     is_tls: bool,
-    /// Defers reporting a closed socket until its streams have been dropped. With `None`, closure
-    /// is reported immediately.
+    /// If set, a closed socket is not reported to the HTTP/2 library until the connection's HTTP/2
+    /// streams have been dropped. With `None`, it is reported immediately.
     teardown: Option<Teardown>,
     last_read: LastRead,
 }
@@ -240,14 +246,14 @@ impl CoalescingStream {
         self.last_read.clone()
     }
 
-    /// Defers reporting a closed socket until the returned [`Teardown`] is finished, so that
-    /// streams can be dropped incrementally.
+    /// Hides a closed socket from the HTTP/2 library until the returned [`Teardown`] is finished.
+    /// The caller can then drop the open HTTP/2 streams a few at a time.
     pub(crate) fn enable_teardown(&mut self) -> Teardown {
         self.teardown.insert(Teardown::default()).clone()
     }
 
-    /// Starts the teardown of a closed socket. Returns whether streams remain to be dropped, and if
-    /// so wakes the task to drop them.
+    /// Records that the socket has closed. Returns whether that must stay hidden from the HTTP/2
+    /// library because streams remain to be dropped, and if so wakes the task that drops them.
     fn must_defer_close(&self, context: &Context<'_>) -> bool {
         let must_wait = self
             .teardown
@@ -259,7 +265,8 @@ impl CoalescingStream {
         must_wait
     }
 
-    /// Pushes back the bytes that protocol detection consumed, so that they are read again.
+    /// Pushes back the bytes that were consumed to detect the HTTP version, so that they are read
+    /// again.
     pub(crate) fn unread(mut self, first: Bytes, is_grpc: bool) -> Self {
         self.read_ahead = [first, self.read_ahead].concat().into();
         self.is_grpc = is_grpc;
@@ -281,7 +288,7 @@ impl CoalescingStream {
         }
     }
 
-    /// Reads plaintext from the TLS session, receiving more records as needed.
+    /// Reads plaintext from the TLS session, receiving more TLS records as needed.
     fn poll_read_tls(&self, context: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
         loop {
             let mut outgoing = self.socket.lock();
@@ -295,8 +302,8 @@ impl CoalescingStream {
             }
             ready!(self.socket.stream.poll_read_ready(context))?;
             let received = session.receive(&self.socket.stream);
-            // Some records require a reply: a key update, or an invalid record that triggers an
-            // alert.
+            // A received TLS record may require a reply: a key update, or an alert for an invalid
+            // record.
             if session.wants_write() {
                 self.socket.schedule(&self.event_loop, outgoing);
             }
@@ -307,8 +314,8 @@ impl CoalescingStream {
         }
     }
 
-    /// Returns how many of `length` available bytes one read may return. The number is capped
-    /// during a time slice.
+    /// Returns how many of `length` available bytes one read may return. The number is capped while
+    /// the scheduler runs this connection in short time slices.
     fn read_limit(&self, length: usize) -> usize {
         match self.event_loop.local().scheduler.is_slice() {
             true => length.min(SLICE_BYTES_MAX),
@@ -330,7 +337,8 @@ impl CoalescingStream {
         let mut outgoing = self.socket.lock();
         if let Some(kind) = outgoing.failed {
             if self.must_defer_close(context) {
-                // The client is gone, so discard the data until the teardown finishes.
+                // The client is gone, but reporting an error would make h2 fail all streams at
+                // once. Discard the data until the streams have been dropped.
                 return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
             }
             return Poll::Ready(Err(kind.into()));
@@ -373,7 +381,8 @@ impl AsyncRead for CoalescingStream {
             return Poll::Ready(Ok(()));
         }
         // Fast path: h2 polls again after every request, so avoid reading the clock or initializing
-        // a buffer when there is no data. A readiness error recurs in the read below.
+        // a buffer when there is no data. An error from this readiness check can be ignored,
+        // because the read below reports it again.
         if !self.is_tls && self.socket.stream.poll_read_ready(context).is_pending() {
             return Poll::Pending;
         }
@@ -422,7 +431,8 @@ impl AsyncWrite for CoalescingStream {
         true
     }
 
-    /// Does not flush, because the tick writes the buffer. Only reports an earlier write error.
+    /// Does not flush, because the event loop writes the buffer later. Only reports an earlier
+    /// write error.
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.socket.lock().failed {
             Some(kind) if !self.must_defer_close(context) => Poll::Ready(Err(kind.into())),
@@ -463,8 +473,8 @@ impl AsyncWrite for CoalescingStream {
 }
 
 /// Sets `TCP_USER_TIMEOUT`, so that the kernel closes the connection if the client accepts no data
-/// for that long. `None` disables the timeout. Unanswered HTTP/2 pings are not sufficient, because
-/// a connection with buffered data does not close.
+/// for `timeout`. `None` disables the timeout. HTTP/2 keepalive pings are not sufficient: after a
+/// ping times out, the connection still waits for its buffered data to be written before it closes.
 ///
 /// The timeout also applies to TCP keepalive probes (see `io::listener`) and would delay their
 /// detection of a dead client, so it is set only while data is pending.

@@ -1,11 +1,8 @@
 //! Incremental teardown of an HTTP/2 connection whose client has disconnected.
 //!
-//! ```text
-//! socket closes ─► open streams are dropped, a few per quantum ─► h2 sees the closed socket
-//! ```
-//!
-//! The `h2` crate would otherwise fail all open streams at once. There may be thousands, which
-//! would stall every other connection on the thread.
+//! When the `h2` crate sees a closed socket, it fails all open streams at once. There may be
+//! thousands, which would stall every other connection on the thread. The closure is therefore
+//! hidden from `h2` until the streams have been dropped, a few in each scheduling quantum.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -14,8 +11,8 @@ const OPEN: u8 = 0;
 const DISCONNECTED: u8 = 1;
 const DRAINED: u8 = 2;
 
-/// The teardown state that a connection's socket and its streams share. Both run on the same
-/// thread.
+/// Tracks whether the client has disconnected, and whether its HTTP/2 streams have been dropped
+/// since. The socket wrapper and the owner of the streams share this state, on the same thread.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Teardown(Arc<AtomicU8>);
 

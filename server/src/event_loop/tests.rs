@@ -72,7 +72,7 @@ pub(crate) fn state_with_store(view: View, limits: Limits) -> Arc<ServerState> {
     ))
 }
 
-/// An event loop without a node.
+/// Returns an event loop that is not connected to a Raft node, so its requests get no reply.
 pub(crate) fn event_loop() -> EventLoop {
     EventLoop::new(LoopParts {
         inbox: Arc::default(),

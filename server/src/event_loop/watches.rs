@@ -1,4 +1,5 @@
-//! Connects the core's watch hub to an event loop: wakes watch streams and updates their gauges.
+//! Connects an event loop to the core's watch `Hub`, which turns changes to the store into watch
+//! responses. This module wakes the watch streams and updates their gauges.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,8 +29,8 @@ pub(crate) struct Watches {
     streams: u64,
     /// The mailbox that notifies this event loop of new revisions.
     mailbox: Arc<Mailbox>,
-    /// Whether the mailbox reports new revisions. Disabled without watches, so that writes do not
-    /// wake the event loop needlessly.
+    /// Whether this event loop is woken for each new revision of the store. It is off while there
+    /// are no watches, so that writes do not wake the event loop needlessly.
     subscribed_to_store: bool,
 }
 
@@ -68,14 +69,16 @@ impl Watches {
         self.publish_counts();
     }
 
-    /// Whether the next request of a stream may be handled.
+    /// Returns whether stream `id` can take another request. It cannot while too many of its
+    /// responses are queued.
     pub(crate) fn accepts(&self, id: StreamId) -> bool {
         self.hub.accepts(id)
     }
 
     /// Handles a client's request on stream `id`.
     pub(crate) fn handle(&mut self, id: StreamId, request: pb::WatchRequest) {
-        // Subscribe before the hub reads the store, so that no revision is missed in between.
+        // Subscribe to new revisions before handling the request, which reads the store, so that no
+        // revision is missed in between.
         self.subscribe_to_store(true);
         self.hub.handle(self.clock.now(), id, request, &self.view);
         self.publish_counts();
@@ -105,8 +108,8 @@ impl Watches {
         response
     }
 
-    /// Advances the hub after a new revision or at its deadline, and adds the wakers of ready
-    /// streams to `wakers`.
+    /// Updates the watches if the store has a new revision or one of their timers has expired. Adds
+    /// the wakers of the streams that now have responses to `wakers`.
     pub(crate) fn tick(&mut self, store_advanced: bool, wakers: &mut Vec<Waker>) {
         let now = self.clock.now();
         if !store_advanced && self.hub.deadline() > now {
@@ -130,13 +133,14 @@ impl Watches {
         }
     }
 
-    /// Updates the lag gauge. This visits every watch, so it runs on a timer.
+    /// Updates the gauge of how many revisions the slowest watch trails the store. This visits
+    /// every watch, so it runs on a timer.
     pub(crate) fn update_lag(&self) {
         self.gauges.lag.store(self.hub.lag(), Ordering::Relaxed);
     }
 
-    /// Updates the gauges that take constant time. This runs after every change, so a client that
-    /// has received a response also sees its effect in the metrics.
+    /// Updates the watch gauges that can be computed in constant time. This runs after every
+    /// change, so a client that has received a response also sees its effect in the metrics.
     fn publish_counts(&self) {
         let (watchers, behind) = self.hub.watchers();
         let gauges = &self.gauges;
@@ -153,7 +157,7 @@ impl Watches {
         }
     }
 
-    /// Returns when the hub needs a tick even if the store does not change.
+    /// Returns when [`Self::tick`] must be called even if the store does not change.
     pub(crate) fn deadline(&self) -> Time {
         self.hub.deadline()
     }

@@ -34,8 +34,8 @@ impl Check {
             }
             Self::NonLearner if gauges.is_learner => Err("not supported for learner".to_owned()),
             Self::LinearizableRead => member.linearizable_read().await,
-            // A serializable read of the in-memory store cannot fail, so that check passes whenever
-            // the member responds at all.
+            // The alarm and learner checks fail only in the arms above. A serializable read of the
+            // in-memory store cannot fail, so `SerializableRead` always passes.
             Self::DataCorruption | Self::NonLearner | Self::SerializableRead => Ok(()),
         }
     }

@@ -1,16 +1,17 @@
-//! Routes plain HTTP requests to the health, version, metrics and debug endpoints and to the JSON
-//! gateway.
+//! Routes non-gRPC HTTP requests to the health, version, metrics and debug endpoints and to the
+//! JSON gateway.
 //!
-//! Access checks, bodies, status codes and headers match etcd's. This module never opens a socket
-//! or calls the node: connections are served elsewhere, and the member's state is accessed through
-//! [`Member`].
+//! Access checks, bodies, status codes and headers match etcd's. This module does not open sockets
+//! or call the Raft state machine. It accesses the member's state only through [`Member`].
 //!
-//! ```text
-//! request ─► host whitelist ─► CORS ─► OPTIONS? ─► route by path ─► response
-//!            (421)                      (200)       (404, 405)
-//! ```
+//! A request goes through these steps:
 //!
-//! As in etcd, a metrics listener skips every step except routing.
+//! - If its `Host` header is not whitelisted, the response is 421.
+//! - If its method is `OPTIONS`, the response is an empty 200.
+//! - Otherwise it is routed by path. An unknown path gets 404, and an unsupported method gets 405.
+//! - Unless the host was rejected, CORS headers are added to the response.
+//!
+//! As in etcd, a listener from `--listen-metrics-urls` skips every step except routing.
 
 mod compression;
 #[doc(hidden)]
@@ -180,17 +181,18 @@ impl HttpEndpoints {
         member: &impl Member,
     ) -> HttpResponse {
         let path = request.uri().path();
-        let on_client = listener != ListenerKind::Metrics;
+        let is_client_listener = listener != ListenerKind::Metrics;
         if path == "/metrics" {
             return self.metrics(request.headers(), member).await;
         }
         #[cfg(not(madsim))]
-        if on_client && self.shared.pprof_enabled && profiles::handles_path(path) {
+        if is_client_listener && self.shared.pprof_enabled && profiles::handles_path(path) {
             return profiles::respond(request, &self.shared.arguments).await;
         }
         let checks = health::checks_at(path);
         let is_health = checks.is_some() || path == "/health";
-        let exists = is_health || (on_client && matches!(path, "/version" | "/debug/vars"));
+        let exists =
+            is_health || (is_client_listener && matches!(path, "/version" | "/debug/vars"));
         if !exists {
             return error(StatusCode::NOT_FOUND, "404 page not found");
         }
@@ -216,8 +218,8 @@ impl HttpEndpoints {
     }
 
     /// Renders the metrics, one request at a time. Rendering takes about a millisecond, so it runs
-    /// on the blocking thread pool to avoid stalling the IO thread's connections. Without a runtime
-    /// it runs inline.
+    /// on the blocking thread pool to avoid stalling the IO thread's connections. Outside a Tokio
+    /// runtime, it runs on the calling thread.
     async fn render(&self, gauges: Gauges) -> String {
         let metrics = Arc::clone(&self.shared.metrics);
         if tokio::runtime::Handle::try_current().is_err() {
@@ -225,8 +227,9 @@ impl HttpEndpoints {
         }
         let render = charge_to_current_client(move || metrics.render(&gauges));
         let permit = Arc::clone(&self.shared.render_permit).acquire_owned();
-        // Acquire the permit in a separate task. Otherwise a connection that is granted the permit
-        // but is polled late would block all other requests.
+        // Only one request may render at a time. Wait for the semaphore in a separate task, so that
+        // rendering starts as soon as the permit is granted. If this future held the permit
+        // instead, a connection that is polled late would block all other `/metrics` requests.
         let mut rendering = JoinSet::new();
         rendering.spawn(async move {
             let permit = permit.await;
@@ -236,7 +239,8 @@ impl HttpEndpoints {
             });
             rendered.await.unwrap_or_default()
         });
-        // The task is canceled only when the runtime shuts down.
+        // Joining fails if the runtime is shutting down and has canceled the task. The response is
+        // then empty.
         let rendered = rendering.join_next().await;
         rendered.and_then(Result::ok).unwrap_or_default()
     }
@@ -276,7 +280,8 @@ pub(crate) fn reject_common_name() -> Response<Full<Bytes>> {
 }
 
 fn version(member: &impl Member) -> HttpResponse {
-    // The storage version equals the cluster version once the cluster has agreed on one.
+    // Quorate has no separate storage version, so it reports the cluster version for both fields.
+    // Both are unknown until the cluster has agreed on a version.
     let cluster_version = member.gauges().cluster_version;
     let cluster = cluster_version.as_deref().unwrap_or("not_decided");
     let storage = cluster_version.as_deref().unwrap_or("unknown");
@@ -315,8 +320,8 @@ fn host_name<B>(request: &Request<B>) -> &str {
 }
 
 /// Returns whether the allowlist permits `wanted`. An empty list or `*` permits everything.
-fn allows(list: &[String], wanted: &str) -> bool {
-    let matches = |allowed: &String| allowed == WILDCARD || allowed == wanted;
+fn allows(list: &[String], value: &str) -> bool {
+    let matches = |allowed: &String| allowed == WILDCARD || allowed == value;
     list.is_empty() || list.iter().any(matches)
 }
 

@@ -145,7 +145,8 @@ async fn serve_http1(
                 async move {
                     let _guard = guard;
                     let response = endpoints::serve(kind, identity, services, request).await;
-                    // Count the call only after serving it, because its body may never arrive.
+                    // Report the request to the scheduler only after serving it. A connection whose
+                    // request body never arrives must not be classified as having made an RPC.
                     scheduler::count_call(services.event_loop());
                     Ok::<_, Infallible>(response)
                 }
@@ -173,7 +174,8 @@ async fn serve_http1(
     result
 }
 
-/// Attaches the slot through which a handler can upgrade the request's connection to a WebSocket.
+/// Attaches `upgrade_slot` to the request. A handler that upgrades the connection to a WebSocket
+/// stores that WebSocket in the slot, for the connection's task to run.
 #[cfg(not(madsim))]
 fn with_upgrade_slot(
     mut request: http::Request<Incoming>,

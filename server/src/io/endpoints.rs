@@ -23,7 +23,7 @@ pub(super) async fn serve(
     services: &Arc<Services>,
     request: http::Request<Body>,
 ) -> http::Response<Body> {
-    let surface = match kind {
+    let listener = match kind {
         Traffic::GrpcAndHttp | Traffic::Http if identity.is_secure => ListenerKind::SecureClient,
         Traffic::GrpcAndHttp | Traffic::Http => ListenerKind::Client,
         Traffic::Metrics => ListenerKind::Metrics,
@@ -31,7 +31,7 @@ pub(super) async fn serve(
     };
     let event_loop = services.event_loop();
     let state = event_loop.state();
-    if surface != ListenerKind::Metrics && state.pages.is_gateway_path(request.uri().path()) {
+    if listener != ListenerKind::Metrics && state.pages.is_gateway_path(request.uri().path()) {
         if identity.user.is_some() && state.guard.rules.is_enabled() {
             return reject_common_name().map(Body::new);
         }
@@ -40,22 +40,22 @@ pub(super) async fn serve(
         let services = gateway::Services::new(move |call| services.call(call).map(into_ok));
         return state
             .pages
-            .handle_gateway(surface, request, &services, json_bytes_max)
+            .handle_gateway(listener, request, &services, json_bytes_max)
             .await;
     }
     scheduler::wait_for_http_slot(event_loop).await;
     // The HTTP endpoints ignore the request body.
     let request = request.map(drop);
-    let serve = state
+    let response = state
         .pages
-        .handle(surface, &request, &LocalMember(event_loop))
+        .handle(listener, &request, &LocalMember(event_loop))
         .await;
-    serve.map(Body::new)
+    response.map(Body::new)
 }
 
 fn into_ok<T>(result: Result<T, Infallible>) -> T {
     match result {
-        Ok(serve) => serve,
+        Ok(value) => value,
         Err(never) => match never {},
     }
 }

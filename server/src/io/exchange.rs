@@ -40,7 +40,8 @@ impl http_body::Body for RequestBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = match ready!(self.0.poll_data(context)) {
             Some(data) => data.map(|data| {
-                // This fails only when releasing more than was received.
+                // This fails only if more flow-control capacity is released than was received,
+                // which cannot happen here.
                 let _ = self.0.flow_control().release_capacity(data.len());
                 Some(Frame::data(data))
             }),
@@ -161,7 +162,8 @@ async fn wait_for_capacity(
     while stream.capacity() == 0 {
         let capacity = poll_fn(|context| {
             if deadline.poll_passed(context).is_ready() {
-                // Trailers would queue behind the data that the client does not read.
+                // The deadline has passed. Reset the stream instead of sending an error in
+                // trailers, which would queue behind the data that the client is not reading.
                 stream.send_reset(Reason::CANCEL);
                 return Poll::Ready(None);
             }

@@ -82,7 +82,8 @@ impl Handshakes {
             .await;
     }
 
-    /// Like [`Self::begin`], and keeps `permit` until the socket is closed.
+    /// Like [`Self::begin`], but also holds `permit`, which counts the connection against its
+    /// listener's limit, until the socket is closed.
     pub(crate) async fn begin_with_permit(
         &self,
         stream: Detached,
@@ -117,8 +118,8 @@ async fn run(mut pending: mpsc::Receiver<PendingConnection>, threads: Vec<IoThre
     }
 }
 
-/// Performs the TLS handshake, unless the client uses plaintext on a mixed port, and passes the
-/// connection to an IO thread.
+/// Performs the TLS handshake and passes the connection to an IO thread. On a port that also
+/// accepts plaintext, a plaintext connection is passed on without a handshake.
 async fn establish(
     pending: PendingConnection,
     threads: &[IoThreadSender],

@@ -2,7 +2,7 @@
 //!
 //! Each thread runs an event loop. A new connection is assigned to the thread with the fewest
 //! connections and stays there. This module never interprets a request, which is the job of
-//! `services`, and reaches the node only through the event loop's batches.
+//! `services`, and does not talk to the consensus thread except through the event loop.
 
 mod connection;
 mod endpoints;
@@ -48,8 +48,8 @@ struct AcceptedConnection {
     setup: ConnectionSetup,
 }
 
-/// The state that a connection has acquired before it reaches its IO thread. The default is an
-/// unread plaintext connection.
+/// The state that a connection has acquired before it reaches its IO thread. The default describes
+/// a plaintext connection from which nothing has been read.
 #[derive(Debug, Default)]
 struct ConnectionSetup {
     /// The bytes that were read to distinguish TLS from plaintext.
@@ -134,7 +134,8 @@ pub async fn assign(threads: &[IoThreadSender], stream: Detached, remote: Remote
     dispatch(threads, stream, remote, kind, ConnectionSetup::default()).await;
 }
 
-/// Like [`assign`], and keeps `permit` until the socket is closed.
+/// Like [`assign`], but also holds `permit`, which counts the connection against its listener's
+/// limit, until the socket is closed.
 pub(crate) async fn assign_with_permit(
     threads: &[IoThreadSender],
     stream: Detached,
@@ -162,7 +163,7 @@ async fn dispatch(
         .min_by_key(|thread| thread.live.load(Ordering::Relaxed))
         .expect("there is at least one IO thread");
     thread.live.fetch_add(1, Ordering::Relaxed);
-    // The send fails only during shutdown, when dropping the connection is correct.
+    // The send below fails only during shutdown, when it is correct to drop the connection.
     let accepted = AcceptedConnection {
         stream,
         remote,
@@ -180,9 +181,9 @@ async fn run(
 ) {
     let event_loop = EventLoop::new(parts);
     let tick = tokio::spawn(event_loop.clone().tick_forever());
-    let count = tokio::spawn(event_loop.clone().refresh_metrics_forever());
+    let metrics = tokio::spawn(event_loop.clone().refresh_metrics_forever());
     serve_connections(event_loop, accepted, &live, closing).await;
-    count.abort();
+    metrics.abort();
     tick.abort();
 }
 

@@ -35,8 +35,9 @@ impl Streams {
         }
     }
 
-    /// Polls the streams and the connection until they block or the quantum expires. `accept` polls
-    /// the connection, and yields either a new stream or the connection's final result.
+    /// Polls the streams and the connection until they block or the connection's scheduling quantum
+    /// expires. `accept` polls the connection, and yields either a new stream or the connection's
+    /// final result.
     pub(super) fn poll<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -45,7 +46,8 @@ impl Streams {
         if self.teardown.is_draining() && self.drop_abandoned(context) {
             self.teardown.finish();
         }
-        // Finish the work left from the previous quantum before reading new requests.
+        // Before reading new requests, run the streams that were still ready when the connection
+        // last had to yield.
         self.run_ready(context);
         loop {
             match accept(context) {
@@ -66,8 +68,8 @@ impl Streams {
         }
     }
 
-    /// Drops the streams of a disconnected client until the quantum expires. Returns whether all
-    /// are dropped.
+    /// Drops the streams of a disconnected client until the connection's scheduling quantum
+    /// expires. Returns whether all are dropped.
     fn drop_abandoned(&mut self, context: &mut Context<'_>) -> bool {
         let streams = &mut self.streams;
         let abandoned = self
@@ -81,7 +83,8 @@ impl Streams {
         false
     }
 
-    /// Polls the ready streams until the quantum expires. Returns whether any of them finished.
+    /// Polls the ready streams until the connection's scheduling quantum expires. Returns whether
+    /// any stream finished.
     fn run_ready(&mut self, context: &mut Context<'_>) -> bool {
         let mut has_finished = false;
         while self.run_until_one_finishes(context) {
@@ -98,7 +101,7 @@ impl Streams {
     }
 
     /// Drops the streams that were open when the connection ended. There may be thousands, so this
-    /// spreads the work over several quanta.
+    /// yields to other connections after each scheduling quantum.
     pub(super) async fn drop_incrementally(self) {
         let event_loop = self.event_loop;
         let mut streams = self.abandoned.into_iter().flatten().chain(self.streams);
@@ -126,7 +129,7 @@ mod tests {
     use crate::event_loop::scheduler::QUANTUM;
     use crate::event_loop::tests::event_loop;
 
-    /// A value whose destructor takes a whole quantum.
+    /// A value whose destructor takes a whole scheduling quantum.
     struct SlowDrop(Arc<AtomicUsize>);
 
     impl Drop for SlowDrop {
@@ -186,7 +189,8 @@ mod tests {
             move |context| {
                 streams.poll(context, |context| {
                     seen.lock().unwrap().push(dropped.load(Ordering::Relaxed));
-                    // Behave like a closed socket.
+                    // Behave like a closed socket, which reports the disconnect only after all
+                    // streams have been dropped.
                     if teardown.on_disconnect() {
                         return Poll::Ready(ControlFlow::Break(()));
                     }

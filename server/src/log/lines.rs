@@ -66,11 +66,11 @@ pub fn refused(rejection: &ConfigRejection, arguments: &[String]) {
 }
 
 /// Logs that `--force-new-cluster` is removing all other members.
-pub(crate) fn forcing_new_cluster(own: Metadata, forced: &ForcedNewCluster) {
+pub(crate) fn forcing_new_cluster(metadata: Metadata, forced: &ForcedNewCluster) {
     let removed: Vec<_> = forced.removed.iter().map(|id| hex(id.0)).collect();
     info!(
-        "cluster-id" = hex(own.cluster.0),
-        "local-member-id" = hex(own.member.0),
+        "cluster-id" = hex(metadata.cluster.0),
+        "local-member-id" = hex(metadata.member.0),
         "removed-members" = removed.join(","),
         "number-of-discarded-entries" = forced.dropped,
         "forcing restart member"

@@ -32,10 +32,10 @@ const DISCOVERY: &[&str] = &[
 /// Logs the whole configuration. Called once, before the member starts.
 pub fn starting(config: &Config, member_initialized: bool) {
     let fields = fields(config, member_initialized).0.into_iter();
-    let members: Vec<_> = fields
+    let pairs: Vec<_> = fields
         .map(|(name, value)| format!("\"{name}\":{value}"))
         .collect();
-    let more = format!("{{{}}}", members.join(","));
+    let more = format!("{{{}}}", pairs.join(","));
     info!(more, "starting an etcd server");
 }
 

@@ -28,8 +28,9 @@ impl Cgroups {
         Self(mountinfo.lines().filter_map(Mount::parse).collect())
     }
 
-    /// Returns a sample for each limit. `membership` is the text of `/proc/self/cgroup`, and
-    /// `used_bytes` the process's anonymous memory.
+    /// Returns the memory limit and usage of each limited cgroup that contains this process.
+    /// `membership` is the text of `/proc/self/cgroup`, and `used_bytes` is the process's anonymous
+    /// memory.
     pub(super) fn samples(&self, membership: &str, used_bytes: u64) -> Vec<Sample> {
         let mut samples = Vec::new();
         for mount in &self.0 {
@@ -64,7 +65,8 @@ impl Mount {
         })
     }
 
-    /// The directory of the process's cgroup, from lines such as `4:memory:/a` or `0::/a`.
+    /// Returns the directory of the process's cgroup under this mount. `membership` is the text of
+    /// `/proc/self/cgroup`, with lines such as `4:memory:/a` or `0::/a`.
     fn directory(&self, membership: &str) -> Option<PathBuf> {
         let path = membership.lines().find_map(|line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
@@ -82,10 +84,12 @@ impl Mount {
         let read = |name| fs::read_to_string(group.join(name)).unwrap_or_default();
         let number = |name| read(name).trim().parse::<u64>().ok();
         let (limits, prefix) = if self.is_v2 {
-            // Above `memory.high` the kernel throttles a process until it all but stops.
+            // Treat `memory.high` as a limit too, because above it the kernel throttles a process
+            // almost to a halt.
             ([number("memory.max"), number("memory.high")], "")
         } else {
-            // Ancestors above the mount point show only in this statistic.
+            // Cgroups above the mount point are not visible. Their limits appear only in
+            // `hierarchical_memory_limit`.
             let inherited = (group == self.point)
                 .then(|| field(&read("memory.stat"), "hierarchical_memory_limit"));
             (
@@ -99,10 +103,11 @@ impl Mount {
         }
         let stat = read("memory.stat");
         let statistic = |name| field(&stat, &format!("{prefix}{name}")).unwrap_or(0);
-        // The anonymous lists include tmpfs files.
+        // Add up the cgroup's unreclaimable memory. The `anon` counters also include tmpfs files.
         let pinned = ["active_anon", "inactive_anon", "unevictable"].map(statistic);
         let others = pinned.iter().sum::<u64>().saturating_sub(used_bytes);
-        // A group that swaps can stay at its limit forever: the kernel evicts the others' pages.
+        // If the cgroup uses swap, do not count the memory of other processes. The kernel can swap
+        // their pages out, so such a cgroup can safely stay at its limit.
         let swaps = number("memory.swap.current").unwrap_or_else(|| statistic("swap")) > 0;
         Some(Sample {
             source: "cgroup",
@@ -132,9 +137,14 @@ mod tests {
     const V1: &str = "cgroup cgroup rw,cpu,memory";
     const V2: &str = "cgroup2 cgroup2 rw";
 
-    /// Returns the limits and overheads that a process using 100 bytes finds in a cgroup tree made
-    /// of `files`.
-    fn found(kind: &str, root: &str, membership: &str, files: &[(&str, &str)]) -> Vec<(u64, u64)> {
+    /// Builds a cgroup tree from `files`. Returns each limit that a process using 100 bytes finds
+    /// there, together with the bytes that others use under that limit.
+    fn limits_in(
+        kind: &str,
+        root: &str,
+        membership: &str,
+        files: &[(&str, &str)],
+    ) -> Vec<(u64, u64)> {
         let directory = tempfile::tempdir().unwrap();
         for (name, text) in files {
             let path = directory.path().join(name);
@@ -170,10 +180,10 @@ mod tests {
             ),
         ];
         assert_eq!(
-            found(V2, "/", "0::/a/b/c\n", &files),
+            limits_in(V2, "/", "0::/a/b/c\n", &files),
             [(8000, 0), (5000, 221)]
         );
-        assert_eq!(found(V2, "/", "0::/../a\n", &files), []);
+        assert_eq!(limits_in(V2, "/", "0::/../a\n", &files), []);
     }
 
     #[test]
@@ -184,8 +194,8 @@ mod tests {
             ("memory.stat", stat),
         ];
         let membership = "5:pids:/\n4:cpu,memory:/docker/x\n0::/\n";
-        assert_eq!(found(V1, "/docker/x", membership, &files), [(4000, 50)]);
-        assert_eq!(found(V1, "/docker/x", membership, &files[..1]), []);
+        assert_eq!(limits_in(V1, "/docker/x", membership, &files), [(4000, 50)]);
+        assert_eq!(limits_in(V1, "/docker/x", membership, &files[..1]), []);
     }
 
     #[test]
@@ -195,6 +205,6 @@ mod tests {
             ("memory.stat", "active_anon 990\n"),
             ("memory.swap.current", "4096\n"),
         ];
-        assert_eq!(found(V2, "/", "0::/\n", &files), [(1000, 0)]);
+        assert_eq!(limits_in(V2, "/", "0::/\n", &files), [(1000, 0)]);
     }
 }

@@ -10,12 +10,12 @@ use super::cgroup::{Cgroups, field};
 use super::policy::Sample;
 use crate::allocator;
 
-/// Heap that is allocated but not resident, in partly used allocator pages. Rlimits count it. About
-/// 65 MiB were measured with two IO threads.
+/// An allowance for heap memory that counts against rlimits but is not resident, because it lies in
+/// partly used allocator pages. About 65 MiB were measured with two IO threads.
 const UNTOUCHED_HEAP_BYTES: u64 = 96 << 20;
 
-/// Address space that a restart needs per byte of data. It maps the WAL, and three times the
-/// checkpoint, whose file is larger than the data.
+/// The address space that a restart needs per byte of data. Recovery maps the WAL once and the
+/// checkpoint file three times, and that file is larger than the data.
 const MAPPED_PER_DATA_BYTE: u64 = 5;
 
 /// Samples memory usage against the process's cgroup limits and rlimits.
@@ -30,8 +30,8 @@ impl Limits {
         Self { cgroups }
     }
 
-    /// Returns the sample for the tightest limit, if there is any. `database_bytes` is the size
-    /// that counts toward the quota.
+    /// Returns the usage under the memory limit that has the least space left, or `None` if there
+    /// is no limit. `database_bytes` is the size that counts toward the storage quota.
     pub(super) fn sample(&self, database_bytes: u64, keys: u64) -> Option<Sample> {
         let status = read("/proc/self/status");
         let bytes = |name| field(&status, name).map(|kibibytes| kibibytes << 10);
@@ -44,7 +44,8 @@ impl Limits {
             ("RLIMIT_AS", Resource::As, "VmSize:", heap + maps),
         ] {
             if let Some(limit_bytes) = getrlimit(resource).current {
-                // The kernel counts all that the allocator has reserved, even if it is free again.
+                // The kernel's counter includes everything that the allocator has reserved, even
+                // memory that is free again. Subtract that to get the usage outside the heap.
                 let reserved = allocator::reserved_bytes().unwrap_or(heap);
                 let overhead_bytes =
                     bytes(counter)?.saturating_sub(reserved) + UNTOUCHED_HEAP_BYTES;

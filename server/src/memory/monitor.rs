@@ -24,11 +24,12 @@ use crate::gauges::key_count;
 use crate::services::set_no_space_alarm;
 use crate::state::ServerState;
 
-/// Exists in the data directory while the alarm is raised for lack of memory. The alarm survives a
-/// restart, and nothing in it says why it was raised.
+/// A file that exists in the data directory while the NOSPACE alarm is raised for lack of memory.
+/// It is needed because the alarm survives a restart, but does not record why it was raised.
 const MARKER: &str = "member/memory-alarm";
 
-/// How soon a failed alarm proposal is retried, or a disarmed alarm is raised again.
+/// How soon the NOSPACE alarm is proposed again if the proposal failed, or if an operator disarmed
+/// the alarm while memory is still low.
 const ALARM_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often free memory is returned to the kernel while writes are rejected.
@@ -48,7 +49,8 @@ pub(crate) fn warn_if_quota_cannot_fit(quota_bytes: i64) {
     }
 }
 
-/// Takes the first sample, and monitors memory for as long as the member runs.
+/// Checks memory usage once before returning, and then keeps monitoring it in the background for as
+/// long as the member runs.
 pub(crate) fn start(event_loop: &EventLoop, data_dir: &Path) -> io::Result<()> {
     let changed = Arc::new(Notify::new());
     let mut sampler = Sampler {
@@ -84,7 +86,8 @@ struct Sampler {
 }
 
 impl Sampler {
-    /// Takes a sample and publishes the decision. Returns the time until the next one.
+    /// Samples memory usage and publishes whether writes must be rejected. Returns the time until
+    /// the next sample.
     fn step(&mut self, state: &ServerState) -> Duration {
         let was_full = self.policy.is_full();
         if was_full && self.last_release.elapsed() >= RELEASE_INTERVAL {
@@ -128,30 +131,31 @@ async fn maintain_alarm(event_loop: EventLoop, marker: PathBuf, changed: Arc<Not
         member_id: state.member.0,
         alarm: pb::AlarmType::Nospace.into(),
     };
-    let mut is_owned = marker.exists();
+    let mut is_for_memory = marker.exists();
     loop {
         let alarm = Alarm {
             is_memory_full: state.metrics.vitals.memory.is_full(),
             is_over_quota: !fits_quota(state.size_bytes(), 1, state.limits.quota_bytes),
             is_active: state.status().alarms.contains(&own_alarm),
-            is_owned,
+            is_for_memory,
         };
-        // Until it has caught up, a restarted member may not see an alarm raised for the quota.
+        // Do nothing until this member has caught up after a restart (`is_published`). Before that,
+        // it may not see a NOSPACE alarm that was raised for the storage quota.
         let action = alarm.action().filter(|_| state.status().is_published);
-        is_owned = match action {
-            None => is_owned,
+        is_for_memory = match action {
+            None => is_for_memory,
             Some(Action::Raise) => {
                 set_marker(&marker, true);
                 propose(&event_loop, AlarmAction::Activate).await;
                 true
             }
             Some(Action::Clear) if !propose(&event_loop, AlarmAction::Deactivate).await => true,
-            Some(Action::Clear | Action::Disown) => {
+            Some(Action::Clear | Action::LeaveToOperator) => {
                 set_marker(&marker, false);
                 false
             }
         };
-        if is_owned || alarm.is_memory_full {
+        if is_for_memory || alarm.is_memory_full {
             let _ = timeout(ALARM_INTERVAL, changed.notified()).await;
         } else {
             changed.notified().await;
@@ -159,7 +163,8 @@ async fn maintain_alarm(event_loop: EventLoop, marker: PathBuf, changed: Arc<Not
     }
 }
 
-/// Returns whether the change was applied.
+/// Proposes raising or clearing this member's NOSPACE alarm. Returns whether the proposal was
+/// applied.
 async fn propose(event_loop: &EventLoop, action: AlarmAction) -> bool {
     let result = set_no_space_alarm(event_loop, action).await;
     if let Err(error) = &result {
@@ -172,8 +177,8 @@ async fn propose(event_loop: &EventLoop, action: AlarmAction) -> bool {
     result.is_ok()
 }
 
-/// Creates or removes the marker file. It is not synced: if it is lost, the alarm only has to be
-/// disarmed by hand.
+/// Creates or removes the file that records that NOSPACE was raised for lack of memory. The file is
+/// not synced: if a crash loses it, an operator only has to disarm the alarm manually.
 fn set_marker(path: &Path, exists: bool) {
     let result = match exists {
         true => fs::write(path, ""),

@@ -1,23 +1,26 @@
-//! Decides when memory is too scarce for writes, and when to raise or clear NOSPACE. Pure.
+//! Decides when memory is too scarce for writes, and when to raise or clear the NOSPACE alarm. This
+//! module does no IO.
 
 use std::time::Duration;
 
-/// Headroom for a small limit: requests in flight, the Raft log cache and a checkpoint's buffers.
+/// The minimum memory to keep free below a limit, for requests in flight, the Raft log cache and a
+/// checkpoint's buffers.
 const HEADROOM_BYTES_MIN: u64 = 48 << 20;
 
 /// The memory reserved per key for its tombstone. About 40 bytes were measured for short keys, and
 /// the headroom covers longer ones.
 const TOMBSTONE_BYTES: u64 = 64;
 
-/// The fastest memory growth that sampling must detect before the threshold is crossed.
+/// The fastest memory growth that is assumed. The sampling interval is short enough that growth at
+/// this rate is noticed by the time writes must be rejected.
 const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// The member's usage under one limit.
+/// One memory limit, and the member's usage under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sample {
-    /// Names the limit in log lines.
+    /// The kind of limit, such as `cgroup` or `RLIMIT_AS`, for log lines.
     pub(super) source: &'static str,
     pub(super) limit_bytes: u64,
     /// The part of the limit that is taken by something other than the member's data: other
@@ -27,13 +30,14 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// The usage at which writes are rejected. The rest is headroom for reads, checkpoints and
-    /// requests in flight.
+    /// The usage at which writes are rejected. The memory above it is headroom for reads,
+    /// checkpoints and requests in flight.
     pub(super) fn threshold_bytes(&self) -> u64 {
         self.capacity_bytes() - self.headroom_bytes()
     }
 
-    /// The usage at which writes are rejected even though the data has shrunk.
+    /// The usage at which writes are always rejected. Between the threshold and this ceiling,
+    /// writes are allowed only if the data has shrunk since they were last rejected.
     fn ceiling_bytes(&self) -> u64 {
         self.threshold_bytes() + self.headroom_bytes() / 4
     }
@@ -54,30 +58,35 @@ impl Sample {
         self
     }
 
-    /// The sample that is closest to its threshold, or furthest over it.
+    /// Returns the sample whose usage is closest to the point where writes are rejected, or
+    /// furthest beyond it.
     pub(super) fn tightest(samples: impl IntoIterator<Item = Self>) -> Option<Self> {
         let slack = |it: &Self| i128::from(it.threshold_bytes()) - i128::from(it.used_bytes);
         samples.into_iter().min_by_key(slack)
     }
 
-    /// Whether data of the size of the quota can be held. A negative quota is unlimited.
+    /// Returns whether the data can grow to the storage quota before lack of memory stops writes. A
+    /// negative quota is unlimited, so it never fits.
     pub(super) fn fits_quota(&self, quota_bytes: i64) -> bool {
         let free_bytes = self.threshold_bytes().saturating_sub(self.used_bytes);
         u64::try_from(quota_bytes).is_ok_and(|quota_bytes| quota_bytes <= free_bytes)
     }
 }
 
-/// Whether writes are rejected, with hysteresis so that the alarm does not flap.
+/// Decides whether writes are rejected for lack of memory, with hysteresis so that the NOSPACE
+/// alarm does not flap.
 #[derive(Debug, Default)]
 pub(super) struct Policy {
     is_full: bool,
-    /// The size of the data when writes were last rejected. `None` once usage has fallen.
+    /// The size of the data when writes were last rejected. `None` once memory usage has fallen
+    /// well below the threshold.
     full_data_bytes: Option<u64>,
 }
 
 impl Policy {
-    /// Takes a sample, `None` if there is no limit, and the size that the quota counts. Returns the
-    /// time until the next sample is due.
+    /// Updates whether writes are rejected, and returns the time until the next sample is due.
+    /// `sample` is `None` if there is no memory limit. `data_bytes` is the size that counts toward
+    /// the storage quota.
     pub(super) fn observe(&mut self, sample: Option<Sample>, data_bytes: u64) -> Duration {
         let Some(sample) = sample else {
             *self = Self::default();
@@ -86,8 +95,9 @@ impl Policy {
         let was_full = self.is_full;
         let with_hysteresis = |bytes: u64| if was_full { bytes - bytes / 16 } else { bytes };
         let threshold = sample.threshold_bytes();
-        // Usage can stay high after a compaction: freed memory is fragmented, and the newest
-        // tombstones remain until a later revision is compacted, which takes a write.
+        // Allow writes up to the higher ceiling if the data has shrunk, because memory usage can
+        // stay high after a compaction. Freed memory is fragmented, and the newest tombstones
+        // remain until a later revision is compacted, which requires another write.
         let has_shrunk = self
             .full_data_bytes
             .is_some_and(|full| data_bytes < with_hysteresis(full));
@@ -111,7 +121,7 @@ impl Policy {
     }
 }
 
-/// The inputs of the decision about this member's NOSPACE alarm.
+/// The facts that determine whether this member's NOSPACE alarm is raised or cleared.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Alarm {
     pub(super) is_memory_full: bool,
@@ -119,24 +129,25 @@ pub(super) struct Alarm {
     pub(super) is_active: bool,
     /// Whether the alarm was raised for lack of memory. An alarm raised for the quota is left for
     /// the operator to disarm.
-    pub(super) is_owned: bool,
+    pub(super) is_for_memory: bool,
 }
 
-/// A change to the alarm.
+/// A change to this member's NOSPACE alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Raise,
     Clear,
-    /// Keep the alarm active, and leave it for the operator to disarm.
-    Disown,
+    /// Memory is available again, but the storage quota is exceeded. Keep the alarm active, and
+    /// leave it for the operator to disarm.
+    LeaveToOperator,
 }
 
 impl Alarm {
     pub(super) fn action(self) -> Option<Action> {
-        match (self.is_memory_full, self.is_owned) {
+        match (self.is_memory_full, self.is_for_memory) {
             (true, _) => (!self.is_active).then_some(Action::Raise),
             (false, false) => None,
-            (false, true) if self.is_over_quota => Some(Action::Disown),
+            (false, true) if self.is_over_quota => Some(Action::LeaveToOperator),
             // Clear the alarm even if it does not look active, because the proposal that raises it
             // may be in flight.
             (false, true) => Some(Action::Clear),
@@ -195,7 +206,10 @@ mod tests {
         assert!(is_full(770, 500), "the freed space is used up");
         assert!(!is_full(770, 300));
         assert!(is_full(820, 310), "over the ceiling");
-        assert!(is_full(800, 310), "nothing was freed since");
+        assert!(
+            is_full(800, 310),
+            "no data was freed since the ceiling was reached"
+        );
     }
 
     #[test]
@@ -232,12 +246,12 @@ mod tests {
 
     #[test]
     fn only_an_alarm_raised_for_memory_is_cleared() {
-        let action = |is_memory_full, is_over_quota, is_active, is_owned| {
+        let action = |is_memory_full, is_over_quota, is_active, is_for_memory| {
             Alarm {
                 is_memory_full,
                 is_over_quota,
                 is_active,
-                is_owned,
+                is_for_memory,
             }
             .action()
         };
@@ -245,15 +259,18 @@ mod tests {
         assert_eq!(
             action(true, false, false, true),
             Some(Action::Raise),
-            "disarmed too early"
+            "an alarm that is disarmed while memory is full is raised again"
         );
         assert_eq!(action(true, false, true, false), None);
         assert_eq!(action(false, false, true, true), Some(Action::Clear));
-        assert_eq!(action(false, true, true, true), Some(Action::Disown));
+        assert_eq!(
+            action(false, true, true, true),
+            Some(Action::LeaveToOperator)
+        );
         assert_eq!(
             action(false, false, true, false),
             None,
-            "raised for the quota"
+            "an alarm that was raised for the quota is left alone"
         );
     }
 }

@@ -17,10 +17,11 @@ pub struct BackupMetrics {
     pub failures: Counter,
     /// The creation time of the latest full snapshot in the backup, as a Unix timestamp in seconds.
     pub image_taken: Gauge,
-    /// The number of times that this member detected a loss of backup history.
+    /// The number of times that this member detected a gap in the backup: objects were missing from
+    /// the backup target, or Raft entries were purged before they were uploaded.
     pub(crate) losses: Counter,
-    /// 1 if another cluster with the same ID is writing to this leader's backup target, otherwise
-    /// 0.
+    /// 1 if this member is the leader and another cluster with the same ID is writing to its backup
+    /// target, otherwise 0.
     pub(crate) conflict: Gauge,
     /// The time of the oldest write that has not been backed up yet.
     oldest_pending_write: Mutex<Option<Instant>>,

@@ -1,10 +1,10 @@
-//! Finds the most expensive clients with the Space-Saving heavy-hitters algorithm (Metwally et
-//! al.), using one fixed-size sketch per IO thread.
+//! Finds the clients that use the most IO thread time, with the Space-Saving heavy-hitters
+//! algorithm (Metwally et al.).
 //!
-//! ```text
-//!   cost recorded ──► client is in the sketch: add to its cost and weight
-//!                 └─► otherwise: evict the lightest entry and inherit its weight
-//! ```
+//! Each IO thread has a sketch: a table of at most [`CLIENTS_MAX`] clients. Each client in it has a
+//! cost, which is reported, and a weight, which decides evictions. Time spent on a client adds to
+//! both. When the table is full, a new client evicts the client with the lowest weight, and
+//! inherits that weight but not the cost.
 //!
 //! A client that accounts for more than 1/[`CLIENTS_MAX`] of the total time is always in the
 //! sketch. Its reported cost covers only the time since it was inserted, so it is never
@@ -19,13 +19,14 @@ use std::time::Duration;
 
 use super::lock;
 
-/// The capacity of a sketch.
+/// The maximum number of clients whose costs one IO thread tracks per measurement period.
 const CLIENTS_MAX: usize = 64;
 
 /// The number of clients that are exported as metrics.
 const TOP_CLIENTS_MAX: usize = 10;
 
-/// The length of a measurement period. Reports cover the current and the previous period.
+/// Client costs are accumulated in periods of this length. The exported metrics cover the current
+/// and the previous period.
 const PERIOD: Duration = Duration::from_secs(30);
 
 /// Limits the length of each label value, because clients control these strings.
@@ -76,8 +77,8 @@ struct Sketch(Vec<Entry>);
 struct Entry {
     client: Arc<Client>,
     cost: Cost,
-    /// The eviction priority: this client's time plus the weight inherited from the entry that it
-    /// evicted.
+    /// This client's time, plus the weight of the entry that it evicted. When the table is full,
+    /// the entry with the lowest weight is evicted next.
     weight: Duration,
 }
 
@@ -133,7 +134,8 @@ impl Costs {
         lock(&self.0).current.add(client, cost);
     }
 
-    /// Rotates the periods and discards expired costs. `now` is the time since startup.
+    /// Starts a new measurement period if the current one has ended, and discards costs from before
+    /// the previous period. `now` is the time since startup.
     pub(crate) fn advance(&self, now: Duration) {
         lock(&self.0).advance(now);
     }
@@ -141,16 +143,16 @@ impl Costs {
 
 impl Periods {
     fn advance(&mut self, now: Duration) {
-        let number = period(now);
-        if number == self.period_index {
+        let index = period(now);
+        if index == self.period_index {
             return;
         }
         mem::swap(&mut self.current, &mut self.previous);
         self.current.0.clear();
-        if number != self.period_index + 1 {
+        if index != self.period_index + 1 {
             self.previous.0.clear();
         }
-        self.period_index = number;
+        self.period_index = index;
     }
 }
 
@@ -184,8 +186,8 @@ fn period(now: Duration) -> u32 {
     (now.as_secs() / PERIOD.as_secs()) as u32
 }
 
-/// Merges the per-thread sketches. Returns the most expensive clients in descending order of time,
-/// and the length of the measurement window.
+/// Sums each client's costs over all IO threads. Returns the most expensive clients in descending
+/// order of time, and the length of the time window that the costs cover.
 pub(super) fn top_clients<'a>(
     per_thread: impl Iterator<Item = &'a Costs>,
     now: Duration,
@@ -202,7 +204,8 @@ pub(super) fn top_clients<'a>(
     clients.sort_by_key(|(_, cost)| std::cmp::Reverse(cost.time));
     clients.truncate(TOP_CLIENTS_MAX);
     let window_start = PERIOD * period(now).saturating_sub(1);
-    // A rate over less than a second would be meaningless.
+    // The caller divides the costs by the window length. Return at least one second, because a rate
+    // over a shorter window would be meaningless.
     (clients, (now - window_start).max(Duration::from_secs(1)))
 }
 
@@ -264,7 +267,7 @@ mod tests {
         assert_eq!(top_request_counts(&costs, at(59)).len(), 1);
         assert_eq!(top_request_counts(&costs, at(60)).len(), 0);
         costs.add(&client, cost(1));
-        // Costs also expire across skipped periods.
+        // The cost also expires when the clock jumps over many measurement periods at once.
         assert_eq!(top_request_counts(&costs, at(1_000)).len(), 0);
         let (_, window) = top_clients([&costs].into_iter(), at(1_000));
         assert_eq!(window, at(1_000 - 32 * 30));

@@ -23,20 +23,22 @@ struct Family {
     /// The metric type on the `# TYPE` line.
     kind: &'static str,
     help: &'static str,
-    /// The lines of all samples, in insertion order. One shared buffer is used, because a scrape
-    /// has thousands of samples and an allocation for each would double its cost.
+    /// The text lines of all samples in this family, in insertion order. The samples share one
+    /// buffer, because a scrape has thousands of them, and allocating a string for each would
+    /// double the cost of the scrape.
     lines: String,
     samples: Vec<Sample>,
 }
 
 /// The location of a sample in `Family::lines`. A histogram sample spans several lines.
 struct Sample {
-    /// The labels on the sample's first line, which are the sort key.
+    /// The byte range of the labels on the sample's first line. Samples are sorted by this text.
     labels: Range<usize>,
     lines: Range<usize>,
 }
 
-/// A sample that is being described. `counter`, `gauge` or `histogram` adds it to the exposition.
+/// A builder for one sample of a metric. Calling `counter`, `gauge` or `histogram` supplies the
+/// value and adds the sample to the [`Exposition`].
 #[must_use]
 pub(super) struct SampleBuilder<'a> {
     exposition: &'a mut Exposition,
@@ -51,7 +53,8 @@ pub(super) trait SampleValue {
     fn number(self) -> Option<f64>;
 }
 
-/// Implements [`SampleValue`] from rows of the form `type: |value| number`.
+/// Implements [`SampleValue`] for several types. Each row has the form `Type: |value| expression`,
+/// where the expression converts `value` to an `Option<f64>`.
 macro_rules! sample_values {
     ($($type:ty: |$value:ident| $number:expr,)*) => {$(
         impl SampleValue for $type {
@@ -184,7 +187,8 @@ impl Exposition {
 }
 
 impl Family {
-    /// Adds a sample. `write` appends its lines to the buffer and returns the range of its labels.
+    /// Adds a sample. The callback `write` must append the sample's text to the given buffer, and
+    /// return the byte range of the sample's labels in that buffer.
     fn add(&mut self, write: impl FnOnce(&mut String) -> Range<usize>) {
         let start = self.lines.len();
         let labels = write(&mut self.lines);
@@ -193,7 +197,8 @@ impl Family {
     }
 }
 
-/// Appends `{a="1",b="2"}`, or nothing if there are no labels. Returns the range inside the braces.
+/// Appends `{a="1",b="2"}`, or nothing if there are no labels. Returns the byte range in `out` of
+/// the text between the braces.
 fn push_braced(out: &mut String, labels: Labels<'_>) -> Range<usize> {
     if labels.is_empty() {
         return out.len()..out.len();

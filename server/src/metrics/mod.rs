@@ -1,18 +1,15 @@
 //! Prometheus metrics, under etcd's metric names.
 //!
-//! `exposition` writes the Prometheus text format byte for byte as etcd's Go client does. The
-//! existing Rust crates do not: they rename counters or format numbers differently. State that the
-//! member already tracks (leader, revisions, sizes) is not duplicated here, but passed in as
-//! [`Gauges`] on each scrape.
+//! The `exposition` module writes the Prometheus text format byte for byte as etcd's Go client
+//! does. The existing Rust crates do not: they rename counters or format numbers differently.
 //!
-//! ```text
-//! IO threads ──► ThreadMetrics, one each ──┐
-//! consensus, WAL, peers ──► Metrics ───────┼──► render(Gauges) ──► text
-//! the member's status ──► Gauges ──────────┘
-//! ```
+//! Each scrape calls [`Metrics::render`], which combines three sources:
 //!
-//! Hot-path metrics are sharded per IO thread to avoid cache line contention, and are summed on
-//! each scrape.
+//! - [`ThreadMetrics`] holds the hot-path metrics. Each IO thread has its own shard, to avoid cache
+//!   line contention, and the scrape sums the shards.
+//! - [`Metrics`] holds the values that the consensus, WAL and peer code record.
+//! - [`Gauges`] is passed in by the caller. It holds state that the member already tracks (leader,
+//!   revisions, sizes), so that this state is not duplicated here.
 
 mod backups;
 mod clients;
@@ -88,11 +85,11 @@ pub struct Metrics {
     /// duration.
     pub commit: Histogram,
 
-    /// The number of this member's proposals that failed to be applied.
+    /// The number of this member's proposals that timed out before they were applied.
     pub proposals_failed: Counter,
-    /// The number of failed linearizable reads.
+    /// The number of linearizable reads that failed for a reason other than a timeout.
     pub read_indexes_failed: Counter,
-    /// The number of slow linearizable reads.
+    /// The number of linearizable reads that timed out, which etcd's metric calls "slow".
     pub read_indexes_slow: Counter,
 
     /// The duration of `Hash` requests, which hash the whole store.
@@ -182,8 +179,8 @@ impl SnapshotMetrics {
         }
     }
 
-    /// Records the start of an incoming transfer. Dropping the guard without calling `end` records
-    /// a failure.
+    /// Records the start of an incoming snapshot transfer. Dropping the returned guard without
+    /// calling its `end` method records a failure.
     pub(crate) fn begin_receive(&self) -> SnapshotReceiveGuard<'_> {
         SnapshotReceiveGuard(Some((self, self.begin())))
     }
@@ -280,7 +277,8 @@ pub struct Gauges {
     pub events_pending: u64,
     /// The number of revisions by which the slowest watcher is behind.
     pub watch_lag: u64,
-    /// The number of inputs queued for the consensus thread.
+    /// The number of inputs, such as client requests and peer messages, that are queued for the
+    /// consensus thread.
     pub consensus_waiting: u64,
     /// The IDs of all members, including this member.
     pub members: Vec<MemberId>,
@@ -312,7 +310,8 @@ impl Metrics {
         }
     }
 
-    /// Uses an existing `vitals`, which has been recording since the start of the process.
+    /// Replaces the new, empty health indicators with `vitals`, which has been recording since the
+    /// start of the process.
     #[must_use]
     pub fn with_vitals(self, vitals: Arc<Vitals>) -> Self {
         Self { vitals, ..self }
@@ -329,8 +328,8 @@ impl Metrics {
         Arc::clone(lock(&self.peers).entry(peer).or_default())
     }
 
-    /// Records the result of the check `name`. `kind` identifies the endpoint, `/livez` or
-    /// `/readyz`.
+    /// Records the result of the health check `name`. `kind` is the endpoint that ran it, `livez`
+    /// or `readyz`.
     pub fn record_health_check(&self, kind: &'static str, name: &'static str, succeeded: bool) {
         let mut checks = lock(&self.health_checks);
         let check = checks.entry((kind, name)).or_default();

@@ -46,8 +46,8 @@ pub const REQUEST_TYPES: [&str; 32] = [
     "Unknown",
 ];
 
-/// Bounds the cardinality of the client-controlled version label. Further versions are counted as
-/// "unknown".
+/// The maximum number of distinct `client_api_version` label values per thread, which is limited
+/// because clients choose them. Further versions are counted as "unknown".
 const CLIENT_VERSIONS_MAX: usize = 64;
 /// Longer client version strings are counted as "unknown".
 const CLIENT_VERSION_BYTES_MAX: usize = 64;
@@ -132,7 +132,9 @@ impl ThreadMetrics {
         self.request_duration[index][usize::from(succeeded)].observe(latency);
     }
 
-    /// Records a watch response: its number of events and the time taken to build it.
+    /// Records a watch response with `events` events that took `latency` to build. For a response
+    /// without events, `is_control` distinguishes a reply to a create or cancel request from a
+    /// progress notification.
     pub fn record_watch_response(&self, events: usize, is_control: bool, latency: Duration) {
         if events > 0 {
             self.events.add(events as u64);
@@ -170,7 +172,8 @@ impl ThreadMetrics {
     }
 }
 
-/// The number of shards. Additional threads share shards, which is correct but slower.
+/// The number of metric shards. If there are more threads, some share a shard, which is correct but
+/// slower.
 const THREADS_MAX: usize = 16;
 
 /// The number of threads that have been assigned a shard, process-wide.

@@ -49,23 +49,24 @@ impl Gauge {
 /// The bucket layout of a histogram.
 #[derive(Clone, Copy, Debug)]
 pub struct Buckets {
-    /// The inclusive upper bounds in the exported unit, in ascending order. The final `+Inf` bucket
-    /// is implicit.
+    /// The inclusive upper bounds in ascending order, in the unit that `/metrics` shows. The final
+    /// `+Inf` bucket is implicit.
     pub bounds: &'static [f64],
-    /// The factor that converts observed units to the exported unit, such as `1e-9` for nanoseconds
-    /// to seconds.
+    /// The factor that converts a recorded value to the unit that `/metrics` shows. For example,
+    /// `1e-9` converts nanoseconds to seconds.
     pub unit: f64,
 }
 
 impl Buckets {
-    /// Returns a layout that observes nanoseconds and exports seconds.
+    /// Returns buckets for durations that are recorded in nanoseconds and exported in seconds.
+    /// `bounds` is in seconds.
     pub(super) const fn seconds(bounds: &'static [f64]) -> Self {
         Self { bounds, unit: 1e-9 }
     }
 }
 
-/// Returns `N` bounds that start at `first` and double each time. Doubling a float is exact, so
-/// they print like the decimal bounds in etcd's output.
+/// Returns `N` bucket bounds that start at `first` and double each time. Doubling a float adds no
+/// rounding error, so the bounds print as the same short decimals as in etcd's output.
 pub(super) const fn doubling<const N: usize>(first: f64) -> [f64; N] {
     let mut bounds = [first; N];
     let mut index = 1;
@@ -82,7 +83,8 @@ pub struct Histogram {
     buckets: Buckets,
     /// The count for each bound, followed by the `+Inf` bucket. The counts are not cumulative.
     counts: Box<[AtomicU64]>,
-    /// The sum of all observations, in observed units. For nanoseconds, it wraps after 584 years.
+    /// The sum of all observations, before scaling by [`Buckets::unit`]. A sum of nanoseconds wraps
+    /// after 584 years.
     sum: AtomicU64,
 }
 
@@ -104,7 +106,8 @@ impl Histogram {
         self.observe_units(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// Records a value in observed units, before scaling by [`Buckets::unit`].
+    /// Records a raw value, such as a number of nanoseconds or items. It is multiplied by
+    /// [`Buckets::unit`] for export.
     pub fn observe_units(&self, units: u64) {
         let scaled = units as f64 * self.buckets.unit;
         let bucket = self.buckets.bounds.partition_point(|bound| *bound < scaled);

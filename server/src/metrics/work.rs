@@ -12,8 +12,8 @@ use super::per_thread::FROM_100_US;
 use super::value::{Buckets, Counter, Gauge, Histogram, HistogramSnapshot, doubling};
 use super::{FROM_1_MS, FROM_100_MS_TO_51_S, lock};
 
-/// etcd's values for the `op` label of the apply latency. The most frequent come first, because the
-/// lookup is linear.
+/// etcd's values for the `op` label of `etcd_server_apply_duration_seconds`. The most frequent come
+/// first, because the lookup is linear.
 pub(super) const OPERATIONS: [&str; 30] = [
     "Put",
     "Txn",
@@ -47,7 +47,8 @@ pub(super) const OPERATIONS: [&str; 30] = [
     "unknown",
 ];
 
-/// Bounds the number of distinct promotion failure reasons. Further reasons are counted as "other".
+/// The maximum number of distinct reasons under which failed learner promotions are counted.
+/// Further reasons are counted as "other".
 const REASONS_MAX: usize = 32;
 
 /// Exponential latency buckets from 10 ms to 655 s.
@@ -88,7 +89,8 @@ pub struct WorkMetrics {
     /// The end of the last compaction, as a Unix timestamp in seconds.
     pub compaction_ended: Gauge,
 
-    /// The number of inputs that the node handled per batch.
+    /// The number of inputs, such as client requests and peer messages, that the consensus thread
+    /// handled per batch.
     pub consensus_batch: Histogram,
     /// The number of writes per WAL fsync (the group commit size).
     pub wal_batch: Histogram,
@@ -106,7 +108,7 @@ pub struct WorkMetrics {
     pub backup_spilled: Counter,
     /// Metrics of the built-in continuous backup.
     pub backups: BackupMetrics,
-    /// The time from a snapshot request until the snapshot has been sent.
+    /// The time to send a snapshot, either to a client or to a follower.
     pub image_sent: Histogram,
     /// The time to save a received snapshot.
     pub image_saved: Histogram,
@@ -149,8 +151,8 @@ impl Default for WorkMetrics {
 }
 
 impl WorkMetrics {
-    /// Publishes the node's counters; the node's driver calls this after each batch. If a
-    /// compaction has just finished, returns its duration.
+    /// Stores the latest counters of the Raft node. The consensus thread calls this after each
+    /// batch of inputs. If a compaction has just finished, returns its duration.
     pub fn publish(&self, counts: Counts) -> Option<Duration> {
         let before = std::mem::replace(&mut *lock(&self.counts), counts);
         if (before.compactions, before.is_compacting) != (counts.compactions, counts.is_compacting)
@@ -160,7 +162,7 @@ impl WorkMetrics {
         None
     }
 
-    /// Returns the most recently published counters.
+    /// Returns the Raft node's counters from the last call to [`Self::publish`].
     pub fn counts(&self) -> Counts {
         *lock(&self.counts)
     }
@@ -210,12 +212,12 @@ impl WorkMetrics {
 
     /// Tracks the start and end of compactions, and returns the duration when one ends. Overlapping
     /// compactions are timed as one.
-    fn time_compaction(&self, before: &Counts, now: &Counts) -> Option<Duration> {
+    fn time_compaction(&self, before: &Counts, after: &Counts) -> Option<Duration> {
         let mut started_at = lock(&self.compaction_started_at);
         if !before.is_compacting && started_at.is_none() {
             *started_at = Some(Instant::now());
         }
-        if now.is_compacting {
+        if after.is_compacting {
             return None;
         }
         let duration = started_at.take()?.elapsed();
@@ -275,7 +277,8 @@ mod tests {
         work.publish(counts(2, false));
         assert_eq!(work.compaction.snapshot().count(), 1);
         assert!(work.compaction_ended.value() > 1_700_000_000);
-        // A compaction that starts and finishes within one batch.
+        // A compaction that starts and finishes between two calls to `publish` is counted too, and
+        // only once.
         work.publish(counts(3, false));
         assert_eq!(work.compaction.snapshot().count(), 2);
         work.publish(counts(3, false));

@@ -1,18 +1,20 @@
 //! Divides the process's file descriptors between the listeners and a reserve.
 //!
-//! Each class of listener has its own share, so clients cannot lock out peers or probes. No
-//! listener can use the reserve, which covers WAL segments, checkpoints and outgoing connections.
+//! The client, peer and metrics listeners each have their own share, so clients cannot lock out
+//! peers or health probes. No listener can use the reserve, which covers WAL segments, checkpoints
+//! and outgoing connections.
 
 use quorate_net::peer::limits::CONNECTIONS_MAX;
 
-/// The minimum number of reserved descriptors, the same as etcd's reserve.
+/// The minimum number of file descriptors that are kept from the listeners, for files and outgoing
+/// connections. etcd reserves the same number.
 const RESERVE_MIN: usize = 150;
 
 /// The maximum number of reserved descriptors, enough for the WAL segments of a 100 GB database.
 const RESERVE_MAX: usize = 2048;
 
 /// The maximum number of metrics connections, which exceeds any plausible number of scrapers and
-/// probes.
+/// health probes.
 const METRICS_MAX: usize = 1024;
 
 /// The maximum number of connections for each class of listener.

@@ -95,8 +95,11 @@ fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(),
     })
 }
 
-/// Whether a restore without `--wal-dir` wrote `default` after the last write to `dedicated`. A
-/// restored segment stays short until a member opens it.
+/// Returns whether the `default` WAL directory holds a restored WAL that is newer than the one in
+/// the `dedicated` directory (`--wal-dir`). That happens after a restore that omitted the flag.
+///
+/// A restored segment is recognized by its size: it stays smaller than a regular segment until a
+/// member opens it.
 #[cfg(not(madsim))]
 fn is_freshly_restored(default: &Path, dedicated: &Path) -> bool {
     let newest = |directory: &Path| {

@@ -60,7 +60,8 @@ impl Listeners {
             peers.push((bind(config, url).await?, url.scheme.is_tls()));
         }
         let budget = Budget::of_process();
-        // An idle listener holds a permit, so fewer permits than listeners would starve one.
+        // Each accept loop holds one connection permit while it waits. Allow at least as many
+        // connections as there are listeners, or some listener could never accept.
         let limit = |kind, share: usize| ConnectionLimit::new(kind, share.max(clients.len()));
         Ok(Self {
             peer_connections_max: budget.peers / peers.len().max(1),
@@ -124,8 +125,8 @@ async fn bind(config: &Config, url: &Url) -> Result<Bound, StartError> {
     })
 }
 
-/// Whether a URL binds `port` on one IPv6 address, which a dual-stack `0.0.0.0` would conflict
-/// with.
+/// Returns whether any listen URL binds `port` on a specific IPv6 address. A listener on `0.0.0.0`
+/// must then be IPv4-only, because a dual-stack socket would conflict with that URL.
 #[cfg(not(madsim))]
 fn has_ipv6_listener(config: &Config, port: u16) -> bool {
     let lists = [

@@ -1,9 +1,8 @@
 //! The lifecycle of a member, from startup to shutdown.
 //!
-//! ```text
-//! bind listeners ─► recover or bootstrap ─► start threads ─► publish name and client URLs
-//!   ─► accept clients ─► signal ─► transfer leadership, checkpoint ─► stop threads
-//! ```
+//! A member binds its listeners, recovers its data or bootstraps, and starts its threads. It
+//! accepts clients once it has published its name and client URLs to the cluster. On a signal, it
+//! transfers leadership, writes a checkpoint and stops its threads.
 //!
 //! The main thread accepts connections and waits for signals. All other work has its own threads.
 
@@ -119,22 +118,23 @@ async fn run_on<D: SharedDisk>(
     };
     #[cfg(not(madsim))]
     let config = resolved.as_ref().unwrap_or(config);
-    let wire = peer_security::wire(config)?;
+    let transport = peer_security::transport_config(config)?;
     lines::starting(config, initialized);
-    let beginning = tokio::select! {
-        bootstrapped = bootstrap::open_or_create(config, &wire, disk.clone(), wal_settings, start) => bootstrapped?,
+    let initial_state = tokio::select! {
+        bootstrapped = bootstrap::open_or_create(config, &transport, disk.clone(), wal_settings, start) => bootstrapped?,
         // Stay interruptible, because bootstrap may wait forever for the other initial members.
         name = signals.next() => {
             lines::received_signal(name);
             return Ok(());
         }
     };
-    let metadata = beginning.replica.metadata();
+    let metadata = initial_state.replica.metadata();
     lines::starting_member(metadata.member, metadata.cluster);
     if initialized && config.gates.enabled("InitialCorruptCheck") {
         start.enter(Phase::Others);
         let checked =
-            corruption_check::initial_check(config, &wire, metadata, &beginning.recovered).await;
+            corruption_check::initial_check(config, &transport, metadata, &initial_state.recovered)
+                .await;
         checked.map_err(StartError::Inconsistent)?;
     }
 
@@ -147,9 +147,9 @@ async fn run_on<D: SharedDisk>(
         },
         tuning,
         disk,
-        beginning,
+        initial_state,
         PeerNetwork {
-            wire,
+            transport,
             listeners: listeners.peers,
             connections_max: listeners.peer_connections_max,
         },

@@ -26,7 +26,7 @@ use crate::io::handshakes::{HANDSHAKE_RECORD, ListenerTls};
 use crate::priority::ThreadPriority;
 use crate::vitals::Vitals;
 
-/// The time limit for one probe connection.
+/// The time limit for the connection of one health probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handle of the startup server's thread.
@@ -81,8 +81,8 @@ impl StartupServer {
         Ok(Some(Self { closing, thread }))
     }
 
-    /// Briefly waits for probes in progress, then stops the thread. The listeners stay open for the
-    /// member.
+    /// Briefly waits for health probes in progress, then stops the thread. The listening sockets
+    /// stay open, so that the regular server can take them over.
     pub(super) async fn close(self) {
         self.closing.send_replace(true);
         self.thread.join().await;
@@ -105,7 +105,7 @@ async fn accept_probes(
         };
         let (tls, vitals) = (tls.clone(), Arc::clone(&vitals));
         probes.spawn(async move {
-            // A probe that times out is dropped, and the client can retry.
+            // A connection that times out is dropped, and the client can retry its health probe.
             let _ = tokio::time::timeout(
                 PROBE_TIMEOUT,
                 serve_connection(stream, remote, tls, &vitals),
@@ -139,8 +139,8 @@ async fn serve_connection(
     Ok(())
 }
 
-/// Serves a single request without keep-alive, so that the next probe reaches the member as soon as
-/// it is running.
+/// Serves a single request without keep-alive. The next health probe then opens a new connection,
+/// which reaches the regular server as soon as that is running.
 async fn serve_http(stream: impl AsyncRead + AsyncWrite + Unpin, vitals: &Vitals) {
     let service = service_fn(|request: Request<Incoming>| async move {
         Ok::<_, Infallible>(starting::handle(vitals, request.uri().path()))
@@ -149,7 +149,8 @@ async fn serve_http(stream: impl AsyncRead + AsyncWrite + Unpin, vitals: &Vitals
         .timer(TokioTimer::new())
         .header_read_timeout(PROBE_TIMEOUT)
         .keep_alive(false)
-        // No response waits for anything, so there is nothing to cancel on EOF.
+        // Keep serving a client that has closed its sending side. Responses are immediate, so there
+        // is no pending work to cancel on EOF.
         .half_close(true)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = served.await {
@@ -173,7 +174,7 @@ mod tests {
         // Half-close the connection, as `nc -N` does.
         let _ = stream.shutdown(Shutdown::Write);
         let mut response = Vec::new();
-        // The server resets a connection that it rejects.
+        // Ignore read errors, because the server resets a connection that it rejects.
         let _ = stream.read_to_end(&mut response);
         String::from_utf8_lossy(&response).into_owned()
     }

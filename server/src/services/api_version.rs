@@ -37,14 +37,15 @@ impl ClientProfile {
         }
     }
 
-    /// Runs `poll` with the client's version set in a thread-local, where the code that builds
-    /// response headers reads it.
+    /// Calls `poll` with `supports_v3_8` stored in a thread-local. The code that builds response
+    /// headers reads it to decide whether to include etcd 3.8's fields.
     pub(super) fn scope<T>(self, poll: impl FnOnce() -> T) -> T {
         state::with_client_version(self.supports_v3_8, poll)
     }
 
-    /// Wraps a streaming response body for an etcd 3.8 client, so that later messages also include
-    /// the new fields.
+    /// If the call is a streaming RPC and the client supports etcd 3.8's header fields, wraps the
+    /// response body so that every streamed message includes them. Otherwise returns `response`
+    /// unchanged.
     pub(super) fn wrap_stream(self, response: Response<Body>) -> Response<Body> {
         if self.supports_v3_8 && self.is_stream {
             response.map(|body| Body::new(ExtendedHeaderBody(body)))

@@ -27,12 +27,16 @@ async fn replicate<M, R: FromApplied>(
 }
 
 impl Api {
-    /// Revokes the role's existing permission for the granted range if the grant would not replace
-    /// it. That happens when another permission with the same key precedes it, because etcd then
-    /// adds a duplicate.
+    /// Prepares for a grant by revoking the role's old permission on the same range, if the grant
+    /// would leave that permission in place.
+    ///
+    /// etcd's grant updates only the role's first permission with the given start key. If the
+    /// permission for this range comes later, the grant adds a duplicate, and the role keeps its
+    /// old access.
     ///
     /// The revocation is a separate Raft entry, because all members, including etcd members, must
-    /// apply each entry identically. Between the two entries, the role has neither permission.
+    /// apply the grant identically. Between the two entries, the role has neither the old nor the
+    /// new permission.
     async fn revoke_shadowed_permission(
         &self,
         request: &Request<pb::AuthRoleGrantPermissionRequest>,
@@ -102,8 +106,8 @@ impl auth_server::Auth for Api {
         }
     }
 
-    /// Checks the caller's permission first, so an unauthorized caller cannot trigger password
-    /// hashing.
+    /// Adds a user. The caller is authorized before the password is hashed, so that an unauthorized
+    /// caller cannot make this member spend CPU time on bcrypt.
     async fn user_add(
         &self,
         mut request: Request<pb::AuthUserAddRequest>,

@@ -22,10 +22,10 @@ use crate::event_loop::EventLoop;
 use crate::rpc::{Access, Rpc};
 use crate::state::ServerState;
 
-/// The metadata keys that may carry a token, in order of precedence. etcd's clients send the first;
-/// the JSON gateway sends the second.
+/// The gRPC metadata keys that may carry an auth token, in order of precedence. etcd's clients send
+/// `token`, and the JSON gateway sends `authorization`.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
-/// An optional prefix of the token.
+/// An optional prefix of an auth token, which is stripped before the token is validated.
 const BEARER: &str = "Bearer ";
 
 /// The metadata key that marks a call from a JSON gateway. The client certificate of such a call
@@ -93,7 +93,7 @@ impl Caller {
         }
     }
 
-    /// Returns the event loop that sends the caller's requests to the node.
+    /// Returns the event loop that sends the caller's requests to the Raft state machine.
     pub(super) fn event_loop(&self) -> &EventLoop {
         &self.event_loop
     }
@@ -116,8 +116,8 @@ impl Caller {
         Ok(resolved)
     }
 
-    /// Resolves the token to a user or, without a token, the client certificate. Assumes that auth
-    /// is enabled.
+    /// Returns the user that the caller's token belongs to. Without a token, the user is the common
+    /// name of the client certificate, if any. Assumes that auth is enabled.
     async fn resolve_identity(&self) -> Result<Option<Identity>, RequestError> {
         let state = self.state();
         let Some(token) = &self.token else {
@@ -133,8 +133,8 @@ impl Caller {
         match state.guard.look_up(token) {
             TokenLookup::User(identity) => Ok(Some(identity)),
             TokenLookup::Invalid => Err(RequestError::InvalidAuthToken),
-            // Boxed because this case is rare, and its timer would otherwise enlarge the future of
-            // every call.
+            // Box this future, because it is rarely needed and contains a timer that would
+            // otherwise enlarge the future of every call.
             TokenLookup::PendingLogin(index) => Box::pin(look_up_after_apply(state, token, index))
                 .await
                 .map(Some),
@@ -143,8 +143,8 @@ impl Caller {
 
     /// Checks that the caller may invoke the method at all. Permissions on individual keys are
     /// checked later, when the request is served or applied.
-    pub(super) async fn authorize(&self, call: Rpc) -> Result<(), Status> {
-        match call.access() {
+    pub(super) async fn authorize(&self, rpc: Rpc) -> Result<(), Status> {
+        match rpc.access() {
             Access::Anyone | Access::ByRules => Ok(()),
             Access::Users => self.require_user().await,
             Access::Admins => self.require_admin().await,
@@ -168,8 +168,8 @@ impl Caller {
         self.permit(Rules::permit_admin).await.map(drop)
     }
 
-    /// Authorizes a read by running `check` against the current permissions. After the read, the
-    /// caller must call [`ReadPermit::revalidate`].
+    /// Authorizes a read by running `check` against the current permissions. After the read, call
+    /// [`ReadPermit::revalidate`] on the result to detect a concurrent permission change.
     pub(super) async fn permit(
         &self,
         check: impl Fn(&Rules, &Identity) -> Result<(), RequestError>,
@@ -186,8 +186,9 @@ impl Caller {
         })
     }
 
-    /// Checks read or write access to the keys attached to lease `id`, or to all leases if `id` is
-    /// `None`. The node runs the check, because it tracks those keys.
+    /// Checks that the caller may read, or write if `writes` is set, the keys attached to lease
+    /// `id`, or to any lease if `id` is `None`. The check runs in the Raft state machine, which
+    /// tracks the keys of each lease.
     pub(super) async fn permit_lease(
         &self,
         id: Option<LeaseId>,
@@ -225,8 +226,10 @@ fn certificate_name(headers: &HeaderMap, extensions: &Extensions) -> Option<Arc<
     is_direct.then(|| Arc::clone(name))
 }
 
-/// Waits until this member has applied a token's login, then looks the token up again. This handles
-/// a token issued by a member that is further ahead. `index` is the entry before the login.
+/// Waits until this member has applied the login that created `token`, then looks the token up
+/// again. This is needed when the token was issued by a member that has applied more of the Raft
+/// log. `index` is the Raft index embedded in the token, which is one less than the index of the
+/// login.
 async fn look_up_after_apply(
     state: &ServerState,
     token: &str,
@@ -236,7 +239,8 @@ async fn look_up_after_apply(
     if state.status().applied < login {
         let mut status = state.watch_status();
         let applied = status.wait_for(|status| status.applied >= login);
-        // A forged token also waits here, so the wait is bounded by the request timeout.
+        // A forged token can name an index that is never reached, so limit the wait to the request
+        // timeout.
         let waited = tokio::time::timeout(state.limits.request_timeout, applied).await;
         if waited.is_err() {
             return Err(RequestError::InvalidAuthToken);

@@ -1,6 +1,7 @@
 //! The Cluster service: lists members and changes the membership.
 //!
-//! This module only converts requests to membership changes. The node checks that a change is safe.
+//! This module only converts requests to membership changes. The Raft state machine in
+//! `quorate_core` checks that a change is safe.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -130,8 +131,10 @@ fn new_member(request: pb::MemberAddRequest) -> Result<MemberRecord, RequestErro
 }
 
 /// Waits until a peer reports that this member has been removed, and returns the remaining members.
-/// A leader transfers leadership before its own removal and is not a member once that commits, so
-/// it may never apply the change itself.
+///
+/// A leader that is asked to remove itself first transfers leadership. It is no longer a member
+/// once the removal commits, so it may never apply that entry and must learn the outcome from a
+/// peer.
 async fn wait_until_removed(state: &ServerState) -> Vec<pb::Member> {
     let mut is_removed = state.is_removed.subscribe();
     // The wait cannot fail, because `state` owns the sender.

@@ -1,7 +1,8 @@
 //! `Maintenance.Downgrade`: validates, enables or cancels a downgrade of the cluster to the
 //! previous minor version.
 //!
-//! The core implements the checks. This module runs them in the same order as etcd.
+//! The version checks are implemented in `quorate_core`. This module runs them in the same order as
+//! etcd.
 
 use quorate_core::error::RequestError;
 use quorate_core::member::version::{check_downgrade, downgrade_target, major_minor};
@@ -22,14 +23,16 @@ pub(super) async fn downgrade(
     event_loop: &EventLoop,
     request: pb::DowngradeRequest,
 ) -> Result<pb::DowngradeResponse, Status> {
-    // Report the version from before the request. Quorate may change it immediately, but etcd takes
-    // a few seconds and so responds with the old version.
+    // Read the cluster version before handling the request, to respond with the old version as etcd
+    // does. etcd takes a few seconds to change the version, whereas Quorate may change it
+    // immediately.
     let version = short_cluster_version(event_loop.state());
     match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate) => drop(validate(event_loop, &request.version).await?),
         Ok(DowngradeAction::Enable) => enable(event_loop, &request.version).await?,
         Ok(DowngradeAction::Cancel) => {
-            // etcd also reports success when canceling fails.
+            // If canceling fails, only log the error and report success to the client, as etcd
+            // does.
             if let Err(error) = cancel(event_loop).await {
                 warn!(error = error.message(), "failed to cancel downgrade");
             }

@@ -123,8 +123,8 @@ where
         let leader = state.leader();
         match (leader, event_loop.peers()) {
             (Some(leader), _) if leader == state.member => match local().await {
-                // Retry: leadership has just changed, or the node is overloaded, for example by a
-                // burst of renewals.
+                // These errors are transient, so retry. Either leadership has just changed, or this
+                // member is overloaded, for example by a burst of lease renewals.
                 Err(
                     RequestError::NotLeader
                     | RequestError::LeaderChanged

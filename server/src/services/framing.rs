@@ -16,7 +16,8 @@ pub(super) fn prefix(len: usize) -> Result<[u8; FRAME_HEADER_BYTES], Status> {
     Ok([0, a, b, c, d])
 }
 
-/// Returns the trailers that end a call, with the status `failure` or OK.
+/// Returns the trailers that end a gRPC call. They carry the status in `failure`, or OK if it is
+/// `None`.
 pub(crate) fn trailers(failure: Option<&Status>) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
     match failure {

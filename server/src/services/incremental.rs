@@ -1,14 +1,13 @@
-//! Incremental encoding of large range responses: rows are encoded one chunk at a time, as flow
-//! control allows.
+//! Incremental encoding of large range responses: the rows (key-value pairs) are encoded one chunk
+//! at a time, as HTTP/2 flow control allows.
 //!
-//! ```text
-//!   length │ header │ rows .. │ rows .. │ rows .. │ more, count
-//! ```
+//! The first chunk starts with the gRPC length prefix and the response header. The last chunk ends
+//! with the `more` and `count` fields. The total length is known before any value is decompressed,
+//! so a response needs almost no memory, however large it is and however slow the client.
 //!
-//! The total length is known before any value is decompressed, so a response needs almost no
-//! memory, however large it is and however slow the client. tonic can encode only whole messages. A
-//! service therefore returns an empty placeholder with a marker, and [`take_body`] supplies the
-//! body that replaces it.
+//! tonic can encode only whole messages. A service therefore returns an empty placeholder message
+//! and attaches the real messages as a response extension. [`take_body`] then builds the body that
+//! is sent instead.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -29,16 +28,18 @@ use super::leader_watch::ResponseStream;
 use crate::event_loop::EventLoop;
 use crate::event_loop::scheduler;
 
-/// The approximate size of a chunk, chosen so that encoding it fits in one scheduling quantum.
+/// The approximate size of one encoded chunk of a response. It is small enough that encoding it
+/// does not keep the IO thread's other connections waiting for more than one scheduling quantum.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Extra buffer capacity for the row that crosses [`CHUNK_BYTES`]. A larger row causes a
-/// reallocation.
+/// Extra capacity in a chunk's buffer for its last key-value pair, which can extend past
+/// [`CHUNK_BYTES`]. If the pair needs more, the buffer is reallocated.
 const LAST_ROW_BYTES: usize = 32 * 1024;
 
 /// The protobuf tag of the `range_response` field in `RangeStreamResponse`.
 const TAG_RANGE_RESPONSE: u8 = 0x0a;
 
-/// A range response that holds references to its rows, whose values have not been read yet.
+/// A range response that only references its key-value pairs in the store. The values are read when
+/// the response is encoded.
 #[derive(Debug)]
 pub(super) struct LazyRangeResponse {
     /// The response header. In a `RangeStream`, only the last message has one.
@@ -78,16 +79,17 @@ impl MessageEncoder {
     /// Prepares to encode `response`. Fails if it exceeds gRPC's 4 GiB message limit.
     pub(super) fn new(response: LazyRangeResponse, kind: ResponseKind) -> Result<Self, Status> {
         let LazyRangeResponse { header, rows } = response;
-        let front = pb::RangeResponse {
+        let header_fields = pb::RangeResponse {
             header,
             ..Default::default()
         };
-        let back = pb::RangeResponse {
+        let trailing_fields = pb::RangeResponse {
             more: rows.more,
             count: rows.count,
             ..Default::default()
         };
-        let response_len = front.encoded_len() + rows.encoded_len() + back.encoded_len();
+        let response_len =
+            header_fields.encoded_len() + rows.encoded_len() + trailing_fields.encoded_len();
         let mut wrapper = Vec::new();
         if kind == ResponseKind::RangeStream {
             wrapper.push(TAG_RANGE_RESPONSE);
@@ -96,8 +98,8 @@ impl MessageEncoder {
         }
         let mut head = prefix(wrapper.len() + response_len)?.to_vec();
         head.append(&mut wrapper);
-        front.encode_raw(&mut head);
-        let tail = back.encode_to_vec();
+        header_fields.encode_raw(&mut head);
+        let tail = trailing_fields.encode_to_vec();
         let rows = StreamedListing::new(rows);
         Ok(Self { head, rows, tail })
     }
@@ -120,9 +122,9 @@ impl MessageEncoder {
     }
 }
 
-/// The maximum number of unsent rows that are dropped on the IO thread. Dropping a row takes about
-/// 10 ns and an abandoned response can hold millions, so larger sets are dropped on the blocking
-/// thread pool.
+/// The maximum number of unsent rows (key-value pairs) that are freed on the IO thread when a
+/// response is abandoned. Freeing a row takes about 10 ns and a response can hold millions, so
+/// larger responses are freed on the blocking thread pool.
 const INLINE_DROP_ROWS_MAX: usize = 10_000;
 
 impl Drop for MessageEncoder {
@@ -136,8 +138,8 @@ impl Drop for MessageEncoder {
     }
 }
 
-/// A response extension that holds the messages to send in place of the placeholder. The messages
-/// can be taken only once.
+/// A response extension that holds the messages to send in place of the empty message that a
+/// service returned to tonic. The messages can be taken only once.
 #[derive(Clone)]
 struct BodyMarker(Arc<Mutex<Option<ResponseStream<MessageEncoder>>>>);
 
@@ -185,15 +187,16 @@ impl http_body::Body for IncrementalBody {
         let this = &mut *self;
         loop {
             if let Some(message) = &mut this.current {
-                // Yield to other connections between chunks if this connection's scheduling quantum
-                // has expired.
+                // If this connection has used up its scheduling quantum, yield to the thread's
+                // other connections before encoding the next chunk.
                 if scheduler::poll_expired(&this.event_loop, context) {
                     return Poll::Pending;
                 }
                 match message.next_chunk() {
                     Ok(Some(chunk)) => {
-                        // Register the rows with the store, so that a stalled client cannot pin old
-                        // files. Only a message with further chunks can stall.
+                        // A full chunk means that more may follow, and the client may stall before
+                        // reading them. Register the unsent rows with the store, which then keeps
+                        // them from holding replaced checkpoint files on disk.
                         if chunk.len() >= CHUNK_BYTES {
                             message.rows.track(&this.event_loop.state().view);
                         }

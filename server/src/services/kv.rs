@@ -29,9 +29,10 @@ use crate::state::ServerState;
 /// decompression. Larger ranges are read on the blocking thread pool.
 const INLINE_DECOMPRESS_KEYS_MAX: i64 = 32;
 
-/// The maximum number of keys for which a range response is built as a protobuf message, which is
-/// cheaper for small responses. Larger responses are encoded incrementally from the stored rows.
-const DECODED_KEYS_MAX: i64 = 4;
+/// The maximum number of keys for which a range response is built as a complete protobuf message,
+/// which is cheaper for small responses. Larger responses are encoded in chunks, directly from the
+/// store, while they are sent.
+const MATERIALIZED_KEYS_MAX: i64 = 4;
 
 #[async_trait]
 impl kv_server::Kv for Api {
@@ -161,16 +162,19 @@ pub(super) async fn range_as(
 ) -> Result<pb::RangeResponse, Status> {
     match execute_range(caller, &range, false).await? {
         RangeResult::Materialized(response, _) => Ok(response),
-        RangeResult::Lazy(_) => unreachable!("a lazy result was not allowed"),
+        RangeResult::Lazy(_) => {
+            unreachable!("execute_range returns a lazy result only if allow_lazy is set")
+        }
     }
 }
 
 /// The result of a range read.
 enum RangeResult {
-    /// A complete response. A large read also holds the encoding permit until its response is
-    /// encoded.
+    /// A complete response. A large read also returns the permit that limits this event loop to one
+    /// large response at a time. The permit is held until the response is encoded.
     Materialized(pb::RangeResponse, Option<QueuePermit>),
-    /// References to the stored rows, which are encoded incrementally while the response is sent.
+    /// References to the key-value pairs in the store, which are encoded in chunks while the
+    /// response is sent.
     Lazy(LazyRangeResponse),
 }
 
@@ -271,15 +275,15 @@ pub(crate) async fn compact_internal(event_loop: &EventLoop, revision: i64) -> R
     }
 }
 
-/// Reads a range on the IO thread if it is small enough to fit in one scheduling quantum. Returns
-/// `None` otherwise.
+/// Reads a range directly on the IO thread if it is small enough not to stall the thread's other
+/// connections. Returns `None` if the range must be read on the blocking thread pool.
 fn try_read_inline(
     state: &ServerState,
     range: &pb::RangeRequest,
     allow_lazy: bool,
 ) -> Result<Option<RangeResult>, Status> {
     let keys = keys_max(range, state)?;
-    let is_lazy = allow_lazy && keys > DECODED_KEYS_MAX && is_in_order(range);
+    let is_lazy = allow_lazy && keys > MATERIALIZED_KEYS_MAX && is_in_order(range);
     let decompresses_many =
         !is_lazy && keys > INLINE_DECOMPRESS_KEYS_MAX && state.view.has_out_of_line_values();
     if keys > state.limits.inline_range_keys_max || decompresses_many {
@@ -292,9 +296,11 @@ fn try_read_inline(
     Ok(Some(result))
 }
 
-/// Reads a large range on the blocking thread pool. An event loop runs one such read at a time,
-/// because it may decompress many values. A materialized response keeps the permit until it is
-/// encoded.
+/// Reads a large range on the blocking thread pool.
+///
+/// Such a read may decompress many values, so it first acquires the permit that limits an event
+/// loop to one large response at a time. A [`RangeResult::Materialized`] holds that permit until
+/// the response is encoded.
 async fn read_on_blocking_pool(
     caller: &Caller,
     range: pb::RangeRequest,

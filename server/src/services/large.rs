@@ -23,8 +23,8 @@ use crate::event_loop::scheduler::{self, QueuePermit};
 
 /// The maximum size of an uncompressed response that is encoded on the IO thread.
 const INLINE_BYTES_MAX: usize = 256 * 1024;
-/// A response with more rows is assumed to be large, because computing its encoded size would
-/// itself be slow.
+/// The maximum number of key-value pairs in a response whose encoded size is computed. A response
+/// with more is assumed to be large, because computing its size would itself be slow.
 const MEASURED_ROWS_MAX: usize = 4096;
 
 /// The maximum size of a response that is compressed on the IO thread. The limit is lower because
@@ -34,14 +34,19 @@ const COMPRESSED_INLINE_BYTES_MAX: usize = 16 * 1024;
 /// A response extension that marks a response as possibly too large to encode on the IO thread.
 #[derive(Clone, Debug)]
 struct SizeMarker {
-    /// Whether the response is too large even if it is not compressed.
+    /// Whether the response exceeds [`INLINE_BYTES_MAX`]. If not, it is encoded off the IO thread
+    /// only when it must also be compressed.
     is_large: bool,
-    /// The encoding permit, if the read already acquired it.
+    /// The permit that limits an event loop to one large response at a time, if it was already
+    /// acquired to read the range.
     encode_permit: Option<Arc<QueuePermit>>,
 }
 
-/// Wraps a message with `rows` rows in a response, and marks the response if it may be large.
-/// `encode_permit` is the permit that the read acquired, if any.
+/// Wraps `message`, which has `rows` key-value pairs, in a response. Attaches a [`SizeMarker`] if
+/// the response may be too large to encode on the IO thread.
+///
+/// `encode_permit` is the permit that limits an event loop to one large response at a time, if it
+/// was already acquired to read the range.
 pub(super) fn respond<M: Message>(
     message: M,
     rows: usize,
@@ -72,12 +77,14 @@ pub(super) fn take_marker(response: &mut Response<Body>) -> Option<LargeResponse
     is_large.then_some(LargeResponse(marker.encode_permit))
 }
 
-/// Indicates that a response is large. Holds the encoding permit if the read already acquired it.
+/// Indicates that a response must be encoded off the IO thread. Holds the permit that limits an
+/// event loop to one large response at a time, if it was already acquired to read the range.
 #[derive(Debug)]
 pub(super) struct LargeResponse(Option<Arc<QueuePermit>>);
 
-/// Encodes the response body on the blocking thread pool while holding the encoding permit, and
-/// returns the response with the encoded body.
+/// Encodes the response body on the blocking thread pool, and returns the response with the encoded
+/// body. Each event loop encodes only one large response at a time, so this first waits for the
+/// permit to do so, unless the response already holds it.
 pub(super) async fn encode(
     event_loop: EventLoop,
     response: Response<Body>,

@@ -12,24 +12,25 @@ use tonic::Status;
 use super::status;
 use crate::state::ServerState;
 
-/// The number of leader checks within one leader-loss timeout.
+/// How many times a stream checks for a leader within the `leader_loss` timeout, after which a
+/// leaderless member ends the stream.
 const CHECKS_PER_TIMEOUT: u32 = 6;
 
 /// The response stream of a streaming RPC.
 pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Wraps `responses`. If `required` is set, the stream ends with a "no leader" error once this
-/// member has had no leader for the leader-loss timeout.
+/// Wraps `responses`. If `requires_leader` is set, the stream ends with a "no leader" error once
+/// this member has had no leader for `limits.leader_loss` (three election timeouts).
 pub(super) fn until_leaderless<T, S>(
     state: &Arc<ServerState>,
-    required: bool,
+    requires_leader: bool,
     responses: S,
 ) -> ResponseStream<T>
 where
     T: Send + 'static,
     S: Stream<Item = Result<T, Status>> + Send + 'static,
 {
-    if !required {
+    if !requires_leader {
         return Box::pin(responses);
     }
     let state = Arc::clone(state);
@@ -37,7 +38,8 @@ where
         leader_lost(&state).await;
         Err(status(&RequestError::NoLeader))
     });
-    // End the stream when either the leader is lost or `responses` ends, which `None` marks.
+    // `select` alone would continue until both streams end. Append `None` to `responses` as an end
+    // marker, and stop at that marker or after the first error, such as "no leader".
     let merged = stream::select(
         responses.map(Some).chain(stream::iter([None])),
         lost.map(Some),
@@ -54,7 +56,7 @@ where
     )
 }
 
-/// Completes once this member has had no leader for the leader-loss timeout.
+/// Completes once this member has had no leader for `limits.leader_loss` (three election timeouts).
 async fn leader_lost(state: &ServerState) {
     let timeout = state.limits.leader_loss;
     let mut last_seen = Instant::now();

@@ -67,7 +67,8 @@ impl lease_server::Lease for Api {
                     state.metrics.thread().keep_alive_broken.increment();
                 }
             })?;
-            // The response header carries the revision at the time the request was received.
+            // Build the response header now, so that it carries the revision at which the request
+            // was received.
             Ok(request.map(|request| ((request, state.header(0)), (state, requests))))
         });
         let renewals = pipelined(incoming, move |(request, header)| {
@@ -98,7 +99,8 @@ impl lease_server::Lease for Api {
             .or_status()?;
         permit.map_or(Ok(()), |permit| permit.revalidate(caller.state()))?;
         if request.keys {
-            // Check the returned keys too: the leader may report keys that this member has not
+            // Also check that the caller may read each returned key. The earlier check used this
+            // member's view of the lease, but the leader may report keys that this member has not
             // applied yet.
             let may_read_all = |rules: &Rules, identity: &Identity| {
                 let mut keys = response.keys.iter();
@@ -166,7 +168,8 @@ pub(super) async fn grant_as(
     quota::check(caller, LEASE_GRANT_BYTES).await?;
     let ticket = caller.event_loop().take_ticket();
     if grant.id == 0 {
-        // As in etcd, the lease ID is the request ID with the sign bit cleared.
+        // The client left the lease ID to the server. As in etcd, use the request ID (`ticket`)
+        // with the sign bit cleared.
         grant.id = (ticket.0 & i64::MAX as u64) as i64;
     }
     let fill = |internal: &mut pb::InternalRaftRequest| internal.lease_grant = Some(grant);

@@ -41,7 +41,8 @@ impl maintenance_server::Maintenance for Api {
         } else {
             caller.require_admin().await?;
         }
-        // As in etcd, even a GET goes through the Raft log, which makes the response linearizable.
+        // As in etcd, even a request that only lists alarms goes through the Raft log, which makes
+        // the response linearizable.
         let response = propose(&caller, |internal| internal.alarm = Some(alarm)).await?;
         Ok(Response::new(response))
     }
@@ -94,8 +95,8 @@ impl maintenance_server::Maintenance for Api {
         }))
     }
 
-    /// Defragments by writing a new checkpoint, which has no free pages. Requests continue to be
-    /// served meanwhile.
+    /// Defragments by writing a new checkpoint (the `db` file), which has no free pages. The member
+    /// keeps serving requests meanwhile.
     async fn defragment(
         &self,
         request: Request<pb::DefragmentRequest>,
@@ -175,7 +176,8 @@ fn status_response(state: &ServerState) -> pb::StatusResponse {
         errors,
         db_size_in_use: saturating_i64(member_status.size_in_use_bytes),
         is_learner: member_status.is_learner,
-        // The storage version equals the cluster version once the cluster has agreed on one.
+        // Quorate has no separate storage version, so it reports the cluster version. The field is
+        // empty until the cluster has agreed on a version.
         storage_version: member_status.cluster_version.clone().unwrap_or_default(),
         db_size_quota: state.limits.quota_bytes,
         downgrade_info: Some(downgrade_info),

@@ -1,9 +1,9 @@
 //! The gRPC services of etcd's client API.
 //!
-//! A service decodes a request, passes it to the node or reads the store, and encodes the response.
-//! All storage logic is in the core. [`Services::call`] routes calls to tonic's generated stubs and
-//! applies the checks common to all calls: load shedding, metadata validation and learner
-//! restrictions.
+//! A service decodes a request, passes it to the node (this member's Raft state machine) or reads
+//! the store, and encodes the response. All storage logic is in `quorate_core`. [`Services::call`]
+//! routes calls to tonic's generated stubs and applies the checks common to all calls: load
+//! shedding, metadata validation and learner restrictions.
 
 mod admission;
 mod api_version;
@@ -68,7 +68,7 @@ use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::state::ServerState;
 
-/// All services of one event loop.
+/// The gRPC services of one IO thread. Each thread's event loop has its own instance.
 #[derive(Debug)]
 pub(crate) struct Services {
     event_loop: EventLoop,
@@ -90,7 +90,8 @@ impl Services {
         let api = Arc::new(Api {
             event_loop: event_loop.clone(),
         });
-        // The generated servers have the same builder methods, but share no trait for them.
+        // A macro is needed because tonic's generated servers have the same builder methods but
+        // share no trait for them.
         macro_rules! server {
             ($server:ident) => {
                 $server::from_arc(Arc::clone(&api))
@@ -113,12 +114,13 @@ impl Services {
         }
     }
 
-    /// Returns the event loop through which these services send requests to the node.
+    /// Returns the event loop through which these services send requests to the Raft state machine.
     pub(crate) fn event_loop(&self) -> &EventLoop {
         &self.event_loop
     }
 
-    /// Admits and routes one gRPC call, and returns the future of its response.
+    /// Runs the admission checks for one gRPC call, dispatches the call to its service, and returns
+    /// the future of its response.
     pub(crate) fn call(self: &Arc<Self>, mut request: Request<Body>) -> ResponseFuture {
         let (call, profile, admitted) =
             self.admit(Rpc::from_path(request.uri().path()), &mut request);
@@ -134,8 +136,9 @@ impl Services {
         }
     }
 
-    /// Starts the metrics and trace span for a new call, detects the client's API version, and runs
-    /// the admission checks.
+    /// Starts the metrics and trace span for a new call, detects the client's API version, and
+    /// checks whether this member can serve the call now. The call must be rejected if the returned
+    /// result is an error.
     fn admit<B>(
         &self,
         rpc: Option<Rpc>,
@@ -192,7 +195,7 @@ impl Api {
         Caller::from_parts(&self.event_loop, headers, request.extensions())
     }
 
-    /// Returns the caller of a request if it may invoke `rpc`.
+    /// Checks that the sender of `request` may invoke `rpc`, and returns the sender's credentials.
     async fn authorize<T>(&self, request: &tonic::Request<T>, rpc: Rpc) -> Result<Caller, Status> {
         let caller = self.caller(request);
         caller.authorize(rpc).await?;
@@ -254,8 +257,8 @@ impl<T> OrStatus<T> for Result<T, RequestError> {
     }
 }
 
-/// The error message for a node response whose type does not match the request. That is a bug, but
-/// not one that justifies exiting.
+/// The error message for when the Raft state machine returns a response whose type does not match
+/// the request. Such a response is a bug, but not one that justifies exiting the process.
 const MISMATCH: &str = "quorate: internal error: unexpected response type";
 
 fn mismatch() -> Status {

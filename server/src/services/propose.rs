@@ -22,14 +22,16 @@ pub(super) trait FromApplied: Sized {
     fn from_applied(applied: Response, state: &ServerState) -> Option<Self>;
 }
 
-/// Discards the result.
+/// Discards the result, for callers that only need to know that the proposal was applied.
 impl FromApplied for () {
     fn from_applied(_: Response, _: &ServerState) -> Option<Self> {
         Some(())
     }
 }
 
-/// Implements [`FromApplied`] from rows of the form `response type: pattern => response`.
+/// Implements [`FromApplied`] for each listed protobuf response type. In
+/// `Type: pattern => expression`, `pattern` matches the state machine's result and `expression`
+/// builds the response from it.
 macro_rules! from_applied {
     ($($message:ident: $pattern:pat => $response:expr,)*) => {$(
         impl FromApplied for pb::$message {
@@ -135,8 +137,8 @@ fn encode(
     if entry.len() > state.limits.request_bytes_max {
         return Err(status(&RequestError::RequestTooLarge));
     }
-    // Validation decodes the entry again, so skip it for puts: they have no nesting to check, and
-    // they make up nearly all entries.
+    // Check that every member will be able to apply the entry. The check decodes the entry again,
+    // so skip it for puts, which have no nesting to check and make up nearly all entries.
     if !is_put {
         entry::check(&entry).or_status()?;
     }

@@ -2,7 +2,8 @@
 //! quota is rejected and raises the NOSPACE alarm.
 //!
 //! Requests already in flight are checked again when they are applied. A member near its memory
-//! limit rejects the same requests with the same error; `memory::monitor` raises that alarm.
+//! limit also rejects requests that add data, with the same error. In that case, `memory::monitor`
+//! raises the NOSPACE alarm instead of this module.
 
 use quorate_core::error::RequestError;
 use quorate_core::request::fits_quota;

@@ -25,15 +25,17 @@ const FIRST_CHUNK_KEYS: i64 = 10;
 /// The position of a `RangeStream` call within its range.
 #[derive(Debug)]
 struct RangeCursor {
-    /// The request for the unsent part of the range, at the revision of the first read.
+    /// The request for the part of the range that has not been sent yet. After the first chunk, it
+    /// is fixed to the revision at which that chunk was read.
     remaining: pb::RangeRequest,
     /// The number of keys that the request's `limit` still allows, or `None` if there is no limit.
     remaining_limit: Option<i64>,
     chunk_keys: i64,
     /// The target size of a chunk.
     chunk_bytes: usize,
-    /// The header and total key count from the first read, which are sent with the last chunk.
-    first: Option<(pb::ResponseHeader, i64)>,
+    /// The response header and the total number of keys in the range. Both are recorded when the
+    /// first chunk is read, and sent with the last chunk.
+    header_and_count: Option<(pb::ResponseHeader, i64)>,
     ended: bool,
     /// The trace span, if the call is traced. It ends when the stream is dropped.
     _span: Option<OperationSpan>,
@@ -97,30 +99,30 @@ impl RangeCursor {
                 i64::MAX
             },
             chunk_bytes,
-            first: None,
+            header_and_count: None,
             ended: false,
             _span: None,
         }
     }
 
-    /// Returns whether the next chunk is cheap enough to read on the IO thread. The first chunk at
-    /// a past revision is not, because it must count all keys in the range.
+    /// Returns whether the next chunk is cheap enough to read on the IO thread. The first chunk of
+    /// a read at a past revision never is, because that read must also count all keys in the range.
     fn can_read_inline(&self, state: &ServerState) -> bool {
-        let is_counted = self.first.is_some() || self.remaining.revision <= 0;
+        let is_counted = self.header_and_count.is_some() || self.remaining.revision <= 0;
         is_counted && self.chunk_keys <= state.limits.inline_range_keys_max
     }
 
     fn next(&mut self, view: &View) -> Result<LazyRangeResponse, RequestError> {
         let remaining_limit = self.remaining_limit.unwrap_or(i64::MAX);
         self.remaining.limit = remaining_limit.min(self.chunk_keys);
-        // Only the first read counts the keys.
-        let mut rows = if self.first.is_none() {
+        // The total number of keys in the range is counted only once, when the first chunk is read.
+        let mut rows = if self.header_and_count.is_none() {
             let rows = view.list(&self.remaining)?;
             let header = rows.header();
             if self.remaining.revision <= 0 {
                 self.remaining.revision = header.revision;
             }
-            self.first = Some((header, rows.count));
+            self.header_and_count = Some((header, rows.count));
             rows
         } else {
             view.list_uncounted(&self.remaining)?
@@ -136,7 +138,10 @@ impl RangeCursor {
             Ok(LazyRangeResponse { header: None, rows })
         } else {
             self.ended = true;
-            let (header, count) = self.first.take().expect("the first read stored the header");
+            let (header, count) = self
+                .header_and_count
+                .take()
+                .expect("the first read stored the header");
             rows.count = count;
             Ok(LazyRangeResponse {
                 header: Some(header),
@@ -174,8 +179,8 @@ mod tests {
         chunks
     }
 
-    /// Returns a store whose keys were written in reverse order, the keys in ascending order, and a
-    /// request for all of them.
+    /// Returns a store, its 25 keys in ascending order, and a range request for all of them. The
+    /// keys were written in descending order, so sorting by revision reverses them.
     fn fixture() -> (Store, Vec<String>, pb::RangeRequest) {
         let mut store = Store::new();
         let keys: Vec<String> = (0..25).map(|number| format!("k{number:02}")).collect();

@@ -1,12 +1,11 @@
 //! `Maintenance.Snapshot`: streams a snapshot of the applied state, in the format that
 //! `etcdctl snapshot save` stores.
 //!
-//! ```text
-//!   applied state ─► 32 KiB blobs, remaining_bytes counting down to 0 ─► SHA-256 of all blobs
-//! ```
+//! Each message carries a blob of up to 32 KiB and the number of bytes that remain. A final message
+//! carries the SHA-256 digest of all blobs.
 //!
-//! The snapshot is generated while it is sent (see [`super::snapshot_writer`]). The checkpoint on
-//! disk is not used.
+//! The snapshot is generated while it is sent (see [`super::snapshot_writer`]). The checkpoint (the
+//! `db` file on disk) is not used.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -36,17 +35,19 @@ use crate::state::transfers::{Slot, SnapshotStream, Transfer};
 /// The size of the blob in each response message, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
 
-/// The name of the spill file for a slow client. It is created in the checkpoint directory, so it
-/// is cleaned up together with stale checkpoint files.
+/// The name of the temporary file that buffers a snapshot for a slow client. It is created next to
+/// the `db` file, so it is cleaned up together with stale checkpoint files.
 const SPILL_FILE_NAME: &str = "db.tmp.backup";
 
 /// Splits a snapshot into `SnapshotResponse` messages.
 #[derive(Debug)]
 struct BlobStream {
     receiver: SnapshotReceiver,
-    /// Data that was received from the writer but not yet sent.
+    /// Data that was received from the thread that generates the snapshot, but not yet sent to the
+    /// client.
     buffered: Bytes,
-    /// The spill file that holds the remaining data, if the writer spilled to disk.
+    /// The temporary file with the rest of the snapshot, if the client was so slow that the
+    /// snapshot was spilled to disk.
     spilled: Option<File>,
     remaining: u64,
     version: String,
@@ -59,12 +60,13 @@ struct BlobStream {
     metrics: Arc<Metrics>,
 }
 
-/// Waits for a checkpoint that includes everything applied before this call.
+/// Waits until a checkpoint (the `db` file) has been written that includes everything applied
+/// before this call.
 pub(super) async fn checkpoint_now(event_loop: &EventLoop) -> Result<(), Status> {
     let target_index = event_loop.state().status().applied;
     loop {
-        // A checkpoint that was already in progress also completes this request, but may be too
-        // old. Retry in that case.
+        // If a checkpoint is already in progress, the request returns when that one finishes, and
+        // its index may be below `target_index`. Request another checkpoint in that case.
         let checkpointed = event_loop.request(Request::Checkpoint).await;
         match checkpointed.or_status()? {
             Response::Checkpointed(index) if index >= target_index => return Ok(()),

@@ -1,15 +1,13 @@
 //! Generates a snapshot on a background thread and streams it through a bounded queue, spilling to
 //! disk if the client is slow.
 //!
-//! ```text
-//!   pinned rows ─► bbolt pages ─► SHA-256 ─┬─► queue of a few 1 MiB chunks ──► receiver
-//!                                          └─► unlinked spill file ──────────►
-//! ```
+//! The writer encodes the store as bbolt pages, hashes them with SHA-256, and queues them in chunks
+//! of about 1 MiB. A client that keeps up causes no disk writes.
 //!
-//! A client that keeps up causes no disk writes. The pinned rows block compaction, which a slow
-//! client must not delay: once the writer has waited [`SPILL_TIMEOUT`] in total, it writes the
-//! remainder to a spill file. Only one snapshot is generated at a time, so compaction can run
-//! between two snapshots.
+//! While the writer runs, it pins the store's contents, which blocks compaction. A slow client must
+//! not prolong that, so once the writer has waited [`SPILL_TIMEOUT`] in total, it writes the
+//! remainder to an unlinked temporary file (the spill file). Only one snapshot is generated at a
+//! time, so compaction can run between two snapshots.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -34,9 +32,9 @@ pub(super) const SPILL_TIMEOUT: Duration = Duration::from_secs(if cfg!(madsim) {
 /// The maximum number of queued chunks, each about 1 MiB, before the writer waits for the client.
 const QUEUED_CHUNKS_MAX: usize = 4;
 
-/// The free disk space that a spill file must leave: two WAL segments. Unlike a checkpoint, a spill
-/// file holds its space for as long as the client takes, so the WAL cannot wait for that space to
-/// be freed.
+/// The disk space that must remain free after a write to the spill file, which buffers a snapshot
+/// for a slow client. It is the size of two WAL segments. A spill file keeps its space for as long
+/// as the client takes to read it, and WAL writes cannot wait that long.
 #[cfg(not(madsim))]
 const SPILL_RESERVE_BYTES: u64 = 128 << 20;
 
@@ -48,7 +46,8 @@ pub(crate) enum SnapshotChunk {
     Length(u64),
     /// The next bytes of the snapshot.
     Data(Bytes),
-    /// All remaining bytes, in a spill file that is positioned at its start.
+    /// All remaining bytes, in a temporary file to which they were written because the receiver was
+    /// too slow. The file's cursor is at its start.
     Spilled(File),
     /// The SHA-256 digest of the snapshot.
     Digest([u8; 32]),
@@ -76,8 +75,8 @@ impl Backpressure {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for a free slot in the queue and reserves it, deducting the time from `wait_budget`.
-    /// Returns `false` if the budget runs out first.
+    /// Waits until the queue has capacity for one more chunk, and reserves it. Subtracts the time
+    /// spent waiting from `wait_budget`, and returns `false` if the budget runs out first.
     fn reserve(&self, wait_budget: &mut Duration) -> Result<bool, DiskError> {
         let start = Instant::now();
         let is_full =
@@ -104,9 +103,9 @@ pub(super) struct SnapshotWriter {
     job: SharedJob,
     chunks: mpsc::UnboundedSender<SnapshotChunk>,
     backpressure: Arc<Backpressure>,
-    /// The unused part of [`SPILL_TIMEOUT`].
+    /// How much longer the writer may wait for a slow client, in total, before it spills to disk.
     wait_budget: Duration,
-    /// Receives the remaining data once the wait budget is used up.
+    /// The temporary file that receives the rest of the snapshot once `wait_budget` is used up.
     spill: SpillFile,
     metrics: Arc<Metrics>,
 }
@@ -130,8 +129,11 @@ pub(crate) struct SnapshotReceiver {
     backpressure: Arc<Backpressure>,
 }
 
-/// Creates a connected writer and receiver for a snapshot of `job`. `spill` is the path for the
-/// spill file, and must not be in use.
+/// Creates a writer that generates a snapshot of the state captured in `job`, and the receiver of
+/// its output.
+///
+/// Once the writer has waited for the receiver for `wait_budget` in total, it writes the remainder
+/// to a temporary file at `spill`. That path must not be in use.
 pub(super) fn snapshot_channel(
     job: SharedJob,
     spill: PathBuf,
@@ -162,7 +164,8 @@ impl SnapshotWriter {
     /// Generates the whole snapshot, blocking the thread. Stops early if the receiver is dropped.
     pub(super) fn run(mut self) {
         let result = self.write();
-        // Unpin the rows before the client learns that the snapshot is complete.
+        // The job pins the store's contents, which blocks compaction. Release it before the client
+        // learns that the snapshot is complete.
         drop(self.job);
         // Sending fails only if the receiver was dropped, which needs no handling.
         let send = |chunk| drop(self.chunks.send(chunk));
@@ -179,10 +182,10 @@ impl SnapshotWriter {
 
     fn write(&mut self) -> Result<[u8; 32], CheckpointError> {
         let send = |chunk| self.chunks.send(chunk).map_err(|_| disconnected());
-        let outline = self.job.stream_header()?;
-        send(SnapshotChunk::Length(outline.bytes))?;
+        let header = self.job.stream_header()?;
+        send(SnapshotChunk::Length(header.bytes))?;
         let mut digest = Sha256::new();
-        self.job.stream(&outline, |bytes| {
+        self.job.stream(&header, |bytes| {
             digest.update(bytes);
             if self.spill.file.is_none() && self.backpressure.reserve(&mut self.wait_budget)? {
                 return send(SnapshotChunk::Data(Bytes::copy_from_slice(bytes)));
@@ -244,7 +247,8 @@ impl SpillFile {
     }
 
     fn create(&self) -> io::Result<File> {
-        // Ignore a missing file, because a concurrent checkpoint also removes this path.
+        // A missing file is not an error, because a concurrent checkpoint may have removed it while
+        // cleaning up temporary files.
         let unlink = || match std::fs::remove_file(&self.path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),

@@ -42,7 +42,8 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Send + Unpin + 'static> Request
 pub(crate) enum Reply {
     /// A successful response: one encoded message, including its gRPC frame header.
     Message(Bytes),
-    /// A full HTTP response, for errors, large responses and calls that fell back to the stubs.
+    /// A full HTTP response. It is used for errors, large responses and calls that fell back to
+    /// tonic's generated stubs.
     Http(Response<Body>),
 }
 
@@ -72,7 +73,7 @@ pub(crate) fn txn(
 }
 
 /// Serves a unary KV call by calling `serve` directly. Compressed, traced and malformed calls fall
-/// back to the stubs.
+/// back to tonic's generated stubs.
 async fn serve_unary<B, Q, A, F>(
     services: Arc<Services>,
     rpc: Rpc,
@@ -111,8 +112,8 @@ where
         drop(request);
         let mut serving = pin!(serve(caller, message));
         let served = poll_fn(|context| profile.scope(|| serving.as_mut().poll(context))).await;
-        // Large and incrementally encoded responses carry a marker extension, and must go through
-        // `ResponseFuture` instead.
+        // Encode the response here only if it has no extensions. An extension marks a response that
+        // must be encoded on another thread or in chunks, which `ResponseFuture` does below.
         if let Ok(reply) = &served
             && reply.extensions().is_empty()
             && let Ok(framed) = encode(reply.get_ref())
@@ -132,7 +133,8 @@ where
     Reply::Http(response)
 }
 
-/// The frames that were read from a request body before the call fell back to the stubs.
+/// The frames that the fast path had already read from a request body when it fell back to tonic's
+/// generated stubs.
 struct ConsumedFrames {
     frames: Vec<Result<Frame<Bytes>, Status>>,
     has_ended: bool,
@@ -156,8 +158,8 @@ async fn read_message<Q: Fields>(
     body: &mut impl RequestBody,
     bytes_max: usize,
 ) -> Result<Q, ConsumedFrames> {
-    // Copy the data, because a slice would pin the connection's whole read buffer for the duration
-    // of the call.
+    // Copy each frame's data into this buffer. Keeping a slice of the frame would pin the
+    // connection's whole read buffer for the duration of the call.
     let mut framed = Vec::new();
     let (has_ended, last_frame) = loop {
         match body.frame().await.map(|frame| frame.map(Frame::into_data)) {
@@ -199,8 +201,9 @@ fn respond<A: Message + Unpin + 'static>(reply: tonic::Response<A>) -> Response<
     response
 }
 
-/// A response body with one message; the variant is the next frame to send. The message is encoded
-/// only when the body is polled, so a large one can be encoded on another thread.
+/// The response body of a unary call: one message, then the trailers. The current variant says
+/// which frame is sent next. The message is encoded only when the body is polled, so a large one
+/// can be encoded on another thread.
 enum UnaryBody<A> {
     Message(A),
     Trailers,

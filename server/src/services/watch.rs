@@ -1,10 +1,12 @@
-//! The Watch service. Each call is one stream in the event loop's watch hub, with backpressure in
-//! both directions.
+//! The Watch service, with backpressure in both directions.
 //!
-//! Responses are pulled from the hub only as fast as the connection accepts them, and requests are
-//! read only while the hub has capacity for their responses. A client that stops reading therefore
-//! costs only the memory of its watches. With auth enabled, each create request is authorized
-//! before it reaches the hub, and later requests wait behind it.
+//! Each event loop has a watch hub, which holds that thread's watches and produces their responses.
+//! A Watch call is one stream in the hub. Responses are pulled from the hub only as fast as the
+//! connection accepts them, and requests are read only while the hub has capacity for their
+//! responses. A client that stops reading therefore costs only the memory of its watches.
+//!
+//! With auth enabled, each create request is authorized before it reaches the hub, and later
+//! requests wait behind it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -93,8 +95,9 @@ impl WatchSpans {
 type AuthFuture =
     Pin<Box<dyn Future<Output = (pb::WatchCreateRequest, Result<(), RequestError>)> + Send>>;
 
-/// Authorizes a create request, and returns the request with the result. As in etcd, all but three
-/// auth errors are reported as `PermissionDenied`.
+/// Authorizes a request to create a watch, and returns the request together with the result. As in
+/// etcd, errors are reported as `PermissionDenied`, except for an invalid token, a stale auth
+/// revision and a missing user name.
 async fn authorize_create(
     caller: Caller,
     create: pb::WatchCreateRequest,
@@ -113,8 +116,9 @@ async fn authorize_create(
 }
 
 impl WatchSession {
-    /// Passes client requests to the hub until none is ready, an authorization is pending, or the
-    /// hub's responses must be drained first.
+    /// Passes the client's requests to the event loop's watch registry. Stops when no request is
+    /// ready, when a create request is waiting for authorization, or when this stream's queued
+    /// responses must be sent before it accepts more requests.
     fn poll_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         loop {
             if let Some(pending_auth) = &mut self.pending_auth {
@@ -150,8 +154,8 @@ impl WatchSession {
         Ok(())
     }
 
-    /// Returns the next response from the hub. If there is none, registers the waker and returns
-    /// `None`.
+    /// Returns the next response for any watch on this stream. If there is none, registers the
+    /// waker and returns `None`.
     fn next_response(&self, context: &Context<'_>) -> Option<pb::WatchResponse> {
         let event_loop = self.caller.event_loop();
         let start = Instant::now();
@@ -177,8 +181,8 @@ impl WatchSession {
         let event_loop = self.caller.event_loop();
         let is_enabled = event_loop.state().guard.rules.is_enabled();
         match request.request_union {
-            // A negative start revision skips authorization, because the hub's error for it takes
-            // precedence over permission errors.
+            // A create request with a negative start revision skips authorization. It is always
+            // rejected as compacted, and that error takes precedence over permission errors.
             Some(RequestUnion::CreateRequest(create))
                 if is_enabled && create.start_revision >= 0 =>
             {

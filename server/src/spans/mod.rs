@@ -1,14 +1,13 @@
 //! Distributed tracing of gRPC calls, exported to an OpenTelemetry collector.
 //!
-//! This module decides which calls are sampled and sets the names and attributes of their spans.
+//! This module decides which calls are sampled and sets the names and attributes of their spans. A
+//! sampled call has one span that records its status code, and a child span for each operation,
+//! such as a put, range or watch. Finished spans are queued, and a thread of the OpenTelemetry SDK
+//! exports them over OTLP/gRPC.
+//!
 //! With tracing disabled, which is the default, the cost per call is one `Option` check. Tracing
 //! never blocks a call: spans are dropped if the collector falls behind. Under madsim, the types
 //! are stubs and nothing is traced.
-//!
-//! ```text
-//! call span: parent context, sampling ─► status code ─► queue ─► SDK thread ─► OTLP/gRPC
-//!   └─► child spans: put, range, watch, … ───────────────┘
-//! ```
 
 #[cfg(not(madsim))]
 mod operations;

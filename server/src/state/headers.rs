@@ -13,8 +13,8 @@ thread_local! {
     static IS_V38_CLIENT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Calls `respond` with a thread-local flag that says whether the client supports etcd 3.8 response
-/// headers.
+/// Calls `respond`. Response headers that are built during the call include the leader ID only if
+/// `is_v38` is true, which means that the client supports etcd 3.8 headers.
 pub(crate) fn with_client_version<T>(is_v38: bool, respond: impl FnOnce() -> T) -> T {
     let before = IS_V38_CLIENT.replace(is_v38);
     let result = respond();

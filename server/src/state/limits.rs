@@ -12,10 +12,11 @@ pub struct Limits {
     pub txn_operations_max: usize,
     /// `--max-concurrent-streams` of one HTTP/2 connection.
     pub concurrent_streams_max: u32,
-    /// The maximum number of requests that one event loop may have waiting for the node. Further
-    /// requests fail with "too many requests".
+    /// The maximum number of requests that one event loop may have waiting for the consensus
+    /// thread. Further requests fail with "too many requests".
     pub open_requests_max: usize,
-    /// The maximum total size of the proposals that one event loop may have waiting for the node.
+    /// The maximum total size of the proposals that one event loop may have waiting for the
+    /// consensus thread.
     pub open_bytes_max: usize,
     /// Ranges with more keys than this are read on another thread, so that they do not block the IO
     /// thread.
@@ -25,7 +26,7 @@ pub struct Limits {
     /// How long the member may be without a leader before it closes streams that require one
     /// (`hasleader` metadata).
     pub leader_loss: Duration,
-    /// How long a request may wait for the node before it fails with a timeout.
+    /// How long a request may wait for the consensus thread's reply before it fails with a timeout.
     pub request_timeout: Duration,
     /// `--grpc-keepalive-interval`: how long a client may be idle before it is pinged. `None`
     /// disables pings.

@@ -1,8 +1,9 @@
-//! The state that all threads of a member share: its identity, its latest status and read access to
-//! its store.
+//! The state that all threads of a member share: its identity, its latest Raft status and read
+//! access to its store.
 //!
-//! The consensus thread publishes the status after each batch and before the batch's replies, so a
-//! response never carries an outdated term or leader. Other threads only read the status.
+//! The consensus thread publishes the status after it has processed a batch of inputs, and before
+//! it delivers the resulting replies. A response therefore never carries an outdated term or
+//! leader. Other threads only read the status.
 
 mod headers;
 mod limits;
@@ -49,8 +50,8 @@ pub struct ServerState {
     pub pages: HttpEndpoints,
     /// The path of the checkpoint file.
     pub database: PathBuf,
-    /// Allows only one backup at a time to generate its snapshot, because doing so pins rows in the
-    /// store.
+    /// Allows only one backup at a time to generate its snapshot, because the store must retain all
+    /// revisions that a snapshot reads until it has been generated.
     pub(crate) backup_permit: Arc<Semaphore>,
     pub(crate) snapshot_transfers: Transfers<SnapshotStream>,
     /// Whether a peer has reported that this member was removed, which can happen before the local
@@ -62,7 +63,8 @@ pub struct ServerState {
     /// A separate channel for leader changes, because the status channel wakes its receivers on
     /// every write.
     leader_sender: watch::Sender<Option<MemberId>>,
-    // Copies of the status fields that each response needs, so that it takes no lock.
+    // The next four fields are copies of the `status` fields that every response needs, so that
+    // building a response takes no lock.
     term: AtomicU64,
     leader: AtomicU64,
     learner: AtomicBool,
@@ -77,7 +79,7 @@ pub struct ServerState {
 pub struct CheckpointInfo {
     /// The file size in bytes.
     pub bytes: u64,
-    /// The CRC-32C of the checkpoint's buckets, keys and values.
+    /// The CRC-32C of the bbolt buckets, keys and values in the checkpoint.
     pub hash: u32,
 }
 
@@ -128,7 +130,8 @@ impl ServerState {
         Self { spans, ..self }
     }
 
-    /// Publishes a new status. Only the consensus worker calls this.
+    /// Makes a new Raft status visible to all threads. Only the code that drives the Raft node
+    /// calls this.
     pub fn publish(&self, status: Status) {
         if self.leader() != status.leader {
             self.leader_sender.send_replace(status.leader);

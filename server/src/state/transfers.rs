@@ -1,8 +1,9 @@
 //! Admission control for Snapshot RPCs.
 //!
-//! A slow client's snapshot is spilled to a file as large as the database, so only a few RPCs run
-//! at a time. Further ones wait, and take the slot of a client that has stopped reading. A client
-//! is never canceled while it makes progress, or while no other client needs its slot.
+//! If a client reads slowly, its snapshot is spilled to a file as large as the database, so only a
+//! few of these RPCs may run at a time. Each running RPC occupies a *slot*. Further RPCs wait for a
+//! free slot, or take over the slot of a client that has stopped reading. A client is never
+//! canceled while it makes progress, or while no other client needs its slot.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -13,39 +14,47 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-/// Two, so that one slow client does not delay every other backup.
+/// The maximum number of concurrent Snapshot RPCs. It is two so that one slow client does not delay
+/// every other backup.
 const TRANSFERS_MAX: usize = 2;
 
-/// A client that has read nothing for this long loses its slot to a waiting one.
+/// If a client has read nothing for this long and another Snapshot RPC is waiting, the stalled RPC
+/// is canceled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The unsent messages of one RPC. Dropping it frees its spill file.
+/// The unsent messages of one Snapshot RPC. Dropping the stream frees the temporary file that
+/// buffers them for a slow client.
 pub(crate) type SnapshotStream = BoxStream<'static, Result<pb::SnapshotResponse, Status>>;
 
-/// The transfers in progress, each with its state `T`.
+/// The Snapshot RPCs in progress, each with its state `T`.
 pub(crate) struct Transfers<T>(Mutex<Vec<Weak<Slot<T>>>>);
 
-/// A transfer holds this lock while it produces a message, so it is free only between two reads.
+/// One of the limited positions for a running transfer. The transfer holds the lock while it
+/// produces a message, so it can be evicted only while it waits for its client to read.
 pub(crate) type Slot<T> = tokio::sync::Mutex<Transfer<T>>;
 
 #[derive(Debug)]
 pub(crate) struct Transfer<T> {
-    /// `None` before the transfer starts and after it is evicted.
+    /// `None` before the transfer starts, and after it was canceled because its client stopped
+    /// reading.
     pub(crate) state: Option<T>,
     /// When the client last took a message.
-    progressed: Instant,
+    last_progress: Instant,
 }
 
 impl<T> Transfer<T> {
     pub(crate) fn new(state: Option<T>) -> Self {
-        let progressed = Instant::now();
-        Self { state, progressed }
+        let last_progress = Instant::now();
+        Self {
+            state,
+            last_progress,
+        }
     }
 
     pub(crate) fn record_progress(&mut self) {
-        self.progressed = Instant::now();
+        self.last_progress = Instant::now();
     }
 }
 
@@ -62,7 +71,8 @@ impl<T> Default for Transfers<T> {
 }
 
 impl<T> Transfers<T> {
-    /// Waits for a free slot. Dropping the slot frees it.
+    /// Waits until another transfer may start, and returns its slot. The transfer counts against
+    /// the limit until the slot is dropped.
     pub(crate) async fn admit(&self) -> Arc<Slot<T>> {
         loop {
             if let Some(slot) = self.try_admit() {
@@ -89,7 +99,7 @@ impl<T> Transfers<T> {
 fn evict_if_stalled<T>(slot: &Weak<Slot<T>>) -> bool {
     slot.upgrade().is_none_or(|slot| {
         slot.try_lock().is_ok_and(|mut transfer| {
-            transfer.progressed.elapsed() >= STALL_TIMEOUT && transfer.state.take().is_some()
+            transfer.last_progress.elapsed() >= STALL_TIMEOUT && transfer.state.take().is_some()
         })
     })
 }
@@ -107,7 +117,7 @@ mod tests {
         assert!(transfers.try_admit().is_none());
 
         tokio::time::advance(100 * STALL_TIMEOUT).await;
-        reading.lock().await.progressed = Instant::now();
+        reading.lock().await.last_progress = Instant::now();
         assert!(stalled.lock().await.state.is_some());
         let third = transfers.admit().await;
         assert!(stalled.lock().await.state.is_none());

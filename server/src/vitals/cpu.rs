@@ -20,7 +20,7 @@ struct WatchedThread {
     name: &'static str,
     schedstat: File,
     last: Usage,
-    /// The increase of the counters in each second of the last minute.
+    /// The thread's run time and wait time in each second of the last minute.
     samples: VecDeque<Usage>,
 }
 
@@ -33,7 +33,7 @@ pub struct Usage {
     pub waited: Duration,
 }
 
-/// A total wait below this in one minute is treated as zero.
+/// If a thread waited less than this for a CPU in one minute, its wait ratio is reported as zero.
 const WAITED_MIN: Duration = Duration::from_millis(250);
 
 impl Usage {
@@ -149,8 +149,8 @@ mod tests {
         let share = |text| Usage::parse(text).unwrap().wait_ratio();
         assert_eq!(share("500000000 500000000 3\n"), 0.5);
         assert_eq!(share("0 200000000 3\n"), 0.0, "a short wait is negligible");
-        for wrong in ["", "1", "1 x 3"] {
-            assert_eq!(Usage::parse(wrong), None, "{wrong:?}");
+        for invalid in ["", "1", "1 x 3"] {
+            assert_eq!(Usage::parse(invalid), None, "{invalid:?}");
         }
     }
 

@@ -1,4 +1,5 @@
-//! The latest memory sample, for metrics and for the write path.
+//! The latest sample of memory usage. Metrics report it, and write requests check it to find out
+//! whether they must be rejected.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -16,12 +17,12 @@ impl Memory {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// The usage that counts against the limit.
+    /// The memory usage that counts against the tightest cgroup limit or rlimit.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// The usage at which writes are rejected.
+    /// The memory usage at which writes are rejected.
     pub(crate) fn threshold_bytes(&self) -> u64 {
         self.threshold_bytes.load(Ordering::Relaxed)
     }

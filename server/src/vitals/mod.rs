@@ -1,14 +1,10 @@
 //! Health monitoring: startup progress, WAL fsync latency, CPU starvation, memory usage and
 //! certificate expiry.
 //!
-//! ```text
-//! main thread ─► startup phase ──────┐
-//! disk ────────► progress counter ───┤    ┌► watchdog (every second): logs problem and remedy
-//! WAL thread ──► fsync latency ──────┼────┤
-//! kernel ──────► run-queue delay ────┘    └► metrics (at each scrape)
-//! ```
+//! The member's threads record these measurements in [`Vitals`]. Each metrics scrape reports them,
+//! and a watchdog thread checks them every second and logs problems with a remedy.
 //!
-//! Only the memory sample affects the member's behavior: the write path reads it.
+//! Only the memory sample affects the member's behavior: writes are rejected while memory is low.
 
 pub(crate) mod cpu;
 mod memory;
@@ -45,7 +41,7 @@ pub struct Vitals {
 /// The validity period of a certificate that the member presents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The side that presents the certificate: `client` or `peer`.
+    /// The kind of connection on which the member presents the certificate: `client` or `peer`.
     pub side: &'static str,
     /// The start of the validity period, in Unix seconds.
     pub begins: i64,
@@ -54,7 +50,8 @@ pub struct Certificate {
 }
 
 impl Vitals {
-    /// Returns the certificates as of the watchdog's last check.
+    /// Returns the validity periods of the member's certificates, as of the last periodic check of
+    /// the certificate files.
     pub fn certificates(&self) -> Vec<Certificate> {
         let known = self.certificates.lock();
         known.unwrap_or_else(PoisonError::into_inner).clone()

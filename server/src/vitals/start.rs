@@ -71,7 +71,8 @@ impl Activity {
     }
 }
 
-/// The progress of a member's startup. Times are readings of the process's monotonic stopwatch.
+/// The progress of a member's startup. All times are durations since a process-wide monotonic epoch
+/// (`clock::stopwatch`).
 #[derive(Debug, Default)]
 pub struct StartupProgress {
     /// The disk's progress counter, which is used to detect stalls.
@@ -85,8 +86,8 @@ struct Phases {
     started: Vec<(Phase, Duration)>,
     /// The time at which startup finished.
     ended: Option<Duration>,
-    /// The disk's progress counter at the last check. The next field is when it was last seen to
-    /// change.
+    /// The value of the disk progress counter at the last check. `last_activity_at` is the time at
+    /// which that counter was last seen to change.
     last_activity_count: u64,
     last_activity_at: Duration,
 }
@@ -137,11 +138,11 @@ impl StartupProgress {
     fn durations_at(&self, now: Duration) -> Vec<(Phase, Duration)> {
         let phases = self.phases();
         let end = phases.ended.unwrap_or(now);
-        let start_of = |(_, start_of): &(Phase, Duration)| *start_of;
+        let start_of = |(_, start): &(Phase, Duration)| *start;
         let ends = phases.started.iter().skip(1).map(start_of).chain([end]);
         let spans = phases.started.iter().zip(ends);
         spans
-            .map(|((phase, start_of), end)| (*phase, end.saturating_sub(*start_of)))
+            .map(|((phase, start), end)| (*phase, end.saturating_sub(*start)))
             .collect()
     }
 

@@ -11,7 +11,8 @@ use super::SAMPLES_PER_MINUTE;
 /// epoch.
 #[derive(Debug, Default)]
 pub struct SyncLatency {
-    /// The start time of the sync in flight, in nanoseconds plus one. Zero if there is none.
+    /// The start time of the sync in flight, in nanoseconds. One is added, so that zero can mean
+    /// that no sync is in flight.
     started: AtomicU64,
     /// The longest sync since the last sample, in nanoseconds.
     longest: AtomicU64,

@@ -16,10 +16,12 @@ use crate::priority::ThreadPriority;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A sync in flight is logged after this time, and again whenever its duration has doubled.
+/// A warning is logged when a WAL fsync has been running for this long, and again whenever its
+/// duration has doubled.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(2);
 
-/// A startup phase is logged after this time, and again whenever its duration has doubled.
+/// A message is logged when a startup phase has lasted this long, and again whenever its duration
+/// has doubled.
 const SLOW_PHASE_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// A thread that waits for a CPU for this fraction of its runnable time is reported as starved. A
@@ -37,9 +39,10 @@ const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     vitals: Arc<Vitals>,
-    /// The certificate files that the member presents, each with its side: `client` or `peer`.
+    /// The certificate files that the member presents. Each is labeled `client` or `peer`, for the
+    /// kind of connection that uses it.
     files: Vec<(&'static str, PathBuf)>,
-    /// The duration at which the sync in flight is logged next.
+    /// How long the current WAL fsync must have been running before the next warning is logged.
     sync_threshold: Duration,
     phase_threshold: Duration,
     next_cpu_check: Duration,
@@ -168,7 +171,8 @@ impl Watchdog {
             begins: validity.begins,
             ends: validity.ends,
         });
-        // A side may have two certificates. Keep the one that expires first.
+        // The client side and the peer side may each have two certificates, one for accepting
+        // connections and one for dialing. Report the one that expires first.
         let mut presented: Vec<_> = presented.collect();
         presented.sort_by_key(|certificate| (certificate.side, certificate.ends));
         presented.dedup_by_key(|certificate| certificate.side);

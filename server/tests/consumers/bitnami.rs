@@ -1,6 +1,7 @@
-//! Compatibility with Bitnami's container image and Helm chart. All settings are environment
-//! variables, mixed with many that only Bitnami's scripts read. After a restart, a script tails the
-//! member's log to learn whether the member still belongs to its cluster.
+//! Compatibility with Bitnami's container image and Helm chart. They configure etcd only through
+//! environment variables, and also set many variables that only Bitnami's scripts read. After a
+//! restart, a script tails the member's log output to learn whether the member still belongs to its
+//! cluster.
 
 use std::time::{Duration, Instant};
 
@@ -48,8 +49,9 @@ const VARIABLES: &str = "
     ETCD_TRUSTED_CA_FILE=
     ETCD_CLIENT_CERT_AUTH=";
 
-/// Log messages that Bitnami's script waits for. `CONNECTED` means success; the others mean that
-/// the member does not belong to the cluster.
+/// Log messages that Bitnami's script waits for after a restart. `CONNECTED` means that the member
+/// has rejoined its cluster. The script takes the four messages after it to mean that the member
+/// does not belong to the cluster.
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
 const MEMBER_ID_MISMATCH: &str = "ignored streaming request; ID mismatch";
@@ -59,7 +61,8 @@ const FATAL: &str = "\"level\":\"fatal\"";
 /// Configures the pods of a `StatefulSet` without starting them.
 fn pods<const SIZE: usize>() -> [Node; SIZE] {
     let mut pods: [_; SIZE] = std::array::from_fn(|_| Node::new());
-    // The chart puts a comma after every member, including the last.
+    // Build `ETCD_INITIAL_CLUSTER` as Bitnami's chart does, with a comma after every member,
+    // including the last.
     let members = pods
         .iter()
         .enumerate()
@@ -83,8 +86,8 @@ async fn restarted_member_logs_whether_it_is_still_in_the_cluster() {
         wait_until_ok(&pod.localize("http://IP:2379/livez")).await;
         pod.wait_for_log(READY);
     }
-    let name = std::fs::read(format!("/proc/{}/cmdline", pods[0].process_id()));
-    assert!(name.unwrap().starts_with(b"etcd\0"));
+    let cmdline = std::fs::read(format!("/proc/{}/cmdline", pods[0].process_id()));
+    assert!(cmdline.unwrap().starts_with(b"etcd\0"));
     let log = pods[0].log();
     for unknown in ["ETCD_ON_K8S=yes", "ETCD_CLUSTER_DOMAIN=", "ETCD_CERT_FILE="] {
         let warning = format!(
@@ -99,8 +102,8 @@ async fn restarted_member_logs_whether_it_is_still_in_the_cluster() {
     put(&etcd, "k").await;
     let started_at = Instant::now();
     third.terminate();
-    // After 10 seconds, Bitnami's script stops waiting and starts a second process on the same data
-    // directory.
+    // Shutdown must take less than 10 seconds. After that time, Bitnami's script stops waiting and
+    // starts a second process on the same data directory.
     assert!(started_at.elapsed() < Duration::from_secs(10));
     third.launch();
     third.wait_for_log(CONNECTED);

@@ -46,20 +46,23 @@ async fn service_notifies_systemd_and_keeps_its_keys_across_a_restart() {
     notify_socket.set_read_timeout(timeout).unwrap();
     let socket = "NOTIFY_SOCKET=/run/systemd/notify";
     node.set_variables(&format!("{UNIT}\n{socket}\n{DEFAULTS}"));
-    // Some users pass settings as flags in `$DAEMON_ARGS` instead of as variables.
+    // The systemd unit passes `$DAEMON_ARGS` as flags, and some users put settings there instead of
+    // in `ETCD_*` variables.
     node.set_flags("--auto-compaction-retention=1");
     for is_first in [true, false] {
         node.launch();
         let mut received = [0; 100];
         let length = notify_socket.recv(&mut received).unwrap();
         assert_eq!(&received[..length], b"READY=1");
-        // Dependent units connect right after `READY=1`, so the member must already be serving.
+        // systemd starts dependent units as soon as it receives `READY=1`, so the member must
+        // already be serving.
         let etcd = client(&node.localize("http://127.0.0.1:2379"), &TlsInfo::default());
         if is_first {
             put(&etcd, "k").await;
         }
         assert!(has_key(&etcd, "k").await);
-        // With `Restart=on-abnormal`, systemd does not restart a service that exits cleanly.
+        // `terminate` asserts exit code 0. The unit has `Restart=on-abnormal`, so systemd does not
+        // restart a service that exits cleanly.
         node.terminate();
     }
     assert!(node.path("/var/lib/etcd/default/member/wal").is_dir());

@@ -95,7 +95,8 @@ async fn control_plane_grows_to_three_via_learners_and_survives_a_restart() {
         assert!(has_key(&client_for(other, &identity), "before").await);
     }
 
-    // A kubeadm upgrade rewrites the manifest with the member's original flags.
+    // Restart the first member as a kubeadm upgrade does: with its original flags, whose
+    // `--initial-cluster` lists only that member.
     first.terminate();
     first.launch();
     wait_until_ok(&first.localize(READYZ_URL)).await;

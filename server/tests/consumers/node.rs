@@ -1,6 +1,6 @@
-//! Test harness that launches a member with a consumer's verbatim flags, environment variables and
-//! files. Only addresses and paths are rewritten: ports become free ports, and absolute paths move
-//! under a temporary root directory.
+//! Test harness that launches a member with the exact flags, environment variables and files of a
+//! "consumer": a tool or distribution that runs etcd, such as kubeadm. Only addresses and paths are
+//! rewritten: ports become free ports, and absolute paths move under a temporary root directory.
 
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt as _;
@@ -14,13 +14,15 @@ use tempfile::TempDir;
 
 use crate::requests::client;
 
-/// Well-known ports in consumer configurations. Each node maps them to free ports.
+/// The fixed ports that appear in the configurations under test. Each [`Node`] maps them to free
+/// ports.
 const PORTS: [u16; 7] = [2379, 2380, 2381, 2382, 9977, 9978, 9979];
 
-/// The node's non-localhost address. It replaces the placeholder `IP` in consumer configurations.
+/// A second loopback address that represents the node's external IP address. It replaces the
+/// placeholder `IP` in the configurations under test.
 pub(crate) const IP: &str = "127.0.0.2";
 
-/// A simulated machine, pod or container that runs one member.
+/// The environment of one member's process. It represents a machine, a pod or a container.
 pub(crate) struct Node {
     // Declared first, so that the process is killed before its files are deleted.
     process: Option<Process>,
@@ -44,7 +46,9 @@ impl Node {
         }
     }
 
-    /// Rewrites the addresses, ports and paths in a consumer's configuration to those of this node.
+    /// Adapts `text`, such as flags or a URL, to this node: placeholder and wildcard hosts become
+    /// [`IP`], well-known ports become free ports, and absolute paths move under the node's root
+    /// directory.
     pub(crate) fn localize(&self, text: &str) -> String {
         let root = self.root.path().display();
         let mut text = text
@@ -80,8 +84,8 @@ impl Node {
     /// Issues a certificate for server and client use, and writes it to `<path>.crt` and its key to
     /// `<path>.key`. Copies the CA certificate to `ca_file`.
     pub(crate) fn install(&self, ca: &CertificateAuthority, path: &str, ca_file: &str) {
-        // The common name is empty because `grpc-proxy` rejects a client certificate that names a
-        // user.
+        // The common name is empty because `grpc-proxy` refuses to connect to etcd with a client
+        // certificate that has one: etcd would treat it as a user name.
         ca.issue("node", "", &["localhost", "127.0.0.1", IP]);
         let read = |path: String| std::fs::read_to_string(path).unwrap();
         self.write(&format!("{path}.crt"), &read(ca.path("node.pem")));
@@ -137,7 +141,7 @@ impl Node {
             // Switching from root to another user also drops all capabilities.
             command.uid(*user).gid(*user);
         }
-        // Consumers' scripts look for a process named `etcd`.
+        // The scripts of the tools that launch etcd look for a process named `etcd`.
         command.arg0("etcd").args(&self.flags);
         command
             .env_clear()

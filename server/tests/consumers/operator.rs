@@ -18,7 +18,8 @@ const VARIABLES: &str = "
     ETCD_INITIAL_CLUSTER=CLUSTER
     ETCD_DATA_DIR=/var/lib/etcd";
 
-/// Applies the operator's pod template and current `ConfigMap` to the pod.
+/// Sets the pod's flags and environment variables as the operator's pod template and `ConfigMap`
+/// would. `cluster` is the current value of `ETCD_INITIAL_CLUSTER`.
 fn configure(pod: &mut Node, number: usize, cluster: &str) {
     let name = format!("sample-{number}");
     let state = if cluster.contains(',') {
@@ -60,7 +61,8 @@ async fn cluster_grows_one_pod_at_a_time() {
         check_health(&pod).await;
         pods.push(pod);
     }
-    // A recreated pod receives the current `ConfigMap`, not the one that it first started with.
+    // Restart the first pod with the three-member configuration. A recreated pod receives the
+    // current `ConfigMap`, not the version that it first started with.
     configure(&mut pods[0], 0, &cluster);
     pods[0].terminate();
     pods[0].launch();

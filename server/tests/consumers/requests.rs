@@ -1,5 +1,5 @@
-//! Client helpers for the requests that consumers send: HTTP probes, health checks and membership
-//! RPCs.
+//! Helpers for the requests that tools such as kubeadm send to etcd: HTTP probes, health checks and
+//! membership RPCs.
 
 use std::io;
 

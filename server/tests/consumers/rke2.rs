@@ -8,7 +8,8 @@ use crate::requests::{client, client_tls, has_key, http_get, put, wait_until_ok}
 
 const DATA_DIR: &str = "/var/lib/rancher/rke2/server/db/etcd";
 
-/// RKE2's etcd configuration. It includes an unknown key, as a user's extra arguments can produce.
+/// RKE2's etcd configuration file. It includes the unknown setting `no-such-key`, because RKE2
+/// users can add arbitrary settings through extra arguments.
 const CONFIG_FILE: &str = "
 advertise-client-urls: https://IP:2379
 client-transport-security:
@@ -75,7 +76,7 @@ async fn config_file_in_the_data_directory_works_and_supervisor_files_are_preser
         assert_eq!(health.unwrap().0, 200);
         node.terminate();
     }
-    // The RKE2 supervisor detects an existing member by this directory.
+    // The RKE2 supervisor checks for `member/wal` to learn whether a member already exists.
     assert!(node.path(&format!("{DATA_DIR}/member/wal")).is_dir());
     for name in supervisor_files {
         let content = std::fs::read_to_string(node.path(&format!("{DATA_DIR}/{name}")));

@@ -66,8 +66,8 @@ async fn regranting_a_range_can_reduce_its_permission() {
     let member = Member::single().started();
     enable_auth(member.channel()).await;
     let root = login(&member, "root").await;
-    // The role already has a permission for `k`, so the range `[k, m)` becomes its second
-    // permission with that start key.
+    // Grant read-write access to `[k, m)`, then replace it with read-only access. The role's
+    // existing permission for the single key `k` has the same start key, but must be unaffected.
     for kind in [Type::Readwrite, Type::Read] {
         let grant = with_token(&root, requests::role_grant("keeper", kind, "k", "m"));
         member.auth().role_grant_permission(grant).await.unwrap();

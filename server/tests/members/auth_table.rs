@@ -1,9 +1,11 @@
-//! Golden test that compares the response to every RPC and caller with etcd's recorded response.
+//! Golden test of authorization: calls every RPC with every kind of credentials, and compares the
+//! responses with those recorded from etcd.
 
 use quorate_testkit::auth_matrix::{self, ETCD_TABLE};
 use quorate_testkit::quorate;
 
-/// Returns the lines that appear in only one of the two tables, each with its row heading.
+/// Returns the lines that appear in only one of two rendered tables, each with its row heading. A
+/// table has an unindented heading for each request, followed by indented lines for the responses.
 fn differences(ours: &str, etcd: &str) -> Vec<String> {
     let (ours, etcd): (Vec<_>, Vec<_>) = (ours.lines().collect(), etcd.lines().collect());
     let lines_only_in = |sign: &str, left: &[&str], right: &[&str]| -> Vec<String> {
@@ -32,8 +34,8 @@ fn differences(ours: &str, etcd: &str) -> Vec<String> {
 #[tokio::test]
 async fn every_caller_gets_the_same_response_as_from_etcd() {
     let table = auth_matrix::run(&quorate()).await.unwrap();
-    let differences = differences(&auth_matrix::render(&table), ETCD_TABLE);
-    assert!(differences.is_empty(), "{}", differences.join("\n"));
+    let found = differences(&auth_matrix::render(&table), ETCD_TABLE);
+    assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]

@@ -189,7 +189,7 @@ async fn stalled_handshakes_do_not_block_other_clients() {
         stalled.push(stream);
     }
     put(&member, &ca.trust(), "k").await.unwrap();
-    // The member eventually closes the stalled connections.
+    // The member closes each stalled connection when its handshake times out.
     let mut byte = [0];
     for stream in &mut stalled {
         let read = stream.read(&mut byte).await;
@@ -248,8 +248,9 @@ async fn certificate_common_name_authenticates_a_user() {
     let rejected = put(&member, &tls_for("nameless"), "k").await.unwrap_err();
     assert_eq!(rejected.message(), "etcdserver: user name is empty");
 
-    // A token takes precedence over the certificate. Requests that come through the JSON gateway
-    // are never authenticated by certificate.
+    // A token takes precedence over the certificate: with root's token, alice's connection may
+    // write `x`. The requests after that come, or claim to come, through the JSON gateway, where a
+    // certificate never authenticates a user.
     let alice = channel(&member, &tls_for("alice")).await.unwrap();
     let login = requests::authenticate("root", &requests::password("root"));
     let token = AuthClient::new(alice.clone()).authenticate(login).await;

@@ -50,8 +50,8 @@ async fn wait_for_key(member: &Member, key: &str, expected: bool) {
     wait_until(&description, async || member.has_key(key).await == expected).await;
 }
 
-/// Returns the message of a failed call. Asserts the code `Unknown`, which all of these errors
-/// have.
+/// Returns the error message of a failed call. Asserts the code `Unknown`, which the Lock and
+/// Election services use for all errors tested here.
 fn error_message<T: std::fmt::Debug>(rejected: Result<T, Status>) -> String {
     let rejected = rejected.unwrap_err();
     assert_eq!(rejected.code(), Code::Unknown, "{rejected:?}");
@@ -110,7 +110,8 @@ async fn retried_lock_call_keeps_its_position_when_the_first_is_canceled() {
     let raft_index = async || member.status().await.raft_index;
     let index = raft_index().await;
     first.abort();
-    // The canceled call cleans up through a Raft proposal. Wait for that entry.
+    // The member cleans up after the canceled call by proposing a Raft entry. Wait for that entry
+    // before releasing the lock.
     let is_proposed = async || raft_index().await > index;
     wait_until("the cleanup is proposed", is_proposed).await;
     unlock(&member, "L/a").await.unwrap();
@@ -195,7 +196,7 @@ async fn election_has_one_observable_leader() {
     };
     client.proclaim(proclaim).await.unwrap();
     assert_eq!(next_value(&mut observed).await, "one, still");
-    // A leader that campaigns again with the same lease only updates its value.
+    // If the election's winner campaigns again with the same lease, only its value changes.
     let again = client.campaign(campaign(10, "one, again")).await;
     assert_eq!(
         again.unwrap().into_inner().leader.map(|leader| leader.rev),

@@ -50,14 +50,14 @@ async fn diverged_member_raises_the_corrupt_alarm_and_writes_are_rejected() {
         .started();
     members[0].put("key", "value").await;
     let leader_index = members.leader().await;
-    let damaged = (leader_index + 1) % 3;
-    let id = members[damaged].id().await;
-    members[damaged].terminate();
-    corrupt_newest_value(&members[damaged]);
-    members[damaged].start();
+    let diverged = (leader_index + 1) % 3;
+    let id = members[diverged].id().await;
+    members[diverged].terminate();
+    corrupt_newest_value(&members[diverged]);
+    members[diverged].start();
     members[leader_index].wait_for_log("same compact revision then hashes must match");
-    // The leader proposes the alarm before it logs that line, so the alarm precedes this request in
-    // the Raft log.
+    // The leader proposes the alarm before it logs the hash mismatch. The request that lists alarms
+    // therefore follows the alarm in the Raft log, and needs no retry.
     let alarms = corrupt_alarms(&members[leader_index]).await;
     assert_eq!(alarms, [id]);
     let rejected = members[leader_index].try_put("key", "value").await;

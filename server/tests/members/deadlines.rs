@@ -59,7 +59,7 @@ async fn call(address: &str, path: &str, timeout: &str, message: &impl Message) 
     finished.unwrap()
 }
 
-/// Calls the JSON gateway.
+/// Sends a POST request to `/v3/<path>` on the JSON gateway, with `timeout` as its `grpc-timeout`.
 fn post(member: &Member, path: &str, timeout: &str, json: &str) -> Response {
     let headers = ["host: localhost", &format!("grpc-timeout: {timeout}")];
     let request = request(&format!("POST /v3/{path}"), &headers, json);
@@ -100,7 +100,9 @@ async fn unread_stream_is_canceled_at_its_deadline() {
     let response = start_call(&member.client_address(), WATCH, "50m", &watch, 0).await;
     let outcome = async { response.await?.into_body().data().await.transpose() };
     let outcome = tokio::time::timeout(TIMEOUT, outcome).await;
-    // On a slow machine the deadline passes before there is anything to send.
+    // The flow control window is zero, so the server cannot send its response and resets the stream
+    // at the deadline. On a slow machine the deadline may pass before there is a response, and the
+    // stream then ends without data.
     match outcome.unwrap() {
         Err(reset) => assert_eq!(reset.reason(), Some(h2::Reason::CANCEL)),
         Ok(data) => assert_eq!(data, None),

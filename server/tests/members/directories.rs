@@ -24,7 +24,7 @@ async fn assert_write_survives_a_crash(member: &mut Member) {
     member.terminate();
 }
 
-fn has_segment(directory: &Path) -> bool {
+fn has_wal_file(directory: &Path) -> bool {
     let mut entries = fs::read_dir(directory).unwrap();
     entries.any(|entry| entry.unwrap().path().extension() == Some("wal".as_ref()))
 }
@@ -48,7 +48,7 @@ async fn common_forms_of_directory_paths_work() {
         let (data, wal) = (path_in(root, data), path_in(root, wal));
         let flags = ["--unsafe-no-fsync", "--data-dir", &data, "--wal-dir", &wal];
         assert_write_survives_a_crash(&mut new_member(&flags)).await;
-        assert!(has_segment(&root.join(resolved)), "{wal}");
+        assert!(has_wal_file(&root.join(resolved)), "{wal}");
         assert!(root.join("link").is_symlink());
     }
 }
@@ -60,7 +60,7 @@ async fn relative_directories_start_at_the_working_directory() {
     let relative = PathBuf::from("../".repeat(depth)).join(root.path().strip_prefix("/").unwrap());
     let (data, wal) = (path_in(&relative, "data"), path_in(&relative, "wal"));
     assert_write_survives_a_crash(&mut new_member(&["--data-dir", &data, "--wal-dir", &wal])).await;
-    assert!(has_segment(&root.path().join("wal")));
+    assert!(has_wal_file(&root.path().join("wal")));
 }
 
 #[tokio::test]
@@ -122,13 +122,13 @@ fn two_members_cannot_share_a_wal_directory() {
 #[test]
 fn an_empty_wal_directory_does_not_hide_the_members_wal() {
     let mut member = Member::single().started();
-    // Kill the member so that it writes no checkpoint. Only the WAL then shows that it has run
-    // before.
+    // Use SIGKILL, because a graceful shutdown writes a checkpoint. Without a checkpoint, only the
+    // WAL shows that the member has run before.
     member.kill();
     let wal = tempfile::tempdir().unwrap();
     let mut member = member.with_flag("--wal-dir", wal.path().display());
     member.assert_start_fails("move the *.wal files to the --wal-dir");
-    assert!(!has_segment(wal.path()));
+    assert!(!has_wal_file(wal.path()));
 }
 
 #[test]

@@ -10,7 +10,8 @@ async fn set_cluster_size(service: &Member, token: &str, size: &str) {
     service.put(&key, size).await;
 }
 
-/// Configures a member that finds its peers through the discovery `token` on `service`.
+/// Configures a member that finds its peers through the discovery `token`. `service` is the
+/// separate etcd server that acts as the discovery service.
 fn discovering(service: &Member, number: usize, token: &str) -> Member {
     Member::temporary(number)
         .with_args(&["--initial-cluster=", "--discovery-token", token])
@@ -96,8 +97,8 @@ async fn discovery_works_over_mutual_tls() {
         put(&member, "key").await;
     }
 
-    // Discovery keeps retrying if the member does not trust the service's certificate, or has no
-    // client certificate.
+    // In the first case below, the member does not trust the discovery service's certificate. In
+    // the second, it has no client certificate. Both times it keeps retrying.
     set_cluster_size(&service, "t", "1").await;
     let trusting = [&verified[..], &["--discovery-insecure-transport=false"]].concat();
     for flags in [&client_cert[..], &trusting] {

@@ -6,8 +6,8 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::slow_readers::wait_for_maps;
 
-/// Number of values to write. Together they exceed one WAL segment, which is more than a member
-/// keeps on the heap.
+/// Number of values to write. Their total size exceeds one WAL segment, so the member cannot keep
+/// them all on the heap and must serve some from a file.
 const VALUES: u64 = 70;
 const VALUE_BYTES: usize = 1_000_000;
 
@@ -21,7 +21,8 @@ async fn incompressible_values_are_served_from_mapped_files() {
     for number in 0..VALUES {
         member.put(&number.to_string(), value_of(number)).await;
     }
-    // A single member on its first start maps these files only to back values.
+    // A single member that has never restarted maps its WAL or checkpoint only to serve values from
+    // it, so such a mapping shows that values have left the heap.
     let is_mapped = |maps: &str| maps.contains("/member/wal/") || maps.contains("/member/snap/db");
     wait_for_maps(&member, "a file is mapped", is_mapped).await;
     for number in (0..VALUES).step_by(10) {

@@ -26,8 +26,8 @@ async fn sole_survivor_keeps_its_data_and_grows_to_three_members() {
     }
     put(&survivor, "alone").await;
 
-    // A second start with the flag changes nothing, and the member also restarts normally without
-    // the flag.
+    // A second start with `--force-new-cluster` loses no data, and a later start without the flag
+    // also works.
     survivor.kill();
     survivor.start();
     assert!(survivor.has_key("alone").await);

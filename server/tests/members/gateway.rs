@@ -71,8 +71,8 @@ async fn endpoints_are_discovered_through_dns_srv() {
     let member_id = responding_member_id(&gateway).await;
     let proxy = Proxy::start("grpc-proxy", &insecure_flags);
     assert_eq!(responding_member_id(&proxy).await, member_id);
-    // Without `--insecure-discovery`, the gateway ignores plaintext endpoints and falls back to the
-    // default endpoint.
+    // Without `--insecure-discovery`, the gateway ignores the plaintext endpoint that it finds in
+    // DNS, and falls back to its default endpoint, 127.0.0.1:2379.
     let secure_gateway = Proxy::start("gateway", &by_dns);
     secure_gateway.process.wait_for_log("is insecure");
     secure_gateway.process.wait_for_log("127.0.0.1:2379");

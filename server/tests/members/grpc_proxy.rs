@@ -87,7 +87,8 @@ fn proxy_metric(proxy: &Proxy, name: &str) -> f64 {
     metrics.value(&format!("etcd_grpc_proxy_{name}_total"))
 }
 
-/// Waits until the member has `count` watchers. It updates that metric only periodically.
+/// Waits until the member's metrics report `count` watchers. The member updates that metric only
+/// periodically.
 async fn wait_for_watchers(member: &Member, count: f64) {
     let watchers = || Metrics::of(member).value("etcd_debugging_mvcc_watcher_total");
     let description = format!("the member has {count} watchers");
@@ -224,7 +225,8 @@ async fn watchers_of_one_range_are_coalesced_after_catching_up() {
             assert_eq!(watcher.event().await, ("k".to_owned(), revision));
         }
     }
-    // After catching up, the late watcher shares the upstream watch of the other watchers.
+    // After catching up, the late watcher is coalesced with the others, so the proxy again has only
+    // one watch on the member.
     wait_for_watchers(&member, 1.0).await;
     let coalesced = proxy_metric(&proxy, "events_coalescing");
     assert!(coalesced >= 4.0 * 7.0, "{coalesced}");
@@ -237,8 +239,9 @@ async fn watch_resumes_after_a_member_restart() {
     let mut watcher = Watcher::new(proxy.channel(), "k", 0).await;
     let before = write(proxy.channel(), "k", "1").await;
     assert_eq!(watcher.event().await, ("k".to_owned(), before));
-    // The watcher on `quiet` stays in catch-up mode, on its own upstream stream, until its key has
-    // an event.
+    // Start a watcher at a past revision on `quiet`, a key without events. Until that key changes,
+    // the proxy treats the watcher as catching up and gives it a dedicated stream to the member.
+    // That stream must also resume after the restart.
     write(proxy.channel(), "other", "1").await;
     let mut late = Watcher::new(proxy.channel(), "quiet", before).await;
     member.kill();
@@ -257,8 +260,8 @@ async fn watch_dropped_during_catch_up_releases_its_upstream_watches() {
     member.put("other", "1").await;
     let watcher = Watcher::new(proxy.channel(), "k", first + 1).await;
 
-    // The proxy opens two upstream watches: one for catching up, and the shared one to join
-    // afterward.
+    // The proxy opens two watches on the member: a dedicated watch that replays past events, and a
+    // shared watch that the watcher will join once it has caught up.
     wait_for_watchers(&member, 2.0).await;
     drop(watcher);
     wait_for_watchers(&member, 0.0).await;
@@ -371,7 +374,8 @@ async fn leases_locks_and_tokens_pass_through() {
     let status = auth.auth_status(pb::AuthStatusRequest {}).await;
     assert!(!status.unwrap().into_inner().enabled);
 
-    // The cache must not serve one user's response to another caller.
+    // Alice's serializable read is cacheable, but the proxy must not serve her response to a caller
+    // without a token.
     member.put("k", "v").await;
     enable_auth(member.channel()).await;
     let alice = crate::auth::login(&member, "alice").await;

@@ -1,4 +1,5 @@
-//! Tests that every listener handles wildcard addresses and half-closed connections as Go does.
+//! Tests that every listener handles wildcard addresses and half-closed connections like etcd,
+//! which uses Go's standard library.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};

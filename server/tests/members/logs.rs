@@ -74,7 +74,8 @@ fn console_format_and_log_level_apply_to_every_output() {
         .with_args(&[&outputs])
         .started();
     member.terminate();
-    // A background thread may log while the process exits, and such a line can miss an output.
+    // One file may be a prefix of the other: a line that a background thread logs while the process
+    // exits may reach only some of the outputs.
     let (lines, other_lines) = (text(&one), text(&two));
     assert!(
         lines.starts_with(&other_lines) || other_lines.starts_with(&lines),
@@ -95,8 +96,8 @@ fn make_fifo(directory: &Path) -> String {
     path
 }
 
-/// Makes the member log more than a pipe and its log queue can buffer, and checks that lines were
-/// dropped.
+/// Makes the member log more text than fits in a pipe's buffer plus the member's own queue of log
+/// lines, and checks that it dropped lines.
 async fn overflow_log(member: &Member) {
     enable_auth(member.channel()).await;
     let mut auth = member.auth();
@@ -111,7 +112,8 @@ async fn overflow_log(member: &Member) {
 #[tokio::test]
 async fn a_stalled_stderr_blocks_neither_requests_nor_other_outputs_nor_shutdown() {
     let directory = tempfile::tempdir().unwrap();
-    // Redirect stdout to the test, and stderr to a FIFO that is never read.
+    // The test captures the process's original stderr. Point stdout at that destination, then point
+    // stderr at a FIFO that is never read.
     let setup = format!("exec 1>&2 2<>{}", make_fifo(directory.path()));
     let member = Member::single().with_shell_setup(&setup);
     let mut member = member

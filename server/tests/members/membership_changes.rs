@@ -95,7 +95,7 @@ async fn leader_acknowledges_its_own_removal() {
         // seconds old.
         let leader_index = retry::until_accepted(retry::UNHEALTHY, async || {
             let leader = members[0].status().await.leader;
-            let leader_index = position(&members, leader).await;
+            let leader_index = index_by_id(&members, leader).await;
             let request = pb::MemberRemoveRequest { id: leader };
             let mut client = members[leader_index].membership();
             client.member_remove(request).await.map(|_| leader_index)
@@ -108,10 +108,10 @@ async fn leader_acknowledges_its_own_removal() {
     }
 }
 
-async fn position(members: &[Member], id: u64) -> usize {
-    for (position, member) in members.iter().enumerate() {
+async fn index_by_id(members: &[Member], id: u64) -> usize {
+    for (index, member) in members.iter().enumerate() {
         if member.id().await == id {
-            return position;
+            return index;
         }
     }
     panic!("no member has the leader's ID")

@@ -14,7 +14,8 @@ use crate::quota::NO_SPACE;
 /// A memory limit that leaves about 50 MB for data. Most of the rest goes to thread stacks.
 const MEMORY_LIMIT: &str = "ulimit -d 430000";
 
-/// Builds a put whose value is just below the size threshold for compression.
+/// Builds a put whose value is just below the 1 KiB threshold for compression, so that it takes its
+/// full size in memory.
 fn put(key: &str) -> pb::PutRequest {
     requests::put(key, [b'v'; 900])
 }
@@ -79,7 +80,8 @@ fn a_member_starts_under_a_limit_just_above_the_default_arena_size() {
 #[test]
 fn a_failed_allocation_is_logged() {
     let mut member = Member::single().with_shell_setup(MEMORY_LIMIT).started();
-    // Incomplete request bodies are buffered, and together these exceed the limit.
+    // Send many requests whose bodies never finish. The member buffers them all, and together they
+    // exceed its memory limit.
     let mut request = b"POST /v3/kv/put HTTP/1.1\r\ncontent-length: 8000000\r\n\r\n".to_vec();
     request.resize(7_000_000, b' ');
     let send = |_| {
@@ -89,7 +91,8 @@ fn a_failed_allocation_is_logged() {
     let _streams: Vec<_> = (0..100).map_while(send).collect();
     let (status, log) = member.wait_exit();
     assert_eq!(status.signal(), Some(libc::SIGABRT));
-    // Other threads can still log between this line and the abort.
+    // Search all lines for the out-of-memory report. It need not be the last line, because other
+    // threads can still log before the process aborts.
     let is_report =
         |line: &str| line.contains(r#""level":"fatal""#) && line.contains("out of memory");
     assert!(log.lines().any(is_report), "{log}");

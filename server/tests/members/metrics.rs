@@ -2,7 +2,7 @@
 
 use quorate_testkit::{Member, http};
 
-/// One response of a metrics endpoint.
+/// The response body of one scrape, in the Prometheus text format.
 pub(crate) struct Metrics(String);
 
 impl Metrics {

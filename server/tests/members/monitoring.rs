@@ -5,7 +5,8 @@ use quorate_testkit::{Cluster, requests};
 
 use crate::metrics::Metrics;
 
-/// The metrics that the mixin queries, each with the labels that it filters or groups by.
+/// The metrics that etcd's monitoring mixin (its alert rules and dashboard) queries, each with the
+/// labels that the queries filter or group by.
 const MIXIN_METRICS: [(&str, &[&str]); 21] = [
     ("etcd_disk_backend_commit_duration_seconds_bucket", &["le"]),
     ("etcd_disk_wal_fsync_duration_seconds_bucket", &["le"]),
@@ -39,7 +40,7 @@ const MIXIN_METRICS: [(&str, &[&str]); 21] = [
     ("process_resident_memory_bytes", &[]),
 ];
 
-/// The gRPC status codes that the mixin counts as server failures.
+/// The gRPC status codes that etcd's alert rules count as server failures.
 const FAILURE_CODES: [&str; 7] = [
     "Unknown",
     "FailedPrecondition",
@@ -64,7 +65,8 @@ async fn etcd_mixin_finds_its_metrics_and_raises_no_alerts() {
         }
     }
     for member in members.iter() {
-        // A scrape records the peer round-trip times, so scrape twice.
+        // The member records peer round-trip times when it is scraped, so discard the first scrape
+        // and check the second.
         Metrics::of(member);
         let scrape = Metrics::of(member);
         for (name, labels) in MIXIN_METRICS {
@@ -76,7 +78,8 @@ async fn etcd_mixin_finds_its_metrics_and_raises_no_alerts() {
             }
         }
 
-        // Check the mixin's alert conditions that do not depend on the load of the test machine.
+        // None of etcd's standard alerts may fire. Check only those whose conditions do not depend
+        // on the load of the test machine.
         let total = |name| scrape.series(name).map(|(_, value)| value).sum::<f64>();
         assert!(total("etcd_server_has_leader") >= 1.0);
         assert!(total("etcd_server_leader_changes_seen_total") < 4.0);

@@ -18,7 +18,8 @@ fn systemd_is_notified_of_readiness_once() {
     let mut buffer = [0; 100];
     let length = notify_socket.recv(&mut buffer).unwrap();
     assert_eq!(&buffer[..length], b"READY=1");
-    // The ready line is logged before the notification, but may reach the test after it.
+    // The member logs `READY` before it notifies systemd, but the line may reach the log file
+    // later, so wait for it.
     member.wait_for_log(READY);
     member.wait_for_log("successfully notified init daemon");
     notify_socket.set_nonblocking(true).unwrap();
@@ -73,7 +74,8 @@ async fn mlock_locks_memory_or_fails_startup_if_not_permitted() {
     for _ in 0..16 {
         member.put("k", vec![7; 1 << 20]).await;
     }
-    // Reserved address space counts as locked, but must not become resident.
+    // `VmLck` counts all locked address space, even if it is only reserved. Locking must not make
+    // the unused pages resident, so `VmRSS` stays small.
     assert!(proc_status_kb(&member, "VmLck") > 16 << 10);
     let resident_kb = proc_status_kb(&member, "VmRSS");
     assert!(resident_kb < 400 << 10, "{resident_kb} KB");
@@ -84,7 +86,7 @@ fn nice_values(member: &Member) -> Vec<(String, i32)> {
     let threads = format!("/proc/{}/task", member.process_id().unwrap());
     let threads = std::fs::read_dir(threads).unwrap();
     let nice_value = |thread: std::fs::DirEntry| {
-        // A thread may have exited.
+        // Skip a thread that has exited since the directory was listed.
         let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
         let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;
         // The nice value is field 19 of `stat`, and `fields` starts at field 3.
@@ -105,10 +107,11 @@ async fn no_thread_runs_below_the_priority_of_the_process() {
     let mut maintenance = member.maintenance();
     let stream = maintenance.snapshot(pb::SnapshotRequest {}).await;
     let mut stream = stream.unwrap().into_inner();
-    // The snapshot thread stays alive while the rest of the stream is unread.
+    // Read only the first chunk, so that the `backup` thread, which sends the snapshot, stays
+    // alive.
     stream.message().await.unwrap();
-    // The scrape starts a thread in the blocking pool, which also hashes passwords and serves large
-    // reads.
+    // Scrape the metrics to start a thread in tokio's blocking pool. The priority of that pool
+    // matters because it also hashes passwords and serves large reads.
     Metrics::of(&member);
 
     let process_nice = rustix::process::getpriority_process(None).unwrap();

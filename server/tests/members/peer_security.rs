@@ -47,8 +47,8 @@ async fn peer_certificates_are_reloaded_without_a_restart() {
     assert_ne!(old, new, "the new certificate is served immediately");
     // Restart one member to force new handshakes with the renewed certificates.
     members[2].kill();
-    // The killed member may have been the leader. A read waits for a new leader, whereas a write
-    // forwarded to the old leader would be lost.
+    // The killed member may have been the leader, so read before writing. A read waits for a new
+    // leader, whereas a write forwarded to the old leader would be lost.
     assert!(members[0].has_key("before").await);
     members[0].put("after", "").await;
     members[2].start();

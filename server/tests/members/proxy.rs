@@ -18,7 +18,8 @@ impl Proxy {
         Self::start_with(Command::new(quorate()), kind, flags)
     }
 
-    /// Like [`Self::start`], but `command` runs the binary.
+    /// Like [`Self::start`], but takes the `command` that runs the `quorate` binary, for example
+    /// through a shell wrapper.
     pub(crate) fn start_with(mut command: Command, kind: &str, flags: &[&str]) -> Self {
         let address = free_address();
         command.args([kind, "start", "--listen-addr", &address]);

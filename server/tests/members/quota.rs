@@ -59,7 +59,7 @@ async fn exceeded_quota_rejects_writes_on_every_member_until_disarmed() {
     };
     assert_eq!(raised, [expected]);
     assert_contains(&before.errors[0], "alarm:NOSPACE");
-    // The rejected put was not applied.
+    // The revision is still that of the last successful put, so the rejected put was not applied.
     assert_eq!(before.header.unwrap().revision, last);
 
     assert_no_space(members[1].try_put("key", VALUE).await);
@@ -88,7 +88,7 @@ async fn exceeded_quota_rejects_writes_on_every_member_until_disarmed() {
     // Freeing space does not clear the alarm.
     assert_no_space(members[0].try_put("key", VALUE).await);
 
-    // A restart does not clear the alarm either.
+    // The alarm also survives a restart.
     members[1].terminate();
     members[1].start();
     let raised = members[1].alarms().await;

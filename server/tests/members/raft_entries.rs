@@ -17,8 +17,8 @@ fn nested_txn(key: &str, depth: usize) -> pb::TxnRequest {
     (0..depth).fold(innermost, |inner, _| txn(Request::RequestTxn(inner)))
 }
 
-/// Encodes the Raft entry for `nested_txn(key, depth)` iteratively, because recursion could
-/// overflow the stack.
+/// Encodes the Raft entry payload for `nested_txn(key, depth)`. It works from the innermost message
+/// outward in a loop, because recursive encoding could overflow the stack.
 fn deep_entry(key: &str, depth: usize) -> Bytes {
     // Protobuf field numbers of `RequestOp.request_txn`, `TxnRequest.success` and
     // `InternalRaftRequest.txn`.
@@ -84,8 +84,9 @@ async fn entries_that_etcd_accepts_are_applied() {
         &[stray.into(), deep],
     );
     member.start();
-    // The `stray` entry has the `put` field twice: first with the correct wire type, then with a
-    // wrong one. Like Go's decoder, the member must skip the second.
+    // The entry that writes the key `stray` contains the protobuf field `put` twice: first with the
+    // correct wire type, then with a wrong wire type. Like etcd's Go decoder, the member must skip
+    // the second occurrence and apply the put.
     assert!(member.has_key("stray").await);
     assert!(member.has_key("deep").await);
 }

@@ -1,4 +1,5 @@
-//! Tests that a client that stops reading does not keep deleted files on disk.
+//! Tests that a client that stops reading a large response does not make the member keep deleted
+//! files memory-mapped, which would hold on to their disk space.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
@@ -35,7 +36,7 @@ pub(crate) async fn wait_for_maps(
 }
 
 /// Requests all values, and returns the response body unread.
-async fn begin_list(member: &Member) -> Body {
+async fn start_range(member: &Member) -> Body {
     let range = pb::RangeRequest {
         key: vec![0].into(),
         range_end: vec![VALUES].into(),
@@ -73,7 +74,7 @@ async fn a_stalled_list_releases_deleted_files_and_still_gets_every_value() {
     let is_moved = |maps: &str| maps.contains("/snap/db") && !is_segment_mapped(maps);
     wait_for_maps(&member, "values leave the WAL", is_moved).await;
 
-    let list = begin_list(&member).await;
+    let list = start_range(&member).await;
     checkpoint(&member).await;
     let is_released = |maps: &str| !maps.contains("/snap/db (deleted)");
     wait_for_maps(&member, "the old checkpoint is unmapped", is_released).await;

@@ -68,7 +68,8 @@ async fn abandoned_snapshot_stream_releases_its_resources() {
         "most of the snapshot is still unsent"
     );
     drop(stream);
-    // A physical compaction would block if the abandoned snapshot still pinned its rows.
+    // A physical compaction would block if the member still held the revisions of the abandoned
+    // snapshot for sending.
     kv.compact(physical_compaction(20)).await.unwrap();
     let stream = maintenance.snapshot(pb::SnapshotRequest {}).await;
     let mut stream = stream.unwrap().into_inner();

@@ -26,8 +26,8 @@ async fn leases_are_served_by_followers_too() {
         .await
         .unwrap();
     assert_eq!(granted.into_inner().id, 9);
-    let one = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 9 }]);
-    let mut renewed = lease.lease_keep_alive(one).await.unwrap().into_inner();
+    let renewal = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 9 }]);
+    let mut renewed = lease.lease_keep_alive(renewal).await.unwrap().into_inner();
     let renewed = renewed.message().await.unwrap().unwrap();
     assert_eq!((renewed.id, renewed.ttl), (9, 60));
     let time_to_live = lease

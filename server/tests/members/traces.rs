@@ -63,7 +63,8 @@ impl Collector {
         wait_until("spans arrive", async || self.rpc_spans().len() >= count).await;
     }
 
-    /// Returns the spans of whole RPCs, without their child spans.
+    /// Returns the spans that cover a whole RPC, and omits their child spans. Only RPC spans have a
+    /// slash in their name, as in `etcdserverpb.KV/Put`.
     fn rpc_spans(&self) -> Vec<Span> {
         let is_rpc = |span: &Span| span.name.contains('/');
         self.spans().into_iter().filter(is_rpc).collect()
@@ -124,7 +125,8 @@ async fn put(member: &Member, sampled: Option<bool>) {
     member.kv().put(request).await.unwrap();
 }
 
-/// Stops the member on another thread, so that the collector can receive its last spans.
+/// Stops the member from a blocking thread, so that the fake collector, which runs on the test's
+/// runtime, can receive the member's last spans.
 async fn terminate(mut member: Member) {
     let stopped = tokio::task::spawn_blocking(move || member.terminate());
     stopped.await.unwrap();

@@ -88,7 +88,7 @@ async fn watch_sends_one_message_per_change() {
             "a unary call has exactly one response"
         );
     }
-    // A further request on the same stream gets its response on that stream.
+    // The watch's WebSocket accepts further requests, and responds to them on the same connection.
     send_json(&mut watch, json!({"progress_request": {}})).await;
     let progress = receive_json(&mut watch).await.unwrap();
     assert_eq!(progress["result"]["watch_id"], "-1", "{progress}");
@@ -131,8 +131,8 @@ async fn token_is_accepted_as_a_subprotocol_or_a_cookie() {
     let invented = range_with_header(Some(("cookie", "token=invented.1"))).await;
     assert_eq!(invented["message"], "etcdserver: invalid auth token");
 
-    // The client library fails the handshake unless the server selects one of the offered
-    // subprotocols.
+    // Send the token as a WebSocket subprotocol. The server must select one of the offered
+    // subprotocols, or the client library fails the handshake.
     let bearer = format!("Bearer, {alice}");
     let allowed = range_with_header(Some((protocol, &bearer))).await;
     assert!(allowed.get("header").is_some(), "{allowed}");

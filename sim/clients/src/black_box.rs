@@ -79,8 +79,9 @@ fn write_operation(
         Some(CallResponse::Put(put)) => Response::Put(put.clone()),
         Some(CallResponse::Delete(delete)) => Response::DeleteRange(delete.clone()),
         Some(CallResponse::Txn(txn)) => Response::Txn(pb::TxnResponse {
-            // A transaction without comparisons always succeeds, even if its operations came from
-            // the original failure branch.
+            // `simplify_txn` may have turned the failure branch into a transaction without
+            // comparisons. The checker expects such a transaction to succeed, whatever the original
+            // response said.
             succeeded: txn.succeeded || operation.compares.is_empty(),
             ..txn.clone()
         }),
@@ -89,8 +90,10 @@ fn write_operation(
     with_response(operation, call.returned, &response)
 }
 
-/// Returns `txn` if the black-box checker supports its comparisons, and otherwise the executed
-/// branch as an unconditional transaction. Returns `None` if that branch is unknown.
+/// Converts `txn` to a form that the black-box checker supports. If the checker supports all the
+/// comparisons, `txn` is returned unchanged. Otherwise the result is the branch that was executed,
+/// as an unconditional transaction, or `None` if there is no response to show which branch that
+/// was.
 fn simplify_txn(
     txn: &pb::TxnRequest,
     call_response: Option<&CallResponse>,

@@ -21,7 +21,8 @@ pub struct ConvergenceTimeouts {
     pub deadline: Instant,
     /// The interval between retries of a request or check that has not succeeded yet.
     pub look: Duration,
-    /// How long the members' indexes must stay unchanged to count as converged.
+    /// How long the members' commit and applied indexes must stay unchanged before the cluster
+    /// counts as converged.
     pub rest: Duration,
 }
 
@@ -35,8 +36,8 @@ pub struct MemberClient {
 }
 
 impl ConvergenceTimeouts {
-    /// Returns a `converge.live` violation with the message from `describe` if the deadline has
-    /// passed.
+    /// Fails if the deadline has passed. The error is a violation of the liveness property
+    /// `converge.live`, with the message that `describe` returns.
     pub fn check(&self, describe: impl FnOnce() -> String) -> Result<(), Violation> {
         if Instant::now() < self.deadline {
             return Ok(());
@@ -46,7 +47,7 @@ impl ConvergenceTimeouts {
 }
 
 /// Waits until every member accepts a write, all members have the same applied index, and no lease
-/// remains. Returns that index.
+/// remains. Returns the applied index.
 pub async fn wait_for_convergence(
     members: &[MemberClient],
     timeouts: &ConvergenceTimeouts,
@@ -116,7 +117,8 @@ pub async fn max_commit_index(members: &[MemberClient]) -> u64 {
     newest
 }
 
-/// Checks each member's final keys, leases and `HashKV`, then the recorded client history.
+/// Checks that each member's final keys and leases match the reference model, and that all members
+/// return the same `HashKV`. Then checks the recorded client history.
 pub async fn check_final_state(
     checker: &mut LogChecker,
     members: &[MemberClient],
@@ -161,7 +163,8 @@ pub async fn check_final_state(
     loop {
         let history = recorder.history().clone();
         match checker.check(&history) {
-            // The event may still arrive: the watcher may be reconnecting.
+            // A watch client has not received an event yet. The client may be reconnecting, so
+            // check again until the deadline.
             Err(violation)
                 if violation.property == "watch.delivery"
                     && violation.detail.starts_with(MISSED_EVENT)

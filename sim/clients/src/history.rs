@@ -8,7 +8,7 @@ use quorate_proto::v3lockpb;
 /// One client request and its outcome.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// The number of the client that made the call.
+    /// The ID of the workload client that made the call.
     pub client: u64,
     /// The invocation time, in nanoseconds since the start of the run.
     pub invoked: u64,
@@ -46,8 +46,8 @@ pub enum Request {
 }
 
 impl Request {
-    /// Returns the Raft proposal that carries this request unchanged, or `None` for reads,
-    /// keep-alives and lock requests.
+    /// Returns this request as the payload of a Raft entry. Returns `None` for reads, keep-alives
+    /// and lock requests, which the server does not propose as they are.
     pub fn proposal(&self) -> Option<pb::InternalRaftRequest> {
         let mut proposal = pb::InternalRaftRequest::default();
         match self.clone() {
@@ -105,8 +105,9 @@ impl CallResponse {
         }
     }
 
-    /// Converts this response to the result of applying the request's Raft entry. Returns `None`
-    /// for reads, keep-alives and lock requests.
+    /// Converts this response to the type that the state machine returns when it applies a Raft
+    /// entry, so that the two can be compared. Returns `None` for reads, keep-alives and lock
+    /// requests.
     pub fn into_applied_response(self) -> Option<Response> {
         Some(match self {
             Self::Put(response) => Response::Put(response),
@@ -141,12 +142,12 @@ pub enum Outcome {
 /// The responses that one watch client received, across all its reconnections.
 #[derive(Clone, Debug)]
 pub struct WatchHistory {
-    /// The number of the watch client.
+    /// The ID of the workload client that runs the watch.
     pub client: u64,
     /// The client's initial watch request.
     pub request: pb::WatchCreateRequest,
-    /// All responses in order, each with its arrival time in nanoseconds. After a cancellation, the
-    /// list continues with the responses of the replacement watch.
+    /// All responses in order, each with its arrival time in nanoseconds. If the server cancels the
+    /// watch, the client creates a new watch, whose responses are appended to the same list.
     pub responses: Vec<(u64, pb::WatchResponse)>,
     /// The revision up to which the client has received every event.
     pub reached: i64,

@@ -20,7 +20,8 @@ use crate::workload::{ClientWorkload, RequestMix};
 
 /// Delay before a client's next request after a failed one.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The number of keys that black-box clients use. Few keys make conflicts frequent.
+/// The number of distinct keys that [`run_black_box_client`] uses. Few keys make conflicts
+/// frequent.
 const BLACK_BOX_KEYS: u64 = 8;
 
 struct KvClient<'w> {
@@ -28,7 +29,7 @@ struct KvClient<'w> {
     number: u64,
     /// The number of requests sent so far.
     calls: u64,
-    stream: Stream,
+    rng: Stream,
     client: Client,
     keys: u64,
     value_bytes_max: u64,
@@ -43,13 +44,13 @@ pub async fn run_kv_client(
     number: u64,
     mix: RequestMix,
 ) {
-    let mut stream = recorder.stream(number);
-    let client = recorder.connect(&mut stream);
+    let mut rng = recorder.stream(number);
+    let client = recorder.connect(&mut rng);
     let mut caller = KvClient {
         recorder: &recorder,
         number,
         calls: 0,
-        stream,
+        rng,
         client,
         keys: workload.keys,
         value_bytes_max: workload.value_bytes_max,
@@ -79,7 +80,7 @@ pub async fn run_black_box_client(
         recorder: &recorder,
         number,
         calls: 0,
-        stream: recorder.stream(number),
+        rng: recorder.stream(number),
         client: recorder.connect_to(&urls),
         keys: BLACK_BOX_KEYS,
         value_bytes_max: 1,
@@ -87,9 +88,9 @@ pub async fn run_black_box_client(
     };
     while recorder.is_running() && !stop.load(Ordering::Relaxed) {
         caller.think(think).await;
-        let request = match caller.stream.below(20) {
+        let request = match caller.rng.below(20) {
             0..7 => Request::Put(caller.sample_put()),
-            7..11 => Request::Txn(caller.read_for_swap().await),
+            7..11 => Request::Txn(caller.sample_cas().await),
             11 => Request::Delete(caller.sample_delete()),
             _ => Request::Range(caller.sample_keys()),
         };
@@ -98,10 +99,10 @@ pub async fn run_black_box_client(
     }
 }
 
-/// Sends a key-value request through `client`, and records it in the history of client `number`.
+/// Sends a key-value request through `client`, and records the call in the history under the client
+/// ID `number`.
 ///
 /// # Panics
-///
 /// Panics if `request` is a lease or lock request.
 pub async fn send(
     recorder: &HistoryRecorder,
@@ -124,7 +125,7 @@ pub async fn send(
 
 impl KvClient<'_> {
     async fn think(&mut self, mean: Duration) {
-        let delay = self.stream.with_tail(mean.as_nanos() as u64);
+        let delay = self.rng.with_tail(mean.as_nanos() as u64);
         sleep(Duration::from_nanos(delay)).await;
     }
 
@@ -141,21 +142,21 @@ impl KvClient<'_> {
 
     fn sample_request(&mut self, mix: RequestMix) -> Request {
         let (put, delete, txn, range) = (mix.put, mix.delete, mix.txn, mix.range);
-        match self.stream.below(100) {
+        match self.rng.below(100) {
             roll if roll < put => Request::Put(self.sample_put()),
             roll if roll < put + delete => Request::Delete(self.sample_delete()),
             roll if roll < put + delete + txn => Request::Txn(self.sample_txn()),
             roll if roll < put + delete + txn + range => Request::Range(self.sample_range()),
             _ => Request::Compact(pb::CompactionRequest {
-                revision: (self.revision - self.stream.below(20) as i64).max(1),
-                physical: self.stream.chance(300_000),
+                revision: (self.revision - self.rng.below(20) as i64).max(1),
+                physical: self.rng.chance(300_000),
             }),
         }
     }
 
     /// Reads a key, and returns a compare-and-swap that succeeds if the key is still unchanged. If
     /// the read fails, the swap expects the key to be absent.
-    async fn read_for_swap(&mut self) -> pb::TxnRequest {
+    async fn sample_cas(&mut self) -> pb::TxnRequest {
         let key = self.key();
         let mod_revision = match self.call(Request::Range(get(&key))).await {
             Outcome::Answered(CallResponse::Range(read)) => {
@@ -181,14 +182,14 @@ impl KvClient<'_> {
     }
 
     fn key(&mut self) -> Bytes {
-        Bytes::from(format!("k{:02}", self.stream.below(self.keys)))
+        Bytes::from(format!("k{:02}", self.rng.below(self.keys)))
     }
 
     /// Returns a value that is unique to this client and call, so the checker can identify the
     /// write.
     fn value(&mut self) -> Bytes {
         let mut value = format!("c{}-{}", self.number, self.calls + 1).into_bytes();
-        let padding = self.stream.below(self.value_bytes_max) as usize;
+        let padding = self.rng.below(self.value_bytes_max) as usize;
         value.resize(value.len() + padding, b'.');
         Bytes::from(value)
     }
@@ -197,35 +198,31 @@ impl KvClient<'_> {
         pb::PutRequest {
             key: self.key(),
             value: self.value(),
-            prev_kv: self.stream.chance(300_000),
+            prev_kv: self.rng.chance(300_000),
             ..pb::PutRequest::default()
         }
     }
 
     fn sample_delete(&mut self) -> pb::DeleteRangeRequest {
-        let range_end = if self.stream.chance(200_000) {
-            "k05"
-        } else {
-            ""
-        };
+        let range_end = if self.rng.chance(200_000) { "k05" } else { "" };
         pb::DeleteRangeRequest {
             key: self.key(),
             range_end: Bytes::from(range_end),
-            prev_kv: self.stream.chance(300_000),
+            prev_kv: self.rng.chance(300_000),
         }
     }
 
-    /// Returns a compare-and-swap that tests either the key's `mod_revision` against the last
-    /// revision seen, or the key's existence.
+    /// Returns a random conditional transaction. Its comparison tests a key's `mod_revision`
+    /// against the highest revision that this client has seen, or tests whether the key exists.
     fn sample_txn(&mut self) -> pb::TxnRequest {
         let put = self.sample_put();
-        let (target, target_union) = if self.stream.chance(500_000) {
+        let (target, target_union) = if self.rng.chance(500_000) {
             let last_seen = TargetUnion::ModRevision(self.revision);
             (CompareTarget::Mod, last_seen)
         } else {
             (CompareTarget::Create, TargetUnion::CreateRevision(0))
         };
-        let result = *self.stream.pick(&[
+        let result = *self.rng.pick(&[
             CompareResult::Equal,
             CompareResult::Less,
             CompareResult::NotEqual,
@@ -254,9 +251,9 @@ impl KvClient<'_> {
         }
     }
 
-    /// Returns a linearizable read of one key or of all shared keys.
+    /// Returns a linearizable read of one random key, or of all keys with the prefix `k`.
     fn sample_keys(&mut self) -> pb::RangeRequest {
-        match self.stream.below(3) {
+        match self.rng.below(3) {
             0 => pb::RangeRequest {
                 range_end: "l".into(),
                 ..get(&"k".into())
@@ -267,15 +264,15 @@ impl KvClient<'_> {
 
     fn sample_range(&mut self) -> pb::RangeRequest {
         let keys = self.sample_keys();
-        let revision = if self.stream.chance(100_000) {
-            (self.revision - self.stream.below(30) as i64).max(1)
+        let revision = if self.rng.chance(100_000) {
+            (self.revision - self.rng.below(30) as i64).max(1)
         } else {
             0
         };
         pb::RangeRequest {
             revision,
-            serializable: self.stream.chance(250_000),
-            limit: if self.stream.chance(200_000) { 3 } else { 0 },
+            serializable: self.rng.chance(250_000),
+            limit: if self.rng.chance(200_000) { 3 } else { 0 },
             ..keys
         }
     }

@@ -25,27 +25,27 @@ const LOCK: &[u8] = b"lock";
 struct LeaseClient<'w> {
     recorder: &'w HistoryRecorder,
     number: u64,
-    stream: Stream,
+    rng: Stream,
     client: Client,
-    leases: i64,
+    grants: i64,
 }
 
 impl<'w> LeaseClient<'w> {
     fn new(recorder: &'w HistoryRecorder, number: u64) -> Self {
-        let mut stream = recorder.stream(number);
-        let client = recorder.connect(&mut stream);
+        let mut rng = recorder.stream(number);
+        let client = recorder.connect(&mut rng);
         Self {
             recorder,
             number,
-            stream,
+            rng,
             client,
-            leases: 0,
+            grants: 0,
         }
     }
 
     async fn grant(&mut self, ttl: i64) -> Option<i64> {
-        self.leases += 1;
-        let id = self.number as i64 * 10_000 + self.leases;
+        self.grants += 1;
+        let id = self.number as i64 * 10_000 + self.grants;
         let grant = pb::LeaseGrantRequest { ttl, id };
         let granted = async {
             self.client
@@ -118,13 +118,13 @@ pub async fn run_lease_client(
 ) {
     let mut lease_client = LeaseClient::new(&recorder, number);
     while recorder.is_running() {
-        let ttl = lease_client.stream.between(1, workload.lease_ttl_max) as i64;
+        let ttl = lease_client.rng.between(1, workload.lease_ttl_max) as i64;
         let Some(id) = lease_client.grant(ttl).await else {
             continue;
         };
         let put = pb::PutRequest {
             key: Bytes::from(format!("lease-{}", id % 4)),
-            value: Bytes::from(format!("l{number}-{}", lease_client.leases)),
+            value: Bytes::from(format!("l{number}-{}", lease_client.grants)),
             lease: id,
             ..pb::PutRequest::default()
         };
@@ -138,12 +138,12 @@ pub async fn run_lease_client(
         recorder
             .record(number, Request::Put(put.clone()), written)
             .await;
-        let stream = &mut lease_client.stream;
-        let renewals = stream.below(6);
-        let delays = (0..renewals).map(|_| stream.between(50, ttl as u64 * 700));
+        let rng = &mut lease_client.rng;
+        let renewals = rng.below(6);
+        let delays = (0..renewals).map(|_| rng.between(50, ttl as u64 * 700));
         let delays: Vec<_> = delays.map(Duration::from_millis).collect();
         lease_client.keep_alive(id, &delays).await;
-        if lease_client.stream.chance(400_000) {
+        if lease_client.rng.chance(400_000) {
             lease_client.revoke(id).await;
         }
     }
@@ -154,7 +154,7 @@ pub async fn run_lease_client(
 pub async fn run_lock_client(recorder: Arc<HistoryRecorder>, work: SessionWork, number: u64) {
     let mut lease_client = LeaseClient::new(&recorder, number);
     while recorder.is_running() {
-        let ttl = lease_client.stream.between(1, work.ttl_max) as i64;
+        let ttl = lease_client.rng.between(1, work.ttl_max) as i64;
         let Some(lease) = lease_client.grant(ttl).await else {
             continue;
         };
@@ -173,12 +173,12 @@ pub async fn run_lock_client(recorder: Arc<HistoryRecorder>, work: SessionWork, 
             lease_client.revoke(lease).await;
             continue;
         };
-        let hold = Duration::from_nanos(lease_client.stream.with_tail(work.hold_ns));
+        let hold = Duration::from_nanos(lease_client.rng.with_tail(work.hold_ns));
         let renewals = hold.as_millis() as usize / (ttl as usize * 400) + 1;
         let delays = vec![hold / renewals as u32; renewals];
         lease_client.keep_alive(lease, &delays).await;
-        if lease_client.stream.chance(work.silent_ppm) {
-            continue; // Abandon the lock, so the lease must expire.
+        if lease_client.rng.chance(work.silent_ppm) {
+            continue; // Keep the lock until the lease expires.
         }
         let request = UnlockRequest { key: locked.key };
         let unlocking = async {

@@ -1,22 +1,14 @@
 //! Workload clients, a history recorder and checkers for clusters that are reached through sockets.
-//! The madsim tier (`sim/shell`), the real-process tier (`sim/real`) and the fault tests of
-//! `quorate-bench` share this crate.
+//! Three test harnesses share this crate: `sim/shell`, which runs the server under madsim,
+//! `sim/real`, which runs real processes, and the fault tests of `quorate-bench`.
 //!
-//! ```text
-//!   scenario ─► ClientWorkload ─► KV, lease and watch clients ──client library──► members
-//!             HistoryRecorder ◄──requests, responses, events──┘                      │
-//!   LogChecker ◄── history ──┘                                                       │
-//!        ▲                                                                           │
-//!        └───────────────────────────── Raft logs ───────────────────────────────────┘
-//! ```
-//!
-//! The [`recorder`] collects a [`history`] of every call, which two checkers can verify.
-//! [`checker`] replays the members' Raft log on a reference model, and covers leases, locks and
-//! watches. [`black_box`] needs only the history, and covers keys. [`plan`] schedules a scenario's
-//! faults, and [`convergence`] ends a run.
+//! A [`workload`] of key-value, lease and watch clients sends requests to the members. The
+//! [`recorder`] collects a [`history`] of every call, which two checkers can verify. [`checker`]
+//! replays the members' Raft log on a reference model, and covers leases, locks and watches.
+//! [`black_box`] needs only the history, and covers keys. [`plan`] schedules the faults that a test
+//! scenario lists, and [`convergence`] performs the final checks of a run.
 //!
 //! # Example
-//!
 //! A put returns revision 2. A later read that still sees revision 1 is a stale read:
 //!
 //! ```

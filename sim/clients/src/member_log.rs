@@ -16,7 +16,8 @@ pub struct MemberLog {
     /// The highest commit index that the member has written to its hard state.
     commit_index: u64,
     /// Entries past the commit index that were discarded when the member installed a snapshot. The
-    /// member never learned whether they were committed.
+    /// member never learned whether they were committed, so [`committed_log`] uses them only for an
+    /// index at which no member has another entry.
     replaced: BTreeMap<u64, Entry>,
 }
 
@@ -30,7 +31,8 @@ impl MemberLog {
         }
     }
 
-    /// Records the snapshot, entries and commit index of one WAL write.
+    /// Updates this log with one write that the member made to its WAL. The write may install a
+    /// snapshot, append entries and advance the commit index.
     pub fn record_write(&mut self, write: &Write) {
         if write.install.is_some() {
             self.install_snapshot();
@@ -39,8 +41,8 @@ impl MemberLog {
             self.entries.split_off(&entry.index);
             self.entries.insert(entry.index, entry.clone());
         }
-        let committed_log = write.hard_state.as_ref().map_or(0, |state| state.commit);
-        self.commit_index = self.commit_index.max(committed_log);
+        let commit = write.hard_state.as_ref().map_or(0, |state| state.commit);
+        self.commit_index = self.commit_index.max(commit);
     }
 
     /// Moves the entries past the commit index to `replaced`, because a snapshot supersedes them.
@@ -137,7 +139,8 @@ mod tests {
         }))
     }
 
-    /// Merges the members' logs and returns the terms of entries 1 to 3, or the violated property.
+    /// Builds each member's log from its steps, and merges the logs. Returns the terms of entries 1
+    /// to 3, or the name of the property that the logs violate.
     fn terms(members: &[&[Step]]) -> Result<Vec<u64>, &'static str> {
         let logs = (1..).map(MemberId).zip(members).map(|(member, steps)| {
             let mut log = MemberLog::default();

@@ -21,7 +21,8 @@ pub fn blocked_links(
         Shape::Isolate | Shape::Shatter => 1,
         Shape::Split(size) => size as usize,
         Shape::Halves => members / 2,
-        // The bridge member, `target`, stays connected to both sides.
+        // The size counts `target`, although in a bridge partition `target` stays connected to both
+        // sides.
         Shape::Bridge => members.div_ceil(2),
     };
     for index in 1..size.min(members) {

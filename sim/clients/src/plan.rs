@@ -1,8 +1,9 @@
-//! Schedules a scenario's faults for tiers that inject them from outside the server: decides when
-//! each fault starts and ends, and which member it targets.
+//! Schedules the faults of a test scenario, for harnesses that inject faults from outside the
+//! server. This module decides when each fault starts and ends, and which member it targets.
 //!
-//! The caller supplies the observable cluster state through [`ClusterView`]. A trigger condition on
-//! state that cannot be observed is false.
+//! A fault starts or ends at a fixed time, or when a condition such as `leader.committed > 20`
+//! holds. The caller supplies the cluster state for such conditions through [`ClusterView`]. A
+//! condition on state that cannot be observed is false.
 
 use std::time::Duration;
 
@@ -10,14 +11,14 @@ pub use crate::compat::plan::*;
 use quorate_sim::plan::{Fault, Field, Subject, Target, Term, Trigger};
 use quorate_sim::random::Stream;
 
-/// The faults of one run and the progress of each.
+/// The faults of one run, and whether each has started or ended.
 #[derive(Debug, Default)]
 pub struct FaultSchedule {
     faults: Vec<Fault>,
     states: Vec<FaultState>,
 }
 
-/// The progress of one fault.
+/// Tracks whether one fault has started or ended.
 #[derive(Clone, Copy, Debug, Default)]
 struct FaultState {
     /// The time at which the fault started, measured from the start of the run.
@@ -27,7 +28,8 @@ struct FaultState {
     target: Option<usize>,
 }
 
-/// The cluster state that fault triggers can observe. Members are identified by a zero-based index.
+/// The cluster state on which the start or end condition of a fault can depend. Members are
+/// identified by a zero-based index.
 pub trait ClusterView {
     /// Returns the cluster-wide value of `field`, or `None` if it cannot be observed.
     fn of_cluster(&self, field: Field) -> Option<i64>;
@@ -62,12 +64,12 @@ impl FaultSchedule {
         Self { faults, states }
     }
 
-    /// Returns the fault at position `number` in the scenario.
+    /// Returns the fault at index `number` in the scenario's list of faults.
     pub fn fault(&self, number: usize) -> &Fault {
         &self.faults[number]
     }
 
-    /// Returns the number of a fault that should start now, if any.
+    /// Returns the index of a fault that should start now, if any.
     pub fn next_to_start(&self, now: Duration, view: &dyn ClusterView) -> Option<usize> {
         (0..self.faults.len()).find(|number| {
             let from = &self.faults[*number].from;
@@ -75,7 +77,7 @@ impl FaultSchedule {
         })
     }
 
-    /// Returns the number of an active fault that should end now, if any.
+    /// Returns the index of an active fault that should end now, if any.
     pub fn next_to_end(&self, now: Duration, view: &dyn ClusterView) -> Option<usize> {
         (0..self.faults.len()).find(|number| {
             let state = &self.states[*number];
@@ -95,7 +97,7 @@ impl FaultSchedule {
         };
     }
 
-    /// Returns the numbers of the faults that have started but not ended.
+    /// Returns the indexes of the faults that have started but not ended.
     pub fn active(&self) -> Vec<usize> {
         let is_active = |state: &FaultState| state.started_at.is_some() && !state.has_ended;
         let all = 0..self.states.len();
@@ -142,8 +144,9 @@ impl FaultSchedule {
         }
     }
 
-    /// Returns whether `trigger` has fired. `elapsed` is measured from the start of the run for a
-    /// start trigger, and from the start of the fault for an end trigger.
+    /// Returns whether the deadline of `trigger` has passed or its condition holds. `elapsed` is
+    /// measured from the start of the run if the trigger starts a fault, and from the start of the
+    /// fault if the trigger ends it.
     fn has_fired(
         &self,
         trigger: &Trigger,

@@ -1,5 +1,6 @@
-//! The history recorder, which all clients of a run share. It also holds their clock, the member
-//! endpoints and the stop flag.
+//! The history recorder, which all workload clients of a run share. The recorder also holds the
+//! clock that timestamps calls, the members' endpoints, and the flag that tells the clients to
+//! stop.
 
 use std::fmt;
 use std::future::Future;
@@ -81,7 +82,8 @@ impl HistoryRecorder {
         (self.log)(line);
     }
 
-    /// Returns the seeded random number stream of the given client.
+    /// Returns the random number generator for the client with this ID, derived from the run's
+    /// seed.
     pub(crate) fn stream(&self, client: u64) -> Stream {
         Stream::new(self.seed, Purpose::Client, client)
     }
@@ -95,7 +97,8 @@ impl HistoryRecorder {
         client(endpoints, self.call_timeout)
     }
 
-    /// Returns a client for `urls`, which need not be among the recorder's members.
+    /// Returns a client that connects to `urls` instead of the endpoints that the recorder was
+    /// created with.
     pub(crate) fn connect_to(&self, urls: &[String]) -> Client {
         let endpoints = urls.iter().map(|url| endpoint(url));
         client(endpoints.collect(), self.call_timeout)

@@ -17,38 +17,39 @@ use crate::recorder::HistoryRecorder;
 
 /// Watches a randomly chosen key range until the task is aborted.
 pub async fn watch(recorder: Arc<HistoryRecorder>, start: Option<WatchStart>, number: u64) {
-    let mut stream = recorder.stream(number);
-    let client = recorder.connect(&mut stream);
-    let everything = stream.chance(500_000);
-    let start_revision = choose_start_revision(&client, &mut stream, start).await;
+    let mut rng = recorder.stream(number);
+    let client = recorder.connect(&mut rng);
+    let everything = rng.chance(500_000);
+    let start_revision = choose_start_revision(&client, &mut rng, start).await;
     let request = pb::WatchCreateRequest {
         key: Bytes::from(if everything { "\0" } else { "k03" }),
         range_end: Bytes::from(if everything { "\0" } else { "k08" }),
         start_revision,
-        prev_kv: stream.chance(300_000),
-        progress_notify: stream.chance(500_000),
+        prev_kv: rng.chance(300_000),
+        progress_notify: rng.chance(500_000),
         ..pb::WatchCreateRequest::default()
     };
-    run_watch(&recorder, &client, &mut stream, number, request, 50_000).await;
+    run_watch(&recorder, &client, &mut rng, number, request, 50_000).await;
 }
 
-/// Watches all keys from revision 1, and never delays reading a response.
+/// Watches all keys from revision 1. Unlike [`watch`], this client never simulates a slow consumer.
 pub async fn watch_everything(recorder: Arc<HistoryRecorder>, number: u64) {
-    let mut stream = recorder.stream(number);
-    let client = recorder.connect(&mut stream);
+    let mut rng = recorder.stream(number);
+    let client = recorder.connect(&mut rng);
     let request = pb::WatchCreateRequest {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
         start_revision: 1,
         ..pb::WatchCreateRequest::default()
     };
-    run_watch(&recorder, &client, &mut stream, number, request, 0).await;
+    run_watch(&recorder, &client, &mut rng, number, request, 0).await;
 }
 
-/// Returns the start revision for a watch of kind `start`, or of a random kind if it is `None`.
+/// Returns the revision at which a watch starts. `start` selects the first, a past, the next or a
+/// future revision. If `start` is `None`, one of these four is chosen at random.
 async fn choose_start_revision(
     client: &Client,
-    stream: &mut Stream,
+    rng: &mut Stream,
     start: Option<WatchStart>,
 ) -> i64 {
     let choices = [
@@ -60,12 +61,12 @@ async fn choose_start_revision(
             ahead_max: 60,
         },
     ];
-    let start = start.unwrap_or_else(|| *stream.pick(&choices));
+    let start = start.unwrap_or_else(|| *rng.pick(&choices));
     if matches!(start, WatchStart::Beginning | WatchStart::Compacted) {
         return 1;
     }
     // Let the other clients write first, so there are past revisions to watch.
-    sleep(Duration::from_millis(stream.between(0, 1_000))).await;
+    sleep(Duration::from_millis(rng.between(0, 1_000))).await;
     let newest = loop {
         let read = pb::RangeRequest {
             key: Bytes::from_static(b"k00"),
@@ -77,21 +78,22 @@ async fn choose_start_revision(
         }
     };
     match start {
-        WatchStart::Past { behind_max } => (newest - stream.below(behind_max + 1) as i64).max(1),
+        WatchStart::Past { behind_max } => (newest - rng.below(behind_max + 1) as i64).max(1),
         WatchStart::Future {
             ahead_min,
             ahead_max,
-        } => newest + stream.between(ahead_min, ahead_max) as i64,
+        } => newest + rng.between(ahead_min, ahead_max) as i64,
         _ => newest + 1,
     }
 }
 
-/// Records the responses of a watch, and recreates it when it is canceled. Before each read, stalls
-/// with probability `slow_ppm` (parts per million).
+/// Records the responses of a watch, and recreates the watch when the server cancels it. To
+/// simulate a slow consumer, the client sleeps before reading a response with probability
+/// `slow_ppm` (parts per million).
 async fn run_watch(
     recorder: &HistoryRecorder,
     client: &Client,
-    stream: &mut Stream,
+    rng: &mut Stream,
     number: u64,
     mut request: pb::WatchCreateRequest,
     slow_ppm: u32,
@@ -110,9 +112,9 @@ async fn run_watch(
         let mut watches = client.watches();
         watches.add(request.clone()).await;
         while watches.has_watchers() {
-            if recorder.is_running() && stream.chance(slow_ppm) {
+            if recorder.is_running() && rng.chance(slow_ppm) {
                 // Simulate a slow consumer.
-                sleep(Duration::from_millis(stream.between(1, 1_500))).await;
+                sleep(Duration::from_millis(rng.between(1, 1_500))).await;
             }
             let response = match timeout(Duration::from_secs(3), watches.next()).await {
                 Err(_) => {
@@ -135,7 +137,8 @@ async fn run_watch(
     }
 }
 
-/// Records a watch response, and returns the revision from which a replacement watch would resume.
+/// Records a watch response, and returns the revision from which to resume if the watch has to be
+/// recreated.
 fn record_response(
     recorder: &HistoryRecorder,
     index: usize,

@@ -1,6 +1,8 @@
-//! Translates a scenario's load groups into the set of clients to run.
+//! Translates the `[[load]]` sections of a scenario file, each of which describes a group of
+//! identical clients, into the set of clients to run.
 //!
-//! A load group's `target` is ignored, because the client library chooses the member.
+//! A section's `target` setting, which selects the member to send requests to, is ignored, because
+//! the client library chooses the member.
 
 use std::time::Duration;
 
@@ -16,7 +18,8 @@ pub struct ClientWorkload {
     pub tenants: u64,
     /// The settings of each client that competes for the shared lock.
     pub holders: Vec<SessionWork>,
-    /// The start position of each watch client. `None` selects a random one.
+    /// One element per watch client, which says at which revision its watch starts. `None` leaves
+    /// that to a random choice.
     pub watchers: Vec<Option<WatchStart>>,
     /// The number of distinct keys that the key-value clients use.
     pub keys: u64,
@@ -56,7 +59,8 @@ impl RequestMix {
 }
 
 impl ClientWorkload {
-    /// Builds the workload for a scenario's load groups. Fails if a group needs the core simulator.
+    /// Builds the workload from the client groups that a scenario lists. Fails if a group has a
+    /// kind of workload that only the core simulator (`quorate-sim`) implements.
     pub fn from_groups(groups: &[Group]) -> Result<Self, String> {
         let mut workload = Self {
             callers: Vec::new(),

@@ -28,8 +28,8 @@ struct ReasonGroup {
 }
 
 impl Accepted {
-    /// Reads the allowlist. Fails if an entry is missing from `all`, which means that the source
-    /// has changed since the entry was added.
+    /// Reads the allowlist. Fails if it names a mutant that is not in `all`, the list of all
+    /// possible mutants, which means that the source has changed since that name was added.
     pub(crate) fn read(root: &Path, all: &[Mutant]) -> Result<Self, String> {
         let text = std::fs::read_to_string(root.join(FILE)).map_err(|e| format!("{FILE}: {e}"))?;
         Self::parse(&text, all).map_err(|error| format!("{FILE}: {error}"))

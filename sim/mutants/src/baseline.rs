@@ -1,5 +1,6 @@
-//! Baseline runs: executes every run once without a mutant and records which mutants would affect
-//! it. A mutant is then tested only with those runs, because no other run can detect it.
+//! Baseline runs: executes each simulator run once with no mutant enabled, and records which
+//! mutants would affect that run. A mutant is then tested only with the runs that it affects,
+//! because no other run can detect it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +13,8 @@ use crate::find::hash;
 use crate::io::{error_on, write};
 use crate::simulator::{ProcessExit, Simulator};
 
-/// When runs are ordered by length, the event count of a scenario run is divided by this factor.
+/// Runs with fewer events are tried first. For that ordering, the event count of a scenario run is
+/// divided by this factor, which favors scenarios over random runs.
 const SCENARIO_WEIGHT: u64 = 6;
 
 /// All baseline runs, in the order in which they are tried against a mutant: first the shortest run
@@ -29,7 +31,8 @@ struct Run {
     #[serde(rename = "run")]
     name: String,
     events: u64,
-    /// The mutants that this run reaches, but that behave like the original code in it.
+    /// The mutants whose code this run executes, but that would give the same result as the
+    /// original code every time.
     same: BTreeSet<u32>,
     /// The mutants that would behave differently from the original code in this run.
     different: BTreeSet<u32>,
@@ -121,8 +124,8 @@ impl Baseline {
             false => run.events,
         };
         runs.sort_by(|a, b| (weight(a), &a.name).cmp(&(weight(b), &b.name)));
-        // Move one run of each scenario to the front. Otherwise, a scenario with only long runs
-        // would never fit into the event budget.
+        // Move the shortest run of each scenario to the front. Each mutant is tested for a limited
+        // number of events, so a scenario with only long runs would otherwise never be tried.
         let mut seen = BTreeSet::new();
         let is_first = |run: &Run| {
             let scenario = run.name.split_once(' ');
@@ -139,8 +142,9 @@ impl Baseline {
         runs.any(|run| run.same.contains(&mutant) || run.different.contains(&mutant))
     }
 
-    /// Returns the first runs that `mutant` affects, up to a total of `events_max` events, and the
-    /// number of all affected runs.
+    /// Returns the names of the first runs that `mutant` affects, as many as fit into a total of
+    /// `events_max` events. Also returns the number of affected runs, including those that do not
+    /// fit.
     pub(crate) fn affected_runs(&self, mutant: u32, events_max: u64) -> (Vec<&str>, usize) {
         let affected = self.runs.iter().filter(|it| it.different.contains(&mutant));
         let mut events = 0;

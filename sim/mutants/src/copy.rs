@@ -17,8 +17,9 @@ use crate::io::{error_on, files_in, read, write};
 const CRATES: &[&str] = &["proto", "core", "sim"];
 /// The file that maps mutant names to their numbers in the most recent build.
 const NUMBERS_FILE: &str = "numbers.json";
-/// The file that lists mutants with compile errors. The value is `false` if dropping the mutant's
-/// `differs` condition may fix the error, and `true` if the mutant itself does not compile.
+/// The file that lists mutants with compile errors, as a JSON map from mutant name to a boolean.
+/// `true` means that the mutant itself does not compile. `false` means that the error may lie in
+/// its optional `Mutant::differs` expression, so the mutant is built without that expression.
 const REJECTED_FILE: &str = "refused.json";
 /// The maximum number of compile attempts. Each failed attempt drops the mutants that caused
 /// errors.
@@ -64,8 +65,9 @@ impl SourceCopy {
 
     /// Inserts the mutants, builds the simulator and returns the path of the binary.
     ///
-    /// A mutant that does not compile first loses its `differs` condition, and is removed from
-    /// `mutants` if it still fails. Both outcomes are saved, so later builds do not retry them.
+    /// A mutant that does not compile is retried without its optional `Mutant::differs` expression,
+    /// and is removed from `mutants` if it still fails. These compile failures are saved in
+    /// `REJECTED_FILE`, so later builds do not repeat them.
     pub(crate) fn build(&self, mutants: &mut Vec<Mutant>) -> Result<PathBuf, String> {
         let files: BTreeSet<_> = mutants.iter().map(|mutant| mutant.file.clone()).collect();
         self.refresh(&files)?;
@@ -98,8 +100,9 @@ impl SourceCopy {
         Err("the mutated source still does not compile after dropping the mutants that caused errors".to_owned())
     }
 
-    /// Returns the path of the most recently built simulator, and removes the mutants that this
-    /// build lacks from `mutants`.
+    /// Returns the path of the most recently built simulator. Updates `mutants` to match that
+    /// build: removes the mutants that were not compiled in, and gives the rest the numbers that
+    /// they have there.
     pub(crate) fn last_build(&self, mutants: &mut Vec<Mutant>) -> Result<PathBuf, String> {
         let Ok(numbers) = self.load_json::<BTreeMap<String, u32>>(NUMBERS_FILE) else {
             return Ok(self.binary_path());
@@ -126,8 +129,9 @@ impl SourceCopy {
         self.target().join("release/quorate-sim")
     }
 
-    /// Returns the copy's own target directory. Cargo would confuse crates that have the same
-    /// relative path in two workspaces if they shared one.
+    /// Returns the Cargo target directory of the source copy. It is separate from that of the
+    /// original workspace, because Cargo would confuse crates that have the same relative path in
+    /// both workspaces.
     fn target(&self) -> PathBuf {
         self.directory.join("target")
     }
@@ -182,14 +186,16 @@ fn mutants_in_error(message: &Value) -> Vec<u32> {
     numbers.collect()
 }
 
-/// The start of the call that tests whether a mutant is enabled.
+/// The source text that starts each inserted call that tests whether a mutant is enabled. The
+/// mutant's number follows this text.
 const SWITCH: &str = "crate::museum::planted_mutant(";
 
 /// Returns `text` with each mutated expression or statement wrapped in a run-time switch between
 /// the mutant and the original code.
 fn with_mutants<'a>(text: &str, mutants: impl Iterator<Item = &'a Mutant>) -> String {
-    // Sort order at the same offset: closing pieces come before opening pieces, and inner mutants
-    // close first.
+    // Each piece is text to insert before or after mutated code: (byte offset, tiebreaker, text).
+    // The tiebreaker keeps nested mutants balanced: at the same offset, closing text sorts before
+    // opening text, and inner mutants close first.
     let mut pieces: Vec<(usize, i64, String)> = Vec::new();
     for (order, mutant) in (1..).zip(mutants) {
         let differs = mutant.differs.as_deref().unwrap_or("true");

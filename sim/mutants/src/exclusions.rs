@@ -40,10 +40,11 @@ const PATHS: &[&str] = &[
     "watch/model",
 ];
 
-/// Functions that only report memory usage.
+/// Functions that are not mutated, because they only report memory usage.
 const FUNCTIONS: &[&str] = &["len_max", "memory_bytes"];
 
-/// Substrings of code that concerns metrics or memory capacity.
+/// Code that contains one of these substrings is not mutated, because it only concerns metrics or
+/// memory capacity.
 const PATTERNS: &[&str] = &[
     ".metrics",
     ".txn_counts.",

@@ -1,7 +1,8 @@
-//! Generates mutants by walking the core's syntax tree: swaps operators and methods, negates
-//! conditions and deletes statements.
+//! Generates mutants by walking the syntax tree of `quorate-core`: swaps operators and methods,
+//! negates conditions and deletes statements.
 //!
-//! Macro calls are never mutated. This keeps injected bugs out, because each is a `failpoint!`.
+//! Macro calls are never mutated. This also excludes the deliberate bugs that the simulator can
+//! inject, because each of those is inside a `failpoint!` macro.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -44,8 +45,9 @@ impl Mutant {
         format!("core/src/{}:{}", self.file.display(), self.line)
     }
 
-    /// Returns the name used in the results file and the allowlist. The name has no line number, so
-    /// unrelated edits do not change it.
+    /// Returns the name that identifies this mutant in the results file and in `accepted.toml`, the
+    /// list of expected survivors. The name has no line number, so unrelated edits do not change
+    /// it.
     pub(crate) fn name(&self) -> String {
         let line = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         let (file, function, from) = (self.file.display(), &self.function, line(&self.from));
@@ -98,7 +100,7 @@ pub(crate) fn all(root: &Path) -> Result<Vec<Mutant>, String> {
     Ok(mutants)
 }
 
-/// Like [`all`], but includes the mutants in excluded functions and patterns.
+/// Like [`all`], but also returns the mutants that [`excludes_code`] rejects.
 pub(crate) fn candidates(root: &Path) -> Result<Vec<Mutant>, String> {
     let mut mutants = Vec::new();
     for (file, text) in sources(root)? {
@@ -251,7 +253,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     }
 
     fn visit_impl_item(&mut self, item: &'ast syn::ImplItem) {
-        // Methods named `check` only verify invariants, so they are not mutated either.
+        // Skip test code, const functions, and methods named `check`, which only verify invariants.
         let is_excluded = match item {
             syn::ImplItem::Fn(it) => {
                 self.function = it.sig.ident.to_string();
@@ -328,7 +330,9 @@ fn is_formatting_impl(item: &syn::ItemImpl) -> bool {
     name.is_some_and(|name| name.ident == "Debug" || name.ident == "Display")
 }
 
-/// Returns whether `expression` contains a `let` binding, which cannot be wrapped in parentheses.
+/// Returns whether `expression` contains a `let`, as in `if let ... && ...`. Such an expression
+/// cannot be mutated, because a mutant wraps its operands in parentheses, where `let` is not
+/// allowed.
 fn has_let(expression: &Expr) -> bool {
     match expression {
         Expr::Let(_) => true,

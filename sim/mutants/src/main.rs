@@ -1,11 +1,10 @@
-//! Mutation testing for the simulator: applies small changes (mutants) to the core, one at a time,
-//! and reports the mutants that no simulated run detects.
+//! Mutation testing for the simulator: applies small changes (mutants) to `quorate-core`, one at a
+//! time, and reports the mutants that no simulated run detects.
 //!
-//! ```text
-//!   core/src ─► find: list mutants ─► copy: put all of them into one copy of the source
-//!                 ─► cargo build, once ─► baseline: find the runs that each mutant affects
-//!                 ─► tester: repeat those runs with the mutant enabled, until one fails
-//! ```
+//! 1. `find` lists the possible mutants in `core/src`.
+//! 2. `copy` inserts a sample of them into one copy of the source, and builds the simulator.
+//! 3. `baseline` executes each run with no mutant enabled, and notes which mutants would affect it.
+//! 4. `tester` enables one mutant at a time and repeats the runs that it affects, until one fails.
 //!
 //! Compiling the core once per mutant would take hours, so all mutants are compiled in (mutant
 //! schemata) and selected by number at run time, which costs one comparison.
@@ -81,7 +80,8 @@ struct Arguments {
 /// The highest percentage of surviving mutants for which the tool still exits with 0.
 const SURVIVORS_PERCENT_MAX: usize = 5;
 
-/// The root of the workspace, for the tests that compare this tool with the core's source.
+/// The root of the workspace, for the unit tests that check this tool's lists of paths and names
+/// against `core/src`.
 #[cfg(test)]
 const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 

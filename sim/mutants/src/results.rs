@@ -1,5 +1,5 @@
-//! Stores the outcome of each mutant in a JSON Lines file, so that later runs retest only the
-//! survivors.
+//! Stores the outcome of each mutant in a JSON Lines file, so that later invocations of this tool
+//! retest only the mutants that survived.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,15 +17,17 @@ use crate::io::error_on;
 pub(crate) enum Outcome {
     /// A run failed with the mutant enabled.
     Killed {
-        /// The first violated property, or another cause such as `abort`.
+        /// The ID of the first violated property, or the way in which the simulator process died,
+        /// such as `abort`.
         by: String,
-        /// Every property that was violated when the run continued past the first violation.
+        /// The IDs of all properties that were violated when the failing run was repeated without
+        /// stopping at the first violation.
         all: Vec<String>,
         /// The failing run: its seed, followed by its scenario file if it has one.
         run: String,
     },
-    /// The mutant survived: it affects `changed` runs, and the `runs` of those that were executed
-    /// all passed.
+    /// The mutant survived. `changed` is the number of runs that it affects. `runs` is the number
+    /// of those that fit into the event limit and were executed; they all passed.
     Unnoticed { runs: usize, changed: usize },
     /// The mutated code was executed, but the mutant never behaved differently from the original.
     Unchanged,
@@ -78,7 +80,8 @@ impl fmt::Display for Outcome {
 }
 
 impl Results {
-    /// Loads the outcomes of earlier runs from `path`, and opens the file for appending.
+    /// Loads the outcomes that earlier invocations saved in `path`, and opens the file for
+    /// appending.
     pub(crate) fn open(path: &Path) -> Result<Self, String> {
         let text = std::fs::read_to_string(path).unwrap_or_default();
         let lines = text.lines().flat_map(serde_json::from_str::<Line>);

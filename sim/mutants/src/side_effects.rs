@@ -1,7 +1,8 @@
-//! A heuristic that decides from its source text whether a condition has side effects.
+//! A heuristic that decides from the source text of a Rust expression whether it has side effects.
 //!
-//! The baseline runs evaluate an extra condition per mutant, to learn whether the mutant would
-//! change the run. Such a condition must not change the run itself.
+//! In runs with no mutant enabled, the simulator evaluates an extra condition at each mutated
+//! location (`Mutant::differs`), to learn whether the mutant would behave differently there.
+//! Evaluating that condition must not alter the run.
 
 /// Syntax and standard library calls that mutate state or return early.
 const MUTATING_CODE: &[&str] = &[
@@ -78,14 +79,14 @@ mod tests {
 
     #[test]
     fn conditions_with_side_effects_are_detected() {
-        for (condition, is_compared) in [
+        for (condition, expected) in [
             ("rest.any(is_new)", false),
             ("a > 1 && !rest.all(is_new)", false),
             ("self.rest.iter().any(is_new)", true),
             ("self.rest.any(is_new)", true),
             ("rest.pop().is_some()", false),
         ] {
-            assert_eq!(is_side_effect_free(condition), is_compared, "{condition}");
+            assert_eq!(is_side_effect_free(condition), expected, "{condition}");
         }
     }
 }

@@ -63,7 +63,8 @@ impl Simulator {
         let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
         let (sender, receiver) = channel();
         std::thread::scope(|scope| {
-            // The write may fail, because the child stops reading once a run has killed the mutant.
+            // The write may fail, because the child exits without reading further input as soon as
+            // one run fails (detects the mutant).
             scope.spawn(move || stdin.write_all((runs.join("\n") + "\n").as_bytes()));
             scope.spawn(move || {
                 let lines = stdout.lines().map_while(Result::ok);

@@ -6,14 +6,15 @@ use crate::find::Mutant;
 use crate::io::emit;
 use crate::results::{Outcome, label};
 
-/// Kill counts for one group of properties, such as `raft`.
+/// The numbers of mutants that one group of properties detected. A group is the prefix of a
+/// property ID, such as `raft`.
 #[derive(Default)]
 struct Row {
     /// The number of mutants that violate a property of the group.
     total: usize,
     /// The number of mutants whose first violation is in the group.
     first: usize,
-    /// The number of mutants that violate no other group.
+    /// The number of mutants that violate properties of this group and of no other group.
     alone: usize,
 }
 

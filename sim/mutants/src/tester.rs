@@ -8,7 +8,8 @@ use crate::find::Mutant;
 use crate::results::Outcome;
 use crate::simulator::{ProcessExit, Simulator};
 
-/// The simulator, baseline and limits with which mutants are tested.
+/// Tests each mutant by repeating the simulator runs that, according to `baseline`, the mutant
+/// affects.
 #[derive(Debug)]
 pub(crate) struct MutantTester<'a> {
     pub(crate) simulator: &'a Simulator,

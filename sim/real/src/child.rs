@@ -1,4 +1,5 @@
-//! Executes one run in a child process, which re-executes itself in private namespaces.
+//! Runs one scenario with one seed in a child process. The child re-executes itself in private
+//! network and mount namespaces.
 
 use std::fs;
 use std::path::{Path, PathBuf};

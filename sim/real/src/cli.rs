@@ -21,7 +21,8 @@ use serde_json::{Value, json};
 use crate::child::{SingleRun, run_child};
 use crate::table::{Cell, Row, describe, print};
 
-/// If no seed is specified, the first seed in this range that real processes support is used.
+/// If no seed is specified, these seeds are tried in order. The seed determines a scenario's
+/// faults, so the first seed is used whose faults can be injected into real processes.
 const CANDIDATE_SEEDS: Range<u64> = 0..20;
 
 #[derive(Debug, Parser)]
@@ -186,7 +187,8 @@ impl Run {
     }
 }
 
-/// Runs the scenario with the same seed in the core simulator, for comparison.
+/// Runs the scenario with the same seed in the deterministic simulator, so that the table can show
+/// that result next to the results of the real servers.
 fn simulate(scenario: &Scenario, seed: u64) -> Cell {
     if let Some(reason) = &scenario.skipped_in_simulation {
         return Cell::skipped(reason);

@@ -14,7 +14,7 @@ pub use crate::compat::cluster::*;
 use crate::network::{Host, LinkQuality, Network};
 use crate::server::Server;
 
-/// The size of a member's tmpfs while no full-disk fault is active.
+/// The size of the tmpfs that holds a member's data directory, while no full-disk fault is active.
 const DISK_BYTES: u64 = 1 << 30;
 
 /// Maximum attempts to shrink a tmpfs, which can fail while the member is writing to it.
@@ -29,9 +29,9 @@ pub struct Cluster {
     members_created: usize,
     /// The blocked `(from, to)` links, by the ID of the fault that blocks them.
     partitions: BTreeMap<usize, BTreeSet<(usize, usize)>>,
-    /// The quality of links that no fault affects.
+    /// The latency, loss and bandwidth of a link that no fault affects.
     base_quality: LinkQuality,
-    /// The active link faults, each with the index of its machine, by fault ID.
+    /// Maps the ID of each active link fault to the index of the affected machine and the fault.
     link_faults: BTreeMap<usize, (usize, LinkFault)>,
 }
 
@@ -40,7 +40,7 @@ pub struct Cluster {
 pub enum LinkFault {
     /// Multiplies the latency by this factor.
     Slow(u64),
-    /// Drops this many frames per million.
+    /// Drops this many out of every million Ethernet frames.
     Lossy(u32),
     /// Limits the bandwidth to this many bytes per second.
     Narrow(u64),
@@ -115,7 +115,8 @@ impl Cluster {
         }
     }
 
-    /// Mounts a separate tmpfs for each machine, which [`Self::fill_disk`] can shrink.
+    /// Puts each machine's data directory on its own tmpfs, so that [`Self::fill_disk`] can
+    /// simulate a full disk by shrinking the tmpfs.
     pub fn limit_disks(&mut self) -> Result<(), String> {
         for machine in &mut self.machines {
             let disk = self.directory.join(format!("disk-{}", machine.member.name));
@@ -127,8 +128,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Shrinks a machine's disk so that `free_bytes` remain, or restores its size if that is
-    /// `None`.
+    /// Shrinks a machine's disk so that only `free_bytes` are free. If `free_bytes` is `None`,
+    /// restores the disk's normal size.
     pub fn fill_disk(&self, index: usize, free_bytes: Option<u64>) -> Result<(), String> {
         let Some(disk) = &self.machines[index].disk else {
             return Ok(());
@@ -136,7 +137,8 @@ impl Cluster {
         let Some(free_bytes) = free_bytes else {
             return mount(disk, &format!("remount,size={DISK_BYTES}"));
         };
-        // The remount fails if the member exceeds the new size after the usage was measured.
+        // Retry, because the member may write more data between the measurement and the remount,
+        // and a tmpfs cannot shrink below its usage.
         let mut filled = Ok(());
         for _ in 0..RESIZE_ATTEMPTS {
             let size = used_bytes(disk)? + free_bytes;
@@ -269,8 +271,8 @@ impl Cluster {
         self.machines[index].host.reset_connections()
     }
 
-    /// Blocks the given `(from, to)` links on behalf of `fault_id`. `None` heals that fault's
-    /// partition.
+    /// Blocks the given `(from, to)` links for the fault with ID `fault_id`. If `links` is `None`,
+    /// heals the partition that this fault caused.
     pub fn set_partition(&mut self, fault_id: usize, links: Option<BTreeSet<(usize, usize)>>) {
         match links {
             Some(links) => self.partitions.insert(fault_id, links),
@@ -279,7 +281,8 @@ impl Cluster {
         self.update_links();
     }
 
-    /// Degrades the links of one machine on behalf of `fault_id`. `None` removes that fault.
+    /// Sets the link fault with ID `fault_id`, given as a machine index and the way in which that
+    /// machine's links degrade. If `fault` is `None`, removes the link fault with that ID.
     pub fn set_link_fault(&mut self, fault_id: usize, fault: Option<(usize, LinkFault)>) {
         match fault {
             Some(fault) => self.link_faults.insert(fault_id, fault),

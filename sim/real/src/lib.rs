@@ -1,16 +1,15 @@
 //! Runs the simulator's scenarios against real server processes, each in its own network namespace.
 //!
-//! ```text
-//!   scenario + seed ─► world: faults ─► cluster ─► processes (SIGKILL, SIGSTOP, full disks)
-//!                                          └─────► network (partitions, loss, latency)
-//!   clients from sim/clients ─► members ─► WALs ─► checkers, history, HTML report
-//! ```
+//! [`world`] executes a scenario. It injects process and disk faults (SIGKILL, SIGSTOP, full disks)
+//! through [`cluster`], and partitions, packet loss and latency through [`network`]. Meanwhile, the
+//! clients of `sim/clients` send requests. Afterward, their history is checked against the members'
+//! WALs, and an HTML report is written.
 //!
 //! Only [`world`] depends on scenarios. `quorate-bench` also uses [`network`] and [`operator`], and
 //! `quorate-testkit` starts the processes.
 //!
-//! A run starts by resolving a scenario and a seed to a fault plan. This step needs no privileges,
-//! and it fails for a scenario that real processes cannot reproduce:
+//! A run starts by deriving a list of faults from a scenario and a seed. This step needs no
+//! privileges, and it fails for a scenario that real processes cannot reproduce:
 //!
 //! ```
 //! use quorate_sim_real::world::resolve_scenario;

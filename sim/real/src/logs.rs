@@ -11,8 +11,8 @@ use quorate_proto::raftpb::Entry;
 use quorate_sim::disk::{DiskFaults, SimDisk};
 use quorate_sim::random::{Purpose, Stream};
 
-/// The minimum zero padding after the last frame of a copied segment. The WAL reader needs zeros
-/// there to detect the end.
+/// The minimum number of zero bytes that follow the last record in the in-memory copy of a WAL
+/// segment. The WAL reader needs these zeros to detect the end of the segment.
 const PADDING_BYTES: usize = 4096;
 
 /// Returns all Raft entries in the WAL of data directory `data`. Recovery runs on an in-memory

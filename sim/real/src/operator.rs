@@ -35,7 +35,8 @@ fn unwrap_response<T>(url: &str, result: Result<Response<T>, Status>) -> Result<
     Ok(response.into_inner())
 }
 
-/// Succeeds if the call did, or if its error ends with `already_done`.
+/// Returns `Ok` if the request succeeded, or if its error message ends with `already_done`, which
+/// means that an earlier attempt took effect.
 fn ensure_done<T>(
     url: &str,
     result: Result<Response<T>, Status>,
@@ -169,8 +170,9 @@ pub async fn read(url: &str) -> Result<i64, String> {
     Ok(header.map_or(0, |header| header.revision))
 }
 
-/// Writes a key once, outside the checked history, and returns the revision. The write may have
-/// taken effect even if this returns an error.
+/// Sends one put, without retries, and returns its revision. The put is not recorded in the client
+/// history that the checkers verify. It may have taken effect even if this function returns an
+/// error.
 pub async fn put(url: &str, key: &str, value: &[u8]) -> Result<i64, String> {
     let mut client = KvClient::new(channel(url)?);
     let put = requests::put(key, value);
@@ -229,12 +231,12 @@ async fn alarm(
     Ok(unwrap_response(url, client.alarm(request).await)?.alarms)
 }
 
-/// Formats the `--initial-cluster` value for a joining member. `own_name` is needed because a
-/// member has no name in the member list until it has started.
-pub fn initial_cluster(listed: &[pb::Member], own_id: u64, own_name: &str) -> String {
+/// Formats the `--initial-cluster` value for the joining member `new_id`. The caller passes
+/// `new_name`, because a member has no name in the member list until it has started.
+pub fn initial_cluster(listed: &[pb::Member], new_id: u64, new_name: &str) -> String {
     let pairs = listed.iter().flat_map(|member| {
-        let name = if member.id == own_id {
-            own_name
+        let name = if member.id == new_id {
+            new_name
         } else {
             &member.name
         };

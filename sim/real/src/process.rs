@@ -1,4 +1,5 @@
-//! The released interface for running a server process. New code uses [`quorate_testkit::Member`].
+//! Runs a server process. This module exists only to keep a published API working. New code uses
+//! [`quorate_testkit::Member`].
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};

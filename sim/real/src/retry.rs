@@ -1,4 +1,5 @@
-//! The retry loops of [`quorate_testkit::retry`], under their released paths.
+//! Forwards to the retry loops of [`quorate_testkit::retry`], so that the published
+//! `quorate_sim_real::retry` paths keep working.
 
 use std::time::Duration;
 

@@ -52,7 +52,8 @@ impl Cell {
     }
 }
 
-/// Formats a failure, starting with the usual name of the anomaly if a property was violated.
+/// Formats a failure. If `checker` names a checked property, the text starts with the usual name of
+/// the anomaly, such as "Stale read".
 pub(crate) fn describe(checker: &str, message: &str) -> String {
     match Property::find(checker) {
         Some(property) => format!("{} ({checker}): {message}", property.anomaly()),

@@ -127,7 +127,8 @@ fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
         eprintln!("the run exceeded its wall-clock time limit and appears to hang");
         std::process::exit(1);
     });
-    // Run on a new thread, so that its hash maps derive their random keys from the seed.
+    // Run on a new thread. `HashMap` fetches its random hasher state once per thread, so on a new
+    // thread that state comes from madsim's seeded entropy.
     let result = std::thread::spawn(move || run(seed, options, verbose)).join();
     let line = match &result {
         Ok(report) => describe(seed, report),
@@ -169,8 +170,8 @@ fn repro(seed: u64, scenario: Option<&str>) -> String {
     format!("cargo sim-shell repro {seed}{file}")
 }
 
-/// Installs a panic hook that saves the first panic message. The hook ignores the panics that
-/// simulate a process exit.
+/// Installs a panic hook, and returns the string in which the hook saves the first panic message. A
+/// simulated server exits by panicking with `EXITED`, so the hook ignores those panics.
 fn catch_panics() -> &'static Mutex<String> {
     static FIRST: Mutex<String> = Mutex::new(String::new());
     std::panic::set_hook(Box::new(|panic| {
@@ -208,7 +209,8 @@ fn describe(seed: u64, report: &Report) -> Value {
     })
 }
 
-/// Runs the `one` subcommand for `seed` in a child process.
+/// Runs `seed` in a child process, through the hidden subcommand named `one`, and returns the
+/// child's output.
 fn spawn_one(seed: u64, argument: Option<&str>) -> Output {
     let mut command = Command::new(std::env::current_exe().expect("the binary has a path"));
     command.args(["one", &seed.to_string()]).args(argument);
@@ -345,7 +347,7 @@ fn check_determinism((first, end): (u64, u64), jobs: usize) -> ExitCode {
     exit_code(failed == 0)
 }
 
-/// Runs `seed` twice with tracing, and returns the first pair of lines that differ.
+/// Runs `seed` twice with its trace printed, and returns the first pair of trace lines that differ.
 fn first_difference(seed: u64) -> String {
     let outputs = [(); 2].map(|()| spawn_one(seed, Some("--verbose")).stdout);
     let [one, other] = outputs.each_ref().map(|it| String::from_utf8_lossy(it));

@@ -1,13 +1,12 @@
-//! The simulated machines of the madsim tier, and the process and network faults that can be
-//! injected into them.
+//! The machines that madsim simulates, and the process and network faults that can be injected into
+//! them.
 //!
-//! ```text
-//!   10.0.0.1 .. 10.0.0.n   members (client port 2379, peer port 2380)
-//!   10.0.1.1 ..            clients
-//! ```
+//! Members have the IP addresses 10.0.0.1, 10.0.0.2 and so on, with client port 2379 and peer
+//! port 2380. Clients have the addresses 10.0.1.1, 10.0.1.2 and so on.
 //!
 //! A member's machine is a madsim node with a `SimDisk`. Each process start takes a new handle to
-//! the disk, so that destructors of the previous process cannot write to it.
+//! the disk and invalidates the old handles, so that destructors of the previous process cannot
+//! write to the disk.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -36,7 +35,8 @@ struct Machine {
     node: NodeHandle,
     ip: IpAddr,
     state: State,
-    /// The machine's process start count at the time when it was sent SIGINT.
+    /// The number of times that the member's process had started when it was last sent SIGINT.
+    /// [`Cluster::has_stopped`] uses this to detect a restart since then.
     starts: u64,
 }
 
@@ -86,7 +86,8 @@ fn configuration(machine: usize, options: &Options) -> Config {
 
 /// Runs a member's process, and retries while it fails to start because of a disk fault.
 async fn supervise(machine: usize) {
-    // A crash point can cut the power during startup. The next attempt restores it.
+    // An injected disk fault can make the startup fail, for example by cutting the disk's power.
+    // The next call to `start` turns the power back on.
     while !start(machine).await {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -95,7 +96,8 @@ async fn supervise(machine: usize) {
 /// Starts a member's process and waits for it to exit. Returns `false` if an injected disk fault
 /// prevented the start, so that the caller should retry.
 async fn start(machine: usize) -> bool {
-    // Close the sockets that the previous process left open if it exited by itself.
+    // If the previous process exited by itself instead of being killed, madsim still has its
+    // sockets open. Close them.
     NetSim::current().reset_node(madsim::plugin::node());
     let (config, tuning, disk) = world::with(|world| {
         let disk = &world.disks[machine];
@@ -115,11 +117,12 @@ async fn start(machine: usize) -> bool {
             world::note(|| format!("m{machine} has stopped"));
             true
         }
-        // An injected fault caused the error, so restart the process as an operator would.
+        // An injected power loss or I/O error caused the failure, so have the caller retry, as an
+        // operator would.
         Err(_) if world::with(|world| world.disks[machine].is_powered_off()) => false,
         Err(error) if error.to_string().ends_with("input/output error") => false,
-        // The member is right to reject a torn sector. Repair the disk as an operator would, then
-        // retry.
+        // The member is right to refuse to start from a disk with a torn (partly written) sector.
+        // Repair the disk as an operator would, then have the caller retry.
         Err(error) if world::with(|world| world.disks[machine].is_corrupted()) => {
             world::note(|| format!("m{machine} refuses to start from its damaged disk: {error}"));
             world::with(|world| {
@@ -139,8 +142,8 @@ async fn start(machine: usize) -> bool {
 impl Cluster {
     /// Creates a machine for each member and starts its process.
     pub fn start() -> Self {
-        // The test driver needs an IP address too, because it queries the members at the end of the
-        // run.
+        // Give the calling task's own madsim node an IP address too, because that task queries the
+        // members at the end of the run.
         NetSim::current().set_ip(madsim::plugin::node(), Ipv4Addr::new(10, 0, 2, 1).into());
         let (members, cores) = world::with(|world| (world.options.members, world.options.cores));
         let members = (0..members)
@@ -223,7 +226,8 @@ impl Cluster {
 
     /// Restarts a member's process.
     pub fn restart(&mut self, machine: usize) {
-        // Reset the old connections. The remote ends notice when they next send.
+        // Reset the connections of the machine's previous process. The remote ends notice when they
+        // next send.
         let ip = self.members[machine].ip;
         network::reset(|one, other| one.ip() == ip || other.ip() == ip);
         Handle::current().restart(self.id(machine));
@@ -243,8 +247,9 @@ impl Cluster {
         Handle::current().is_exit(self.id(machine))
     }
 
-    /// Returns whether a process that was sent SIGINT has stopped. This includes a process that
-    /// exited by itself just before the signal and has restarted since.
+    /// Returns whether the process that [`Self::stop`] sent SIGINT to is gone. That is also the
+    /// case if the process exited by itself just before the signal, and a new process has started
+    /// since.
     pub fn has_stopped(&self, machine: usize) -> bool {
         let starts = world::with(|world| world.starts[machine]);
         self.has_ended(machine) || starts != self.members[machine].starts
@@ -277,8 +282,8 @@ impl Cluster {
         self.members.len() + self.clients.len()
     }
 
-    /// Blocks each directed link for which `is_cut(from, to)` is true. Members are numbered before
-    /// clients.
+    /// Blocks network traffic from machine `from` to machine `to` wherever `is_cut(from, to)` is
+    /// true. The machine indexes count the members first, then the clients.
     pub fn cut(&self, is_cut: impl Fn(usize, usize) -> bool) {
         let nodes = self.nodes();
         let net = NetSim::current();
@@ -302,7 +307,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the IP address of a machine. Members are numbered before clients.
+    /// Returns the IP address of the machine at this index. The indexes count the members first,
+    /// then the clients.
     fn ip_of(&self, machine: usize) -> IpAddr {
         match machine.checked_sub(self.members.len()) {
             None => member_ip(machine),

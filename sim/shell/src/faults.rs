@@ -1,5 +1,5 @@
-//! The fault injector of the madsim tier: starts random and scheduled faults, and undoes each when
-//! its duration ends.
+//! The fault injector for madsim runs: starts random faults and those that a scenario schedules,
+//! and undoes each fault when its duration ends.
 
 use std::time::Duration;
 
@@ -36,11 +36,13 @@ impl Faults {
         }
     }
 
-    /// Injects faults until `Options::safety` has elapsed or a property is violated.
+    /// Injects faults until the run's fault phase, whose duration is `Options::safety`, has ended
+    /// or a property is violated.
     pub async fn inject(&mut self, cluster: &mut Cluster) {
         let end = Instant::now() + self.options.safety;
         let start = Instant::now();
-        // If random faults are disabled, use an interval longer than the run.
+        // If random faults are disabled, both the mean interval and the time of the next fault get
+        // values that the loop below never reaches.
         let mean = self.options.fault_every.unwrap_or(4 * self.options.safety);
         let mut next = match self.options.fault_every {
             Some(mean) => start + self.sample_interval(mean),
@@ -91,8 +93,8 @@ impl Faults {
         scheduled::inject(&fault.kind, target, length, &mut self.active, cluster);
     }
 
-    /// Undoes all active faults and returns whether that is complete. A process may need time to
-    /// shut down, so call this until it returns `true`.
+    /// Undoes the active faults, and returns whether all of them are undone. A member that is still
+    /// shutting down cannot be restarted yet, so call this until it returns `true`.
     pub fn heal(&mut self, cluster: &mut Cluster) -> bool {
         self.power_off_crashed(cluster);
         self.repair(cluster, true);
@@ -193,9 +195,10 @@ impl Faults {
         }
     }
 
-    /// Powers off the machines whose disk has reached its crash point. A process that hit the crash
-    /// point in a WAL write has already exited. One that hit it while writing a snapshot would keep
-    /// running on a disk that fails every operation.
+    /// Powers off each machine whose simulated disk has lost power in the middle of an operation
+    /// (`Fault::Fuse`). If that operation was a WAL write, the process has already exited. If it
+    /// was a snapshot write, the process would otherwise keep running on a disk that fails every
+    /// operation.
     fn power_off_crashed(&mut self, cluster: &mut Cluster) {
         for machine in 0..cluster.members() {
             let is_powered_off = world::with(|world| world.disks[machine].is_powered_off());

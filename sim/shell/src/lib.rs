@@ -1,19 +1,22 @@
-//! The madsim tier: deterministic simulation of complete servers, including their async code.
+//! Deterministic simulation of complete servers, including their async code, on the madsim runtime.
 //!
 //! ```text
-//!   client library -> gRPC over simulated TCP -> IO threads
-//!     -> consensus, WAL, checkpoints -> SimDisk
-//!     -> peer transport over simulated TCP
+//!   client library --(gRPC, simulated TCP)--> server <--(Raft, simulated TCP)--> other servers
+//!                                               |
+//!                                               | WAL and checkpoint files
+//!                                               v
+//!                                         simulated disk
 //! ```
 //!
-//! `quorate-sim` drives only the sans-IO core. This tier also covers the code around it (the
-//! *shell*): the production server and client library run unchanged on the madsim runtime, and only
-//! sockets, time, entropy and the disk are simulated. It is slower and has fewer kinds of fault.
+//! `quorate-sim` drives only the sans-IO core. This crate also covers the code around the core (the
+//! *shell*): the production server and client library run unchanged, and only sockets, time,
+//! entropy and the disk are simulated. This crate is slower than `quorate-sim` and has fewer kinds
+//! of fault.
 //!
 //! [`run::run`] executes one seed. It starts a [`cluster::Cluster`] and its clients, injects
 //! [`faults`], heals the cluster, and checks the clients' history against the members' Raft logs.
 //! The [`options::Options`] of a run come from the seed or from a [`scenario`], and [`world`] holds
-//! the state that its tasks share.
+//! the state that the run's tasks share.
 //!
 //! The crate is empty unless it is built with `--cfg madsim`, so use it through its Cargo alias:
 //!

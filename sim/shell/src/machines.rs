@@ -10,8 +10,8 @@ thread_local! {
     static NODES: RefCell<Vec<NodeId>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Returns the index of the machine that runs the current task, or `None` if the task is not a
-/// member's.
+/// Returns the machine index of the member that runs the current task, or `None` if the task runs
+/// elsewhere, such as on a client.
 pub fn current_machine() -> Option<usize> {
     let node = madsim::plugin::node();
     NODES.with_borrow(|nodes| nodes.iter().position(|known| *known == node))

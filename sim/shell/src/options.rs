@@ -26,20 +26,20 @@ pub struct Options {
     pub call_timeout: Duration,
     /// The duration of the phase with workload and faults, before the cluster is healed.
     pub safety: Duration,
-    /// The minimum and maximum network latency.
+    /// The minimum and maximum latency of a network message.
     pub delay: (Duration, Duration),
     /// The mean fsync latency.
     pub sync: Duration,
-    /// Whether sockets perform short reads and writes.
+    /// Whether sockets sometimes transfer only part of a buffer (short reads and writes).
     pub pieces: bool,
-    /// The probability that a sector lost in a power loss is torn (partly written), in parts per
-    /// million.
+    /// The probability that an unsynced disk sector that a power loss discards is left torn (partly
+    /// written), in parts per million.
     pub torn_ppm: u32,
     /// The mean time between random faults. `None` disables random faults.
     pub fault_every: Option<Duration>,
     /// The enabled kinds of random fault, each with its relative weight.
     pub faults: Vec<(Fault, u64)>,
-    /// The faults that a scenario schedules.
+    /// The fault schedule from the scenario file. Empty in a random run.
     pub plan: Vec<quorate_sim::plan::Fault>,
     /// Whether all members lose power at the end of the workload.
     pub final_blackout: bool,
@@ -72,7 +72,8 @@ pub enum Fault {
     SlowDisk,
     /// An fsync fails, so the process exits and is restarted.
     SyncFails,
-    /// A machine loses power during a disk operation (a crash point).
+    /// A machine loses power in the middle of a disk operation, after a random number of further
+    /// operations.
     Fuse,
 }
 
@@ -141,8 +142,8 @@ impl Options {
                 value_bytes_max: *stream.pick(&[16, 256, 4096, 40_000]),
                 lease_ttl_max: stream.between(1, 5),
             },
-            // Some clients have a longer timeout than the server, so they receive the server's own
-            // "timed out" error.
+            // In some runs, this exceeds the server's request timeout, so that clients receive the
+            // server's "timed out" error instead of giving up first.
             call_timeout: millis(stream.between(500, 12_000)),
             safety: Duration::from_secs(stream.between(5, 20)),
             delay: (millis(delay_min), millis(delay_max)),

@@ -6,19 +6,21 @@ use tokio::time::Instant;
 /// A scheduled action, which usually undoes a fault.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Repair {
-    /// Stops a member, as one step of a rolling restart.
+    /// Sends SIGINT to the member at this index, as one step of a rolling restart. Unlike the other
+    /// actions, this starts a fault.
     Stop(usize),
     Restart(usize),
     /// Restarts a member once its graceful shutdown has finished.
     RestartStopped(usize),
     Resume(usize),
-    /// Heals all network partitions.
+    /// Heals all network partitions, so that the separated machines can communicate again.
     Join,
     Delay,
     Disk(usize),
 }
 
-/// The state shared by random and scheduled faults.
+/// The pending repairs and the random number generator, which random faults and scheduled faults
+/// share.
 pub(crate) struct ActiveFaults {
     /// The random stream for choices that are made when a fault is injected.
     pub(crate) rng: Stream,

@@ -1,10 +1,9 @@
-//! Runs one seed on madsim: applies a workload under faults, heals the cluster, and checks the
-//! results.
+//! Runs one seed on madsim, in these steps:
 //!
-//! ```text
-//!   start ─► workload and faults ─► heal ─► wait until all members serve and agree
-//!         ─► check the client history against the committed Raft log
-//! ```
+//! 1. Start the cluster, and run the client workload while injecting faults.
+//! 2. Undo all faults.
+//! 3. Wait until all members serve requests and have converged.
+//! 4. Check the clients' history of requests and responses against the committed Raft log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +42,7 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 pub struct Report {
     /// The first property violation, or `None` if the run passed.
     pub violation: Option<Violation>,
-    /// The trace hash, which is identical for identical runs.
+    /// The hash of all events in the run. Repeating a run must give the same hash.
     pub hash: TraceHash,
     /// The number of trace events.
     pub events: u64,
@@ -53,9 +52,10 @@ pub struct Report {
     pub calls: (usize, usize),
     /// The number of watch responses that clients received.
     pub watched: usize,
-    /// The number of checks per property, for the checkers shared with `quorate-sim`.
+    /// The number of times that each property defined by `quorate-sim` was checked.
     pub facts: Facts,
-    /// The number of checks made by the checkers that `quorate-sim` does not have.
+    /// The number of times that each additional property, one that `quorate-sim` does not define,
+    /// was checked.
     pub own: CheckCounts,
     /// The number of injected faults, by name.
     pub faults: BTreeMap<&'static str, u64>,
@@ -107,8 +107,8 @@ async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Res
         });
     }
     for (client, start) in (40..).zip(workload.watchers.iter().copied()) {
-        // Where the core simulator picks a random start revision, this tier starts at the first
-        // revision.
+        // `None` asks for a random start revision, which only `quorate-sim` supports. Here, such a
+        // watch starts at the first revision.
         let start = start.or(Some(WatchStart::Beginning));
         let recorder = Arc::clone(&recorder);
         cluster.add_client(move || watchers::watch(Arc::clone(&recorder), start, client));

@@ -11,16 +11,17 @@ use crate::scenario::options;
 pub(crate) struct RunList {
     /// The seed of each run, and its scenario file if it has one.
     pub(crate) runs: Vec<(u64, Option<String>)>,
-    /// The scenarios with skipped seeds: the name, the number of skipped seeds, and the reason for
-    /// the first.
+    /// One tuple per scenario that madsim cannot run with some seeds: the scenario's name, the
+    /// number of skipped seeds, and the reason why the first seed was skipped.
     skipped: Vec<(String, u64, String)>,
-    /// The kinds of fault that must be injected, according to the scenarios with no skipped seed.
+    /// The kinds of fault that the scenarios expect to be injected at least once. Scenarios with a
+    /// skipped seed do not contribute.
     faults: Vec<&'static str>,
 }
 
 impl RunList {
-    /// Lists every seed of the scenarios at `paths` that this tier can run. Without paths, lists
-    /// random runs.
+    /// Lists one run per seed for each scenario at `paths`, skipping the runs that need a feature
+    /// that madsim runs lack. If `paths` is empty, lists one random run per seed.
     pub(crate) fn find(paths: &[String], seeds: (u64, u64)) -> Result<Self, String> {
         let mut list = Self::default();
         if paths.is_empty() {

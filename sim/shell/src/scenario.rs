@@ -1,14 +1,15 @@
-//! Translates a scenario into options for the madsim tier, or explains why the tier must skip it.
+//! Translates a scenario into options for a madsim run, or explains why the scenario cannot run on
+//! madsim.
 //!
-//! `quorate_sim::scenario` parses the file and resolves it for a seed. This tier differs from the
-//! core simulator as follows:
+//! `quorate_sim::scenario` parses the file and chooses its random values from the seed. A madsim
+//! run differs from a `quorate-sim` run as follows:
 //!
 //! - The client library chooses the member, so a workload's `target` is ignored.
 //! - There are no lock or election workloads.
 //! - TCP neither loses nor reorders messages, and a partition delays messages instead of dropping
 //!   them.
 //! - All members share one clock.
-//! - The only observable member state is which member is leader.
+//! - Faults cannot depend on the members' internal state, except for which member is leader.
 
 use std::time::Duration;
 
@@ -22,10 +23,11 @@ use quorate_sim_clients::workload::ClientWorkload;
 
 use crate::options::Options;
 
-/// The maximum number of clients that read and write.
+/// The maximum number of key-value clients in a run. Lease clients and watchers do not count.
 const CLIENTS_MAX: usize = 19;
 
-/// Returns the options for one seed of `scenario`, or the reason why this tier cannot run it.
+/// Returns the options for one seed of `scenario`, or the reason why that seed cannot run on
+/// madsim.
 pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
     if let Some(reason) = &scenario.skipped_in_shell {
         return Err(reason.clone());

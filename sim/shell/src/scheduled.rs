@@ -1,5 +1,5 @@
-//! Injects a scenario's scheduled faults into the madsim cluster. They are undone through the same
-//! repair queue as random faults.
+//! Injects a scenario's scheduled faults into the madsim cluster. As with random faults, the action
+//! that undoes a fault is queued in [`ActiveFaults`].
 
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ pub(crate) async fn leader(cluster: &Cluster) -> Option<usize> {
     best.map(|(_, machine)| machine)
 }
 
-/// Injects a fault and schedules its repair.
+/// Injects a fault of `kind` on `machine`. If the fault has to be undone later, queues that action
+/// in `active`. `length` is the fault's duration.
 pub(crate) fn inject(
     kind: &Kind,
     machine: usize,

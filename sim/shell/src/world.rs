@@ -25,7 +25,8 @@ pub use crate::compat::world::*;
 use crate::machines;
 use crate::options::Options;
 
-/// Tags that distinguish the kinds of event in the trace hash.
+/// This constant and the five below it identify the kind of an event when the event is added to the
+/// run's trace hash.
 const OPENED: u64 = 1;
 const SENT: u64 = 2;
 const RECEIVED: u64 = 3;
@@ -45,15 +46,14 @@ pub struct World {
     pub seed: u64,
     /// The event trace of the run.
     pub trace: Trace,
-    /// The state shared by the clients, including the recorded history of their requests and
-    /// responses.
+    /// The recorder that all clients share. It holds the history of their requests and responses.
     pub witness: Arc<HistoryRecorder>,
     /// The disk of each member, by machine index.
     pub disks: Vec<SimDisk>,
     /// The Raft entries that each member has appended.
     pub logs: BTreeMap<MemberId, MemberLog>,
-    /// The simulated time in nanoseconds at which any member first appended each entry, by term and
-    /// index.
+    /// Maps the (term, index) of each Raft entry to the simulated time, in nanoseconds, at which a
+    /// member first appended that entry.
     pub first_written: BTreeMap<(u64, u64), u64>,
     /// The latency multiplier of each member's disk. The value is 1 unless a slow-disk fault is
     /// active.
@@ -69,8 +69,8 @@ pub struct World {
 }
 
 impl World {
-    /// Creates the world for `seed` on the current thread. Simulated time is measured from this
-    /// call.
+    /// Creates the shared state for a run of `seed`, and stores it in a thread-local. Simulated
+    /// time is measured from this call.
     pub fn begin(seed: u64, options: Options, verbose: bool) {
         let faults = DiskFaults {
             torn_ppm: options.torn_ppm,
@@ -113,7 +113,7 @@ impl World {
     }
 }
 
-/// Calls `work` with the current thread's world.
+/// Calls `work` with the shared state of the run on the current thread.
 pub fn with<R>(work: impl FnOnce(&mut World) -> R) -> R {
     WORLD.with_borrow_mut(|world| work(world.as_mut().expect("`World::begin` was called")))
 }
@@ -136,14 +136,15 @@ pub fn violated(violation: Violation) {
     });
 }
 
-/// Hooks into the simulated network and the servers. They record network events and WAL writes in
-/// the [`World`], and choose disk latencies and the sizes of short reads and writes.
+/// The callbacks that the simulated network and the servers invoke. The callbacks record network
+/// events and WAL writes in the [`World`], and choose disk latencies and the sizes of short socket
+/// reads and writes.
 pub struct Hooks;
 
 impl Events for Hooks {
     fn on(&mut self, event: Observed<'_>) {
-        // A killed task's TCP stream may be dropped while the world is borrowed, or after the world
-        // is gone.
+        // Dropping a killed task's TCP stream calls this hook, possibly while `WORLD` is already
+        // borrowed or is empty. Ignore the event in those cases.
         WORLD.with(|world| {
             let Ok(mut world) = world.try_borrow_mut() else {
                 return;

@@ -1,5 +1,6 @@
-//! Fault ablation: finds the faults that a failure needs by rerunning it with each fault removed,
-//! moved earlier, moved later, or swapped with the next fault.
+//! Fault ablation: finds the faults that are needed to reproduce a failure. Each experiment reruns
+//! the test case with one fault removed, moved earlier, moved later, or swapped with the next
+//! fault.
 //!
 //! A single rerun proves little, because removing a fault changes everything after it. Each
 //! experiment therefore runs many seeds and measures the fraction that fail. A fault that proves
@@ -10,18 +11,20 @@ use crate::options::{Case, Options};
 use crate::plan::{Fault, Trigger};
 use crate::shrink::{Failing, normalize, parallel_map, run_case, without_faults};
 
-/// The default number of seeds per experiment.
+/// The default number of seeds that an experiment, such as removing one fault, runs to estimate the
+/// failure rate.
 const SEEDS: u64 = 32;
 /// The maximum number of seeds per experiment, used when the failure is rare.
 const SEEDS_MAX: u64 = 256;
-/// The budget of simulated events for the experiments that remove a fault.
+/// The total number of simulated events that the experiments that remove a fault may run.
 const EVENTS_MAX: u64 = 12_000_000;
-/// The budget of simulated events for the experiments that move or swap a fault.
+/// The total number of simulated events that the experiments that move or swap a fault may run.
 const TIMING_EVENTS_MAX: u64 = 4_000_000;
-/// A rerun counts as passing once it has run this many times as many events as the failing run.
+/// A rerun is stopped and counts as passing once it is longer than the failing run by this factor,
+/// measured in events.
 const RUN_LENGTH_FACTOR: u64 = 2;
-/// A drop in the failure rate is significant only if the baseline predicts at least this many
-/// failures.
+/// An experiment's lower failure rate is significant only if its runs would have produced at least
+/// this many failures at the rate of the unchanged test case.
 const EXPECTED_FAILURES_MIN: u64 = 3;
 
 /// The failure rate of a set of reruns.
@@ -44,7 +47,7 @@ pub enum Need {
     NotNeeded,
 }
 
-/// The ablation results for one scheduled fault.
+/// How the failure rate changes when one scheduled fault is removed or moved.
 #[derive(Clone, Debug)]
 pub struct Necessity {
     /// A description of the fault, such as "crash of m2 at 0.900 s".
@@ -61,7 +64,8 @@ pub struct Necessity {
     pub sooner: Share,
     /// The failure rate with the fault's start time multiplied by 1.5.
     pub later: Share,
-    /// The failure rate with the fault and the next fault swapped, or `None` for the last fault.
+    /// The failure rate with the start times of this fault and the next fault swapped, or `None`
+    /// for the last fault.
     pub swapped: Option<Share>,
 }
 
@@ -89,7 +93,8 @@ impl std::fmt::Display for Share {
     }
 }
 
-/// Runs the ablation experiments for each scheduled fault of a failing case.
+/// Determines which scheduled faults the failure needs, by rerunning the test case with each fault
+/// removed, moved or swapped with the next fault. Uses `jobs` threads.
 pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
     let options = &failing.case.options;
     let plan = &options.plan;
@@ -97,9 +102,10 @@ pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
         return Vec::new();
     }
     let events_max = failing.events * RUN_LENGTH_FACTOR + 1_000;
-    let share = |options: &Options, seeds: u64| {
+    let failure_rate = |options: &Options, seeds: u64| {
         let failed = parallel_map(jobs, seeds, |seed| {
-            // Always include the seed of the failing run.
+            // The first rerun uses the seed of the failing run, and the others use seeds 0, 1, 2
+            // and so on.
             let seed = seed.checked_sub(1).unwrap_or(failing.case.seed);
             let case = Case {
                 seed,
@@ -122,14 +128,15 @@ pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
     // Two experiments per fault: with it and without it.
     let removal_seeds_max = seeds_max(EVENTS_MAX, 2);
     let mut seeds = SEEDS.min(removal_seeds_max);
-    let mut with = share(options, seeds);
+    let mut with = failure_rate(options, seeds);
     if with.failed < seeds / 4 {
         seeds = removal_seeds_max;
-        with = share(options, seeds);
+        with = failure_rate(options, seeds);
     }
     // Three more experiments per fault: earlier, later, and swapped with the next fault.
     let timing_seeds = seeds.min(seeds_max(TIMING_EVENTS_MAX, 3));
-    // Indexes into `plan` of the faults that proved unnecessary.
+    // The faults that proved unnecessary so far, as indexes into the fault schedule `plan`. Later
+    // experiments leave them out.
     let mut unneeded: Vec<usize> = Vec::new();
     let mut needs = Vec::new();
     for (index, fault) in plan.iter().enumerate() {
@@ -139,13 +146,13 @@ pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
             let is_removed = |other| left_out == Some(other) || unneeded.contains(&other);
             options.plan = without_faults(&options.plan, is_removed);
             normalize(&mut options);
-            share(&options, seeds)
+            failure_rate(&options, seeds)
         };
         let without = experiment(seeds, Some(index), &|_| {});
-        let moved = |part: u64, of: u64| {
+        let moved = |numerator: u64, denominator: u64| {
             experiment(timing_seeds, None, &|plan| {
                 if let Trigger::At(at_ns) = &mut plan[index].from {
-                    *at_ns = *at_ns * part / of;
+                    *at_ns = *at_ns * numerator / denominator;
                 }
             })
         };

@@ -29,12 +29,12 @@ pub struct Difference {
 pub struct State {
     /// The member's name.
     pub member: String,
-    /// The event at which the member reaches the state in the failing run.
+    /// The index of the recorded event at which the member reaches the state in the failing run.
     pub moment: EventIndex,
     /// A description of the member's state in the failing run.
     pub fails: String,
-    /// The event and description of the corresponding state in the passing run, or `None` if that
-    /// run ends before the member changes state again.
+    /// The member's corresponding state in the passing run, as an event index and a description.
+    /// `None` if the passing run ends before the member changes state again.
     pub passes: Option<(EventIndex, String)>,
 }
 
@@ -42,13 +42,14 @@ pub struct State {
 pub fn compare(failing: &Failing, nearest: &Nearest) -> Option<Difference> {
     let (_, fails) = record(|| branch(&failing.case, &Edits::new(), None, u64::MAX));
     let (_, passes) = record(|| branch(&nearest.case, &nearest.edits, None, event_budget(failing)));
-    // In the common prefix of the runs, both the text and the time of each event match.
+    // Two events are the same if their trace lines match, including the timestamp.
     let is_same = |number: u64| {
         let one = line(&fails, number);
         one.is_some() && one == line(&passes, number)
     };
     let event = (1..).find(|number| !is_same(*number))?;
-    // An altered random choice may affect the trace only much later, so report the choice itself.
+    // The passing run was made by altering a random choice, which may affect the trace only much
+    // later. If the event of that choice is known, report it as the first difference.
     let event = nearest.after.map_or(event, |after| event.min(after + 1));
     Some(Difference {
         event,
@@ -61,8 +62,8 @@ pub fn compare(failing: &Failing, nearest: &Nearest) -> Option<Difference> {
 /// Formats an event as a line of the human-readable trace.
 pub(super) fn line(record: &Record, number: u64) -> Option<String> {
     let line = record.line(number)?;
-    // Some trace lines have no recorded event. Use the time of the preceding event, so that the
-    // line does not depend on what happens later.
+    // Not every trace line has an entry in `record.events`, which holds the timestamps. Such a line
+    // gets the time of the preceding event, so that it does not depend on what happens later.
     let until = record.events.partition_point(|it| it.number <= number);
     let at_ns = record.events[..until].last().map_or(0, |event| event.at_ns);
     let (seconds, micros) = (at_ns / 1_000_000_000, at_ns / 1000 % 1_000_000);
@@ -70,8 +71,9 @@ pub(super) fn line(record: &Record, number: u64) -> Option<String> {
 }
 
 impl Difference {
-    /// Returns the event to inspect in the failing run and in the passing run: the first member
-    /// states that differ, or else the point where the traces diverge.
+    /// Returns the indexes of the events to inspect, as (failing run, passing run). These are the
+    /// events at which a member's state first differs or, if there is no such pair, at which the
+    /// traces diverge.
     pub fn moments(&self) -> (EventIndex, EventIndex) {
         if let Some(state) = &self.state
             && let Some((other, _)) = state.passes
@@ -134,8 +136,8 @@ impl Difference {
 
 /// Collapses the whitespace in a trace line and truncates it to 100 characters.
 fn shorten(line: &str) -> String {
-    let words: Vec<_> = line.split_whitespace().collect();
-    words.join(" ").chars().take(100).collect()
+    let tokens: Vec<_> = line.split_whitespace().collect();
+    tokens.join(" ").chars().take(100).collect()
 }
 
 /// Returns the Raft states that `member` goes through, starting at event number `from`.
@@ -147,24 +149,24 @@ fn positions_from(
     let is_later =
         move |(_, event): &(EventIndex, &Event)| event.place == member && event.number >= from;
     let later = record.events.iter().enumerate().filter(is_later);
-    later.filter_map(|(moment, event)| match event.what {
-        EventKind::Moves(position) => Some((moment, position)),
+    later.filter_map(|(event_index, event)| match event.what {
+        EventKind::Moves(position) => Some((event_index, position)),
         _ => None,
     })
 }
 
 fn first_state(fails: &Record, passes: &Record, from: u64) -> Option<State> {
     let members = fails.members.iter().filter_map(|(id, name)| {
-        let place = EventLocation::Member(*id);
-        let mut others = positions_from(passes, place, from);
-        let differing = positions_from(fails, place, from)
-            .map(|(moment, position)| (moment, position, others.next()))
+        let location = EventLocation::Member(*id);
+        let mut others = positions_from(passes, location, from);
+        let differing = positions_from(fails, location, from)
+            .map(|(event_index, position)| (event_index, position, others.next()))
             .find(|(_, position, other)| other.map(|(_, other)| other) != Some(*position));
-        differing.map(|(moment, position, other)| State {
+        differing.map(|(event_index, position, other)| State {
             member: name.clone(),
-            moment,
+            moment: event_index,
             fails: describe_position(position),
-            passes: other.map(|(moment, position)| (moment, describe_position(position))),
+            passes: other.map(|(event_index, position)| (event_index, describe_position(position))),
         })
     });
     members.min_by_key(|state| state.moment)

@@ -1,21 +1,24 @@
-//! Groups failures by root cause, by comparing the first damage in each run.
+//! Groups failures by root cause, by comparing where the state of each run first became invalid.
 //!
-//! One bug can violate several properties, depending on which checker notices the damage first, and
-//! under many kinds of faults. The bug's [`Origin`] varies far less, and takes only a few reruns to
-//! find, with no shrinking.
+//! One bug can violate several properties, depending on which checker notices the invalid state
+//! first, and can be triggered by many kinds of faults. The step that first makes the state invalid
+//! (the [`Origin`]) varies far less. Finding it takes only a few reruns, and the test case does not
+//! have to be minimized first.
 
 use super::Origin;
 
 /// Failures with the same cause.
 #[derive(Clone, Debug)]
 pub struct Group {
-    /// The origin of the first failure in `failures`.
+    /// Where the run first went wrong, for the first element of `failures`.
     pub origin: Origin,
-    /// The caller's IDs of the failures, sorted by the event number of their origin.
+    /// The IDs that the caller passed to [`group`] for these failures. The failure whose run went
+    /// wrong at the earliest event comes first.
     pub failures: Vec<usize>,
 }
 
-/// Groups failures that have the same origin. Returns the largest group first.
+/// Groups failures whose runs first went wrong in the same way ([`Origin::is_like`]). Each failure
+/// is given as a caller-chosen ID and its origin. Returns the largest group first.
 pub fn group(origins: impl IntoIterator<Item = (usize, Origin)>) -> Vec<Group> {
     let mut origins: Vec<_> = origins.into_iter().collect();
     origins.sort_by_key(|(number, origin)| (origin.event, *number));

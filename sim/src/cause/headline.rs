@@ -1,4 +1,5 @@
-//! The five lines that start every failure report.
+//! The five-line summary at the top of every failure report: the anomaly, the evidence, the faults
+//! needed, where to look, and how to reproduce the failure.
 
 use std::fmt;
 
@@ -9,10 +10,11 @@ use crate::record::{EventKind, Record};
 use crate::run::{ASSERTED, Failure, PANICKED};
 use crate::shrink::Failing;
 
-/// Longer evidence is truncated here. The details of a report have all of it.
+/// The maximum length of the "Evidence" line, in characters. The full text appears later in the
+/// report.
 const EVIDENCE_CHARS_MAX: usize = 220;
 
-/// Introduces the [`background_faults`].
+/// The words that precede the list of [`background_faults`] on the "Faults needed" line.
 const UNTESTED: &str = "Also enabled, and possibly needed";
 
 /// The five lines that start every failure report. `Display` prints them with their labels and
@@ -24,7 +26,8 @@ pub struct Headline {
     pub anomaly: String,
     /// The observation that violates the property.
     pub evidence: String,
-    /// The faults that the failure needs, or a note that they were not analyzed.
+    /// The faults that are needed to reproduce the failure, or a note that the run was not
+    /// analyzed.
     pub faults: String,
     /// Where to start debugging.
     pub hint: String,
@@ -33,15 +36,15 @@ pub struct Headline {
 }
 
 impl Headline {
-    /// The headline of a failure that has not been analyzed. `record` supplies the member names
-    /// and the injected faults.
+    /// Creates the summary of a failure whose root cause has not been analyzed. `record` supplies
+    /// the member names and the injected faults.
     pub fn new(failure: &Failure, record: &Record, command: impl Into<String>) -> Self {
         let anomaly = match failure.property() {
             Some(property) => format!("{} ({})", property.anomaly(), property.id()),
             None => failure.anomaly().to_owned(),
         };
         let evidence = match &*failure.checker {
-            // The user wrote this message, so it is shown unchanged.
+            // The message comes from an assertion in the user's own test, so it is shown unchanged.
             ASSERTED => failure.message.clone(),
             _ => record.simplify(&failure.message),
         };
@@ -54,13 +57,14 @@ impl Headline {
         }
     }
 
-    /// Adds the result of analyzing the minimized run `small`.
+    /// Fills in the needed faults and the debugging hint from `cause`, which is the root-cause
+    /// analysis of the run `minimized`.
     #[must_use]
-    pub fn with_cause(mut self, cause: &Cause, small: &Failing) -> Self {
+    pub fn with_cause(mut self, cause: &Cause, minimized: &Failing) -> Self {
         let needed = cause.faults.iter().filter(|it| it.need != Need::NotNeeded);
         let names: Vec<_> = needed.map(|it| it.fault.as_str()).collect();
         let is_ordered = cause.faults.iter().any(|it| it.need == Need::InThisOrder);
-        let background = background_faults(&small.case.options).join(", ");
+        let background = background_faults(&minimized.case.options).join(", ");
         let needed = list_faults(&names, is_ordered);
         self.faults = match (names.is_empty(), background.is_empty()) {
             (true, true) => "none".to_owned(),
@@ -71,15 +75,15 @@ impl Headline {
         self.with_origin(&cause.origin)
     }
 
-    /// Points to the event at which the run first went wrong.
+    /// Sets the "Where to look" line to the event at which the run first went wrong.
     #[must_use]
     pub fn with_origin(mut self, origin: &Origin) -> Self {
-        let (event, occasion) = (origin.event, origin.occasion);
-        self.hint = format!("event {event}, {occasion}; {}", hint(&origin.damage));
+        let (event, step_kind) = (origin.event, origin.occasion);
+        self.hint = format!("event {event}, {step_kind}; {}", hint(&origin.damage));
         self
     }
 
-    /// Each line as a label and a text, in the order in which they are printed.
+    /// Returns each line as a (label, text) pair, in the order in which the lines are printed.
     pub fn lines(&self) -> [(&'static str, &str); 5] {
         [
             ("Anomaly", &self.anomaly),
@@ -111,7 +115,8 @@ fn one_line(text: &str) -> String {
     }
 }
 
-/// Without analysis, only the kinds of faults that preceded the failure are known.
+/// Returns the "Faults needed" text for a run without root-cause analysis. It can only list the
+/// kinds of faults that were injected before the failure.
 fn not_analyzed(record: &Record) -> String {
     let mut kinds = Vec::new();
     for event in &record.events {
@@ -130,8 +135,9 @@ fn not_analyzed(record: &Record) -> String {
     }
 }
 
-/// Faults that come from settings, not from the fault schedule. The analysis does not test them
-/// one by one, but the shrinker turns off those that it can.
+/// Returns the names of the faults that `options` enables outside the fault schedule, such as
+/// random message loss. Root-cause analysis does not test whether each is needed, but test case
+/// minimization has already turned off those that it could.
 fn background_faults(options: &Options) -> Vec<&'static str> {
     let (network, disk) = (&options.network, &options.disk);
     let all = [
@@ -154,7 +160,8 @@ fn background_faults(options: &Options) -> Vec<&'static str> {
     enabled.map(|(_, name)| name).collect()
 }
 
-/// The code to read first. For a property this is a guess: the bug may be anywhere.
+/// Returns the source location to read first. For a violated property, this is only a guess,
+/// because the bug may be anywhere.
 fn hint(failure: &Failure) -> String {
     let paths = match &*failure.checker {
         PANICKED | ASSERTED => {

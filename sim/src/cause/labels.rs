@@ -1,7 +1,7 @@
 //! Describes a scheduled fault in a failure report.
 
 use super::seconds;
-use crate::labels::row;
+use crate::labels::label_and_preposition;
 use crate::plan::{Fault, Target, Trigger};
 
 /// Describes a fault by its kind, target and start, such as "crash of m2 at 0.900 s".
@@ -18,7 +18,7 @@ pub fn describe(fault: &Fault) -> String {
         Trigger::At(at_ns) => format!("at {}", seconds(*at_ns)),
         Trigger::When { predicate, .. } => format!("when {}", predicate.text),
     };
-    let (label, preposition) = row(fault.kind.name());
+    let (label, preposition) = label_and_preposition(fault.kind.name());
     match fault.kind.spec().targets_all {
         true => format!("{label} {from}"),
         false => format!("{label} {preposition} {target} {from}"),

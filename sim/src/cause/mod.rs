@@ -1,20 +1,21 @@
-//! Root-cause analysis by counterfactual replay: finds the faults that a failure needs, the event
-//! at which it became likely, and the difference from the closest passing run.
+//! Root-cause analysis by counterfactual replay: finds the faults without which a failure does not
+//! occur, the event at which the failure became likely, and the difference from the closest passing
+//! run.
 //!
-//! Every result comes from rerunning the case: with other seeds, without one of its faults, or with
-//! new random choices after some event. The analysis is meant for cases that the shrinker has
-//! minimized, where reruns are cheap.
+//! Every result comes from rerunning the test case: with other seeds, without one of its faults, or
+//! with new random choices after some event. The analysis is meant for test cases that have already
+//! been minimized, so that reruns are cheap.
 //!
 //! | File | Provides |
 //! |---|---|
-//! | `origin.rs` | the step that first made the state invalid, and the damage |
+//! | `origin.rs` | the step that first made a member's state invalid, and the check that shows it |
 //! | `ablation.rs` | the faults that the failure needs, and whether their order matters |
 //! | `nearest.rs` | the failure probability over time, and the closest passing run |
-//! | `difference.rs` | the first event and member state in which the two runs differ |
+//! | `difference.rs` | the first event and member state in which a passing run differs |
 //! | `groups.rs` | grouping of failures by root cause |
-//! | `headline.rs` | the five lines that start a failure report |
-//! | `text.rs` | the details that follow them |
-//! | `labels.rs` | plain names for faults |
+//! | `headline.rs` | the five-line summary at the top of a failure report |
+//! | `text.rs` | the rest of the report |
+//! | `labels.rs` | human-readable descriptions of faults |
 
 mod ablation;
 mod difference;
@@ -44,13 +45,15 @@ pub use origin::Origin;
 /// The result of the root-cause analysis of one failure.
 #[derive(Clone, Debug)]
 pub struct Cause {
-    /// The event at which the run first went wrong.
+    /// The trace event at which the run first went wrong, which may be long before the failure was
+    /// detected.
     pub origin: Origin,
-    /// The ablation result for each scheduled fault, in the order of the fault plan.
+    /// For each scheduled fault, whether the failure still occurs without it. The order is that of
+    /// the run's fault schedule.
     pub faults: Vec<Necessity>,
-    /// The failure probability at evenly spaced events of the run.
+    /// The estimated probability that the run will fail, at evenly spaced events of its trace.
     pub curve: Vec<Likelihood>,
-    /// The closest passing run, if one was found.
+    /// The passing run that differs least from the failing run, if one was found.
     pub nearest: Option<Nearest>,
     /// The first difference between the failing run and the closest passing run.
     pub difference: Option<Difference>,
@@ -62,7 +65,8 @@ impl Cause {
         Self::with_faults(failing, needs(failing, jobs), jobs)
     }
 
-    /// Like [`Self::find`], but reuses the fault ablation results in `faults`.
+    /// Like [`Self::find`], but takes the result of an earlier call to [`needs`] as `faults`, to
+    /// avoid repeating those reruns.
     pub(crate) fn with_faults(failing: &Failing, faults: Vec<Necessity>, jobs: usize) -> Self {
         let origin =
             Origin::find(&failing.case).expect("a failing case fails again when it is replayed");
@@ -80,14 +84,15 @@ impl Cause {
         }
     }
 
-    /// Returns the kinds of the faults that the failure needs, in the order of the fault plan.
+    /// Returns the kinds of the faults that are needed to reproduce the failure, in the order of
+    /// the run's fault schedule.
     pub fn needed(&self) -> Vec<&'static str> {
         let needed = self.faults.iter().filter(|it| it.need != Need::NotNeeded);
         needed.map(|it| it.kind).collect()
     }
 
-    /// Returns the two adjacent points of the curve between which the failure probability rises
-    /// most, if it rises by at least 20 percentage points.
+    /// Returns the two adjacent points of [`Self::curve`] between which the failure probability
+    /// rises most. Returns `None` if that rise is less than 20 percentage points.
     pub fn deciding(&self) -> Option<(&Likelihood, &Likelihood)> {
         let steps = self.curve.windows(2).map(|pair| (&pair[0], &pair[1]));
         let rise = |(before, after): &(&Likelihood, &Likelihood)| {
@@ -102,8 +107,9 @@ pub fn seconds(at_ns: u64) -> String {
     format!("{:.3} s", at_ns as f64 / 1e9)
 }
 
-/// Reruns a case with the random choices in `edits` overridden, and with new random choices for the
-/// events in `fresh`.
+/// Reruns a test case for at most `events_max` events, and returns its outcome and a record of its
+/// random choices. `edits` overrides individual choices, and `fresh` selects a range of events
+/// whose choices come from a new seed.
 pub(crate) fn branch(
     case: &Case,
     edits: &Edits,

@@ -1,8 +1,9 @@
-//! Branches a failing run with new random choices to estimate the failure probability over time and
+//! Reruns a failing run with new random choices, to estimate the failure probability over time and
 //! to find the closest passing run.
 //!
-//! A branch replays the run up to some event and then continues with a new seed. The fraction of
-//! branches that fail, plotted against that event, rises where the failure became likely.
+//! A *branch* is a rerun that replays the failing run up to some event and then continues with a
+//! new seed. The fraction of branches that fail, plotted against that event, rises where the
+//! failure became likely.
 //!
 //! The closest passing run differs in a single random choice, made as late as possible: for
 //! example, a message is lost or delayed, or a client sends another request. If no single choice
@@ -18,21 +19,24 @@ use crate::shrink::{Failing, parallel_map, without_faults};
 
 use super::ablation::{Necessity, Need};
 
-/// The maximum number of points on the failure probability curve.
+/// The maximum number of events at which the failure probability is estimated.
 const CURVE_POINTS: u64 = 24;
-/// The number of branches that are run for each point on the curve.
+/// The number of reruns, each with a different new seed, that estimate the failure probability at
+/// one event.
 const BRANCHES_PER_POINT: u64 = 16;
-/// The maximum number of reruns spent on minimizing the altered choices.
+/// The maximum number of reruns spent on minimizing the set of random choices in which a passing
+/// run differs from the failing run.
 const RUNS_MAX: u64 = 150;
-/// The budget of simulated events for each search in this module.
+/// The total number of simulated events that the reruns of one search may execute.
 const EVENTS_MAX: u64 = 6_000_000;
 
 /// The estimated probability of the failure once the run has reached a given event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Likelihood {
-    /// The number of the event after which the branches make new random choices.
+    /// The number of the trace event up to which the reruns replay the failing run. After it, they
+    /// make new random choices.
     pub event: u64,
-    /// The fraction of branches that fail in the same way.
+    /// The fraction of those reruns that fail in the same way as the original run.
     pub share: Share,
 }
 
@@ -43,17 +47,19 @@ pub struct Nearest {
     pub case: Case,
     /// The random choices that differ from the failing run.
     pub edits: Edits,
-    /// A description of the change, for the report.
+    /// A description of how this run differs from the failing run, for the failure report.
     pub change: String,
-    /// The number of the last event before the first altered choice, if known.
+    /// The number of the last trace event before the first random choice in `edits`, if known.
     pub after: Option<u64>,
 }
 
 /// Finds the latest single random choice whose alteration makes the run pass. Ignores choices after
-/// `origin_event`, because altering them could only hide the damage.
+/// `origin_event`, the event at which the state first became invalid, because altering them could
+/// only hide the bug.
 pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<Nearest> {
     let mut case = failing.case.clone();
-    // A tiny loss rate makes every message's loss a choice that can be altered, but loses none.
+    // Raise the message loss rate to at least one per million. Each message then involves a random
+    // choice that the search can alter to drop it, while in practice no message is lost otherwise.
     let loss_ppm = &mut case.options.network.loss_ppm;
     *loss_ppm = (*loss_ppm).max(1);
     let run = |edits: &Edits| branch(&case, edits, None, event_budget(failing)).0;
@@ -62,21 +68,24 @@ pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<N
         return None;
     }
     let runs_max = EVENTS_MAX / event_budget(failing);
-    // Skip the choices that schedule inspections: delaying or skipping one only hides the failure.
+    // Skip the random choices that schedule the simulator's own checks, hash comparisons and
+    // backups. Delaying or skipping such a check would only hide the failure.
     let is_inspection = |purpose: u64| {
         let inspections = [Purpose::Audit, Purpose::Compare, Purpose::Backup];
-        inspections.iter().any(|look| *look as u64 == purpose)
+        inspections
+            .iter()
+            .any(|inspection| *inspection as u64 == purpose)
     };
     let draws = record.draws.iter().rev();
     let event_of = |after: usize| record.events.get(after).map(|event| event.number);
     let is_late = |after| event_of(after).is_some_and(|event| event > origin_event);
     let draws = draws.filter(|draw| !is_inspection(draw.purpose) && !is_late(draw.after));
-    let others = draws.flat_map(|draw| {
+    let alterations = draws.flat_map(|draw| {
         let values = [0, u64::MAX].into_iter();
         values.map(move |value| (draw, value))
     });
-    let mut others = others.take(runs_max as usize);
-    others.find_map(|(draw, value)| {
+    let mut alterations = alterations.take(runs_max as usize);
+    alterations.find_map(|(draw, value)| {
         let decision = Decision {
             purpose: draw.purpose,
             node: draw.node,
@@ -107,17 +116,17 @@ fn try_passing_branch(failing: &Failing, event: u64, salt: u64) -> Option<Edits>
 /// Estimates the failure probability at evenly spaced events of the run.
 pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
     let runs = EVENTS_MAX / event_budget(failing);
-    let moments = CURVE_POINTS
+    let point_count = CURVE_POINTS
         .min(failing.events)
         .min((runs / BRANCHES_PER_POINT).max(4));
-    let event_of = |moment: u64| failing.events * moment / moments;
-    let failed = parallel_map(jobs, moments * BRANCHES_PER_POINT, |number| {
-        let (moment, salt) = (number / BRANCHES_PER_POINT, number % BRANCHES_PER_POINT);
-        u64::from(try_passing_branch(failing, event_of(moment), salt).is_none())
+    let event_of = |point: u64| failing.events * point / point_count;
+    let failed = parallel_map(jobs, point_count * BRANCHES_PER_POINT, |number| {
+        let (point, salt) = (number / BRANCHES_PER_POINT, number % BRANCHES_PER_POINT);
+        u64::from(try_passing_branch(failing, event_of(point), salt).is_none())
     });
     let points = (0..).zip(failed.chunks(BRANCHES_PER_POINT as usize));
-    let points = points.map(|(moment, failed)| Likelihood {
-        event: event_of(moment),
+    let points = points.map(|(point, failed)| Likelihood {
+        event: event_of(point),
         share: Share {
             failed: failed.iter().sum(),
             of: BRANCHES_PER_POINT,
@@ -126,30 +135,31 @@ pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
     points.collect()
 }
 
-/// Finds a passing run that branches from the failing run as late as possible, by changing only
-/// random choices.
+/// Finds a passing run that replays the failing run for as long as possible, and then differs only
+/// in its random choices. `curve` gives the failure probability at evenly spaced events.
 pub(super) fn by_last_passing_branch(
     failing: &Failing,
     curve: &[Likelihood],
     jobs: usize,
 ) -> Option<Nearest> {
-    let continues = |event, salt| try_passing_branch(failing, event, salt);
+    let try_branch = |event, salt| try_passing_branch(failing, event, salt);
     let can_pass = |it: &Likelihood| it.share.failed < it.share.of;
     let last = curve.iter().rposition(can_pass)?;
-    // Bisect between the last point of the curve that has a passing branch and the next point.
+    // Bisect to find the latest event from which a rerun with a new seed can still pass. It lies
+    // between `curve[last]`, the last point with a passing rerun, and the next point.
     let mut passing_event = curve[last].event;
     let mut failing_event = curve.get(last + 1).map_or(failing.events, |it| it.event);
     while passing_event + 1 < failing_event {
         let middle = passing_event + (failing_event - passing_event) / 2;
         let passed = parallel_map(jobs, BRANCHES_PER_POINT, |salt| {
-            continues(middle, salt).is_some()
+            try_branch(middle, salt).is_some()
         });
         match passed.contains(&true) {
             true => passing_event = middle,
             false => failing_event = middle,
         }
     }
-    let edits = (0..BRANCHES_PER_POINT).find_map(|salt| continues(passing_event, salt))?;
+    let edits = (0..BRANCHES_PER_POINT).find_map(|salt| try_branch(passing_event, salt))?;
     let edits = minimize_edits(failing, edits);
     Some(Nearest {
         case: failing.case.clone(),
@@ -159,7 +169,8 @@ pub(super) fn by_last_passing_branch(
     })
 }
 
-/// Minimizes `edits` by delta debugging: drops chunks of them as long as the run still passes.
+/// Minimizes `edits`, the overridden random choices that make the run pass, by delta debugging:
+/// drops chunks of them as long as the run still passes.
 fn minimize_edits(failing: &Failing, edits: Edits) -> Edits {
     let passes = |edits: &[(Decision, u64)]| {
         let edits = edits.iter().copied().collect();
@@ -186,7 +197,7 @@ fn minimize_edits(failing: &Failing, edits: Edits) -> Edits {
     kept.into_iter().collect()
 }
 
-/// Summarizes the altered choices by category, for the report.
+/// Counts the overridden random choices in `edits` by category, as a phrase for the failure report.
 fn describe(edits: &Edits) -> String {
     let category_of = |purpose: u64| {
         let known = SOURCES.iter().find(|(_, purposes)| {
@@ -213,8 +224,8 @@ fn describe(edits: &Edits) -> String {
     counts.collect::<Vec<_>>().join(" and ")
 }
 
-/// Finds a passing run by removing the latest needed fault whose removal avoids the failure. This
-/// is the fallback when no change of random choices helps.
+/// Finds a passing run by removing one of the faults that the failure needs, trying the latest
+/// fault first. This is the fallback when no change of random choices makes the run pass.
 pub(super) fn by_removing_fault(failing: &Failing, faults: &[Necessity]) -> Option<Nearest> {
     let plan = &failing.case.options.plan;
     let mut needed: Vec<_> = (0..plan.len())

@@ -1,17 +1,15 @@
-//! Finds the step that first made a member's state invalid, by bisecting over deterministic
-//! replays.
+//! Finds the simulation step that first made a member's state invalid, by bisecting over
+//! deterministic replays.
 //!
-//! Damage often precedes its symptom: a lost sector shows at the next restart and a wrong watch
-//! cursor at the next event, and which property then fails is a matter of chance. The run is
-//! therefore replayed with an inspection of every member before its last step. If that finds
-//! damage, further replays inspect at ever closer steps until they isolate the step that caused it.
-//! If no member is damaged, the origin is the failure itself.
+//! Invalid state ("damage") often precedes its symptom. For example, a lost disk sector shows only
+//! at the next restart, and a wrong watch cursor only at the next watch event. Which property then
+//! fails is a matter of chance.
 //!
-//! ```text
-//!   clean   clean   clean │ damaged   damaged   fails
-//!                 ┌───────┴──┐
-//!                 c  c  c  d  d        next replay, between those two steps
-//! ```
+//! The run is therefore replayed up to just before its last step, where every member is
+//! *inspected*: its WAL, checkpoint and in-memory state are checked. If a member is damaged, each
+//! further replay inspects at evenly spaced steps between the last step known to be clean and the
+//! first step known to be damaged, until the two are adjacent. If no member is damaged, the origin
+//! is the step at which the run failed.
 
 use quorate_core::types::MemberId;
 
@@ -21,42 +19,47 @@ use crate::run::{Failure, failure_of};
 use crate::world::{StepKind, World};
 use crate::{budget, decisions};
 
-/// The number of inspections in each replay that narrows the search.
+/// The maximum number of evenly spaced steps at which one replay checks the state of all members.
+/// Each replay shrinks the range of steps to search by about this factor.
 const INSPECTIONS: u64 = 16;
 
-/// The first damage in the chain of events that led to a failure.
+/// The point at which a failing run first went wrong: the step that made a member's state invalid
+/// or, if there is no such step, the failure itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The number of the event at which the damage occurred.
+    /// The number of the trace event at which the run first went wrong.
     pub event: u64,
-    /// The activity that the simulator was executing at that event.
+    /// The kind of step that the simulator was executing at that event, such as a WAL append.
     pub occasion: StepKind,
-    /// The violation that describes the damage.
+    /// The property violation or panic that is reported if the state is checked right after that
+    /// event.
     pub damage: Failure,
-    /// Whether the damage went undetected until a later step.
+    /// Whether a member's state was already invalid before the step at which the run failed.
     pub is_latent: bool,
 }
 
-/// The result of inspecting all members after one step of a run.
+/// The result of checking every member's WAL, checkpoint and in-memory state after one step of a
+/// run.
 struct Inspection {
     step: u64,
     /// The number of the step's first event.
     event: u64,
-    occasion: StepKind,
+    step_kind: StepKind,
     damaged: Vec<(MemberId, Failure)>,
 }
 
 impl Origin {
-    /// Replays `case` to find the origin of its failure. Returns `None` if the run passes.
+    /// Replays `case` to find the point at which it first went wrong. Returns `None` if the run
+    /// passes.
     pub fn find(case: &Case) -> Option<Self> {
-        let (mut steps, mut occasion) = (0_u64, StepKind::Other);
+        let (mut steps, mut step_kind) = (0_u64, StepKind::Other);
         let (failure, event) = run_while(case, |world| {
-            (steps, occasion) = (steps + 1, world.next_step_kind());
+            (steps, step_kind) = (steps + 1, world.next_step_kind());
             true
         });
         let at_failure = Self {
             event,
-            occasion,
+            occasion: step_kind,
             damage: failure?,
             is_latent: false,
         };
@@ -66,24 +69,26 @@ impl Origin {
         Some(latent.unwrap_or(at_failure))
     }
 
-    /// Describes when the damage occurred and what it was, using the member names in `record`.
+    /// Describes when and how the run first went wrong, using the member names in `record`.
     pub fn sentence(&self, record: &Record) -> String {
-        let (event, occasion) = (self.event, self.occasion);
+        let (event, step_kind) = (self.event, self.occasion);
         let intro = match self.is_latent {
             true => "Before any check noticed, the state first became invalid",
             false => "The failure was detected",
         };
         let damage = record.simplify(&self.damage.message);
-        format!("{intro} at event {event}, {occasion}: {damage}")
+        format!("{intro} at event {event}, {step_kind}: {damage}")
     }
 
-    /// Returns whether both origins are the same kind of damage during the same activity.
+    /// Returns whether both runs first went wrong in the same kind of step and with an equivalent
+    /// failure, which suggests the same bug.
     pub fn is_like(&self, other: &Self) -> bool {
         self.occasion == other.occasion && self.damage.is_equivalent(&other.damage)
     }
 }
 
-/// Finds the origin of the oldest damage that is still present after `step`, if there is any.
+/// Finds the earliest step that left a member in an invalid state that lasts through `step`.
+/// Returns `None` if the state of every member is valid after `step`.
 fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
     let last = inspect(case, &[step]).pop();
     let mut earliest = last.filter(|it| !it.damaged.is_empty())?;
@@ -92,7 +97,8 @@ fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
         let stride = (earliest.step - last_clean_step).div_ceil(INSPECTIONS);
         let steps = (last_clean_step + stride..earliest.step).step_by(stride as usize);
         for mut earlier in inspect(case, &steps.collect::<Vec<_>>()).into_iter().rev() {
-            // Ignore damage that was repaired later, because it did not cause the failure.
+            // Ignore members whose state is invalid here but valid again at the later step
+            // `earliest`. A problem that was repaired did not cause the failure.
             let is_still_damaged =
                 |member: &MemberId| earliest.damaged.iter().any(|(it, _)| it == member);
             earlier
@@ -107,32 +113,34 @@ fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
     }
     Some(Origin {
         event: earliest.event,
-        occasion: earliest.occasion,
+        occasion: earliest.step_kind,
         damage: earliest.damaged.swap_remove(0).1,
         is_latent: true,
     })
 }
 
-/// Replays `case` and inspects all members after each of `steps`, which must be in ascending order.
+/// Replays `case` and checks the state of all members after each of `steps`, which must be in
+/// ascending order.
 fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspection> {
     let mut inspected = Vec::new();
-    let (mut step, mut event, mut occasion) = (0, 0, StepKind::Other);
+    let (mut step, mut event, mut step_kind) = (0, 0, StepKind::Other);
     run_while(case, |world| {
         if steps[inspected.len()] == step {
             inspected.push(Inspection {
                 step,
                 event: world.events().min(event),
-                occasion,
+                step_kind,
                 damaged: damaged_members(world),
             });
         }
-        (step, event, occasion) = (step + 1, world.events() + 1, world.next_step_kind());
+        (step, event, step_kind) = (step + 1, world.events() + 1, world.next_step_kind());
         inspected.len() < steps.len()
     });
     inspected
 }
 
-/// Returns each member whose state is invalid, with the violation that its inspection found.
+/// Returns each member whose WAL, checkpoint or in-memory state is invalid, with the check that
+/// failed.
 fn damaged_members(world: &mut World) -> Vec<(MemberId, Failure)> {
     let damaged = world.members().into_iter().filter_map(|member| {
         let damage = failure_of(|| world.inspect(member).err())?;

@@ -1,4 +1,5 @@
-//! Tests for fault descriptions, branching with a new seed, and the comparison of two runs.
+//! Tests for fault descriptions, for reruns that switch to a new seed midway, and for the
+//! comparison of two runs.
 
 use super::*;
 use crate::plan::Kind;
@@ -50,7 +51,8 @@ fn reseeding_changes_only_later_events() {
     let (fresh, edits) = traces(&Edits::new(), Some(Resample { events, salt: 5 }));
     assert_eq!(plain[..300], fresh[..300]);
     assert_ne!(plain, fresh);
-    // The log records the new choices, so replaying them as edits reproduces the branch.
+    // `edits` holds the random choices that came from the new seed, so a rerun that overrides
+    // exactly those choices must produce the same trace.
     assert_eq!(traces(&edits, None).0, fresh);
 }
 
@@ -85,7 +87,10 @@ fn compare_finds_the_first_diverging_event() {
         state: None,
         ..difference
     };
-    let (here, there) = stateless.moments();
-    assert_eq!(stateless.fails.events[here].number, stateless.event);
-    assert!(stateless.passes.events[there].number >= stateless.event);
+    let (failing_index, passing_index) = stateless.moments();
+    assert_eq!(
+        stateless.fails.events[failing_index].number,
+        stateless.event
+    );
+    assert!(stateless.passes.events[passing_index].number >= stateless.event);
 }

@@ -1,4 +1,5 @@
-//! The details of a failure report, which follow its [`Headline`](super::Headline).
+//! The body of a failure report, which follows its five-line summary
+//! ([`Headline`](super::Headline)).
 
 use super::{Cause, Need, fault_label, seconds};
 use crate::record::{EventKind, Record, record};
@@ -7,10 +8,10 @@ use crate::shrink::{Failing, run_case};
 
 /// How many events before the failure are shown.
 const RECENT_EVENTS: usize = 25;
-/// The length of a bar that stands for 100%.
+/// The width in characters of a 100% bar in the chart of the failure probability.
 const BAR_WIDTH: u64 = 40;
 
-/// The violated property as a sentence.
+/// Returns a sentence that states the property that `failure` violates.
 pub fn rule(failure: &Failure) -> &'static str {
     match failure.property() {
         Some(property) => property.description(),
@@ -19,7 +20,8 @@ pub fn rule(failure: &Failure) -> &'static str {
     }
 }
 
-/// The details that need no analysis: the property, the active faults and the last events.
+/// Formats the part of a failure report that needs no reruns: the violated property, the injected
+/// faults and the last events.
 pub fn first_look(failure: &Failure, record: &Record) -> String {
     let mut text = format!(
         "Violated property: {}\nFull evidence: {}\n",
@@ -33,8 +35,8 @@ pub fn first_look(failure: &Failure, record: &Record) -> String {
     text += &injected_faults(record);
     text += "\nLast events before the failure:\n";
     text += "   event     seconds  where      what\n";
-    for moment in record.events.len().saturating_sub(RECENT_EVENTS)..record.events.len() {
-        text += &format!("{}\n", record.event_line(moment));
+    for event_index in record.events.len().saturating_sub(RECENT_EVENTS)..record.events.len() {
+        text += &format!("{}\n", record.event_line(event_index));
     }
     text
 }
@@ -45,8 +47,8 @@ fn injected_faults(record: &Record) -> String {
         let at = seconds(event.at_ns);
         match event.what {
             EventKind::FaultBegins(fault, kind) => {
-                let (kind, place) = (fault_label(kind), record.location_name(event.place));
-                lines.push((fault, format!("  {kind} ({place}) at {at}")));
+                let (kind, location) = (fault_label(kind), record.location_name(event.place));
+                lines.push((fault, format!("  {kind} ({location}) at {at}")));
             }
             EventKind::FaultEnds(fault) => {
                 if let Some((_, line)) = lines.iter_mut().rfind(|(it, _)| *it == fault) {
@@ -64,16 +66,16 @@ fn injected_faults(record: &Record) -> String {
     text
 }
 
-/// The root-cause analysis of the minimized run `small`. The original run had `faults_before`
-/// scheduled faults.
-pub fn explain(cause: &Cause, small: &Failing, faults_before: usize) -> String {
-    let (_, record) = record(|| run_case(&small.case, u64::MAX));
+/// Formats `cause`, the root-cause analysis of the run `minimized`. `faults_before` is the number
+/// of scheduled faults that the run had before it was minimized.
+pub fn explain(cause: &Cause, minimized: &Failing, faults_before: usize) -> String {
+    let (_, record) = record(|| run_case(&minimized.case, u64::MAX));
     let mut text = format!("{}.\n", cause.origin.sentence(&record));
     text += &format!(
         "Scheduled faults: {faults_before} in the original run, {} needed.\n",
         cause.needed().len()
     );
-    text += &format!("{}\n", turning_point(cause, small));
+    text += &format!("{}\n", turning_point(cause, minimized));
     if let (Some(nearest), Some(difference)) = (&cause.nearest, &cause.difference) {
         text += &format!("\nClosest passing run: {}.\n", nearest.change);
         text += &format!("First difference: {}.\n", difference.sentence());
@@ -90,7 +92,8 @@ pub fn explain(cause: &Cause, small: &Failing, faults_before: usize) -> String {
     if !cause.faults.is_empty() {
         text += &fault_table(cause);
     }
-    // If no event changes the chance of failure, the chart is flat and says nothing.
+    // Omit the chart of the failure probability if that probability never rises sharply, because
+    // the chart would then show nothing useful.
     if cause.deciding().is_none() {
         return text;
     }
@@ -106,13 +109,13 @@ pub fn explain(cause: &Cause, small: &Failing, faults_before: usize) -> String {
     text
 }
 
-fn turning_point(cause: &Cause, small: &Failing) -> String {
+fn turning_point(cause: &Cause, minimized: &Failing) -> String {
     match cause.deciding() {
         Some((before, after)) => format!(
             "The chance of failure rises most between events {} and {} of {}, from {}% to {}%.",
             before.event,
             after.event,
-            small.events,
+            minimized.events,
             before.share.percent(),
             after.share.percent()
         ),

@@ -1,5 +1,5 @@
-//! Checks peer URLs against the committed log. The URLs that a member stores and passes to its
-//! transport must be a function of its applied index.
+//! Checks peer URLs against the committed Raft log. The URLs that a member stores and passes to its
+//! peer transport must be a function of its applied index.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ impl Default for Addresses {
 }
 
 impl Addresses {
-    /// Applies the next committed entry.
+    /// Updates the expected peer URLs with the next committed Raft entry, if it is a conf change.
     pub fn push(&mut self, entry: &Entry) {
         let Some(change) = conf_change_of(entry) else {
             return;

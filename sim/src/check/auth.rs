@@ -1,8 +1,9 @@
-//! Checks authorization against the reference model. A member's permissions must be a function of
-//! its applied index.
+//! Checks authorization against the simulator's reference model of etcd. The permissions that a
+//! member enforces must be a function of its applied index.
 //!
-//! Requests that go through the Raft log are checked by their results, like all other entries. This
-//! module checks the decisions that a member makes locally, and the auth state that it stores.
+//! A request that goes through the Raft log is checked elsewhere, by comparing its response with
+//! the model's. This module checks the decisions that a member makes without the Raft log, and the
+//! auth state that it stores.
 
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::checkpoint::AuthContents;
@@ -37,8 +38,8 @@ pub fn is_auth_error(error: &RequestError) -> bool {
     ) || *error == unreadable_password()
 }
 
-/// Checks that a member's `rules` and the model agree on whether a user may read a range. Returns
-/// the member's decision.
+/// Checks that a member's access `rules` and the reference model's state `expected` agree on
+/// whether a user may read a range. Returns the member's decision.
 pub fn check_read(
     facts: &mut Facts,
     member: MemberId,
@@ -64,9 +65,9 @@ pub fn check_read(
     Ok(decision)
 }
 
-/// Checks a member's decision on whether a user may read or renew `lease` (all leases if `None`).
-/// Ignores `Stopped`, which a member that is leaving the cluster returns without checking
-/// permissions.
+/// Checks a member's `decision` on whether a user may read or renew `lease` (all leases if `None`)
+/// against `wanted`, the reference model's decision. Accepts the error `Stopped`, which a member
+/// that is leaving the cluster returns without checking permissions.
 pub fn check_permit(
     facts: &mut Facts,
     member: MemberId,
@@ -88,7 +89,8 @@ pub fn check_permit(
     })
 }
 
-/// Checks a member's auth-enabled flag and auth revision against the model.
+/// Checks a member's auth-enabled flag and auth revision against `expected`, the reference model's
+/// auth state.
 pub fn check_rules(
     facts: &mut Facts,
     member: MemberId,
@@ -109,7 +111,8 @@ pub fn check_rules(
     })
 }
 
-/// Checks the users and roles in a checkpoint against the model.
+/// Checks the users and roles in a checkpoint against `expected`, the reference model's auth state
+/// at the checkpoint's Raft index.
 pub fn check_stored(
     facts: &mut Facts,
     member: MemberId,

@@ -1,10 +1,12 @@
 //! Checks Raft's commit rule: a leader counts replicas only for entries of its own term, and
 //! commits earlier entries indirectly.
 //!
-//! A later leader can still overwrite an entry of an earlier term that is stored on a majority
-//! (Raft paper, section 5.4.2 and figure 8). The first member to report an entry as committed must
-//! have counted replicas, so the entry at its commit index must be from the term in which it was
-//! leader. All other members learn the commit index from a leader.
+//! The rule exists because a later leader can still overwrite an entry of an earlier term that is
+//! stored on a majority (Raft paper, section 5.4.2 and figure 8).
+//!
+//! Only the first member to report a commit index is checked, because all other members learn it
+//! from a leader. That first member must be a leader that counted replicas, so the entry at its
+//! commit index must be from its own term.
 
 use quorate_core::types::MemberId;
 
@@ -13,8 +15,9 @@ use super::shadow::ShadowLog;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_commitment::*;
 
-/// Checks the commit rule for the first member to reach the commit index `now.committed`. `before`
-/// is the member's previously observed state.
+/// Checks that `member`, the first to reach the commit index `now.committed`, was the leader and
+/// that the entry at that index is from its own term. `before` is the member's previously observed
+/// state.
 pub fn check_first_commit(
     facts: &mut Facts,
     member: MemberId,
@@ -22,7 +25,7 @@ pub fn check_first_commit(
     before: Position,
     now: Position,
 ) -> Result<(), Violation> {
-    // The leader may have committed and then stepped down between the two observations.
+    // The member may have committed as leader and then stepped down between `before` and `now`.
     let leader_term = match (before.leads, now.leads) {
         (_, true) => Some(now.term),
         (true, false) => Some(before.term),
@@ -65,8 +68,14 @@ mod tests {
             |before, now| check_first_commit(&mut Facts::new(), A, &log, before, now).is_ok();
         let leader = at(4, 0, true);
         assert!(check(leader, at(4, 2, true)), "entry of its own term");
-        assert!(!check(leader, at(4, 1, true)), "figure 8");
+        assert!(
+            !check(leader, at(4, 1, true)),
+            "entry of an earlier term (Raft paper, figure 8)"
+        );
         assert!(check(leader, at(5, 2, false)), "stepped down afterward");
-        assert!(!check(at(4, 0, false), at(4, 2, false)), "a follower");
+        assert!(
+            !check(at(4, 0, false), at(4, 2, false)),
+            "a follower cannot be the first to commit"
+        );
     }
 }

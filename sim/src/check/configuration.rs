@@ -1,5 +1,5 @@
-//! Checks that the configuration that Raft uses for quorums matches the committed log at each
-//! member's applied index.
+//! Checks each member's Raft configuration (the voters and learners that it uses for quorums)
+//! against the membership that the committed log produces at the member's applied index.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,8 @@ pub fn check(
     let same_members = |ids: &[u64], members: &BTreeSet<MemberId>| {
         ids.len() == members.len() && ids.iter().all(|id| members.contains(&MemberId(*id)))
     };
-    // Members change one at a time, so a joint configuration is always a violation.
+    // Membership changes add or remove one member at a time, so a joint configuration is always a
+    // violation.
     let is_joint = !found.voters_outgoing.is_empty() || !found.learners_next.is_empty();
     let is_same = !is_joint
         && same_members(&found.voters, &expected.voters)

@@ -1,8 +1,9 @@
-//! Checks the client contract: a request executes at most once, and fails only with an error that
-//! is valid for it.
+//! Checks the guarantees to clients: a request executes at most once, and fails only with an error
+//! that is valid for it.
 //!
-//! The linearizability checker compares the errors from applying an entry with the model. This
-//! module checks that the error fits the kind of request, and that a timeout is not reported early.
+//! This module checks only that an error is possible for the kind of request, and that a timeout is
+//! not reported early. The linearizability checker verifies the exact error from applying a Raft
+//! entry, by comparing it with the reference model.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use super::ledger::Ledger;
 use super::{Facts, Violation, auth, show};
 pub use crate::compat::check_contract::*;
 
-/// Simulated clocks drift by at most one tenth, so a timeout may fire that much early.
+/// Simulated clocks drift by at most 10%, so a timeout may fire early by up to its length divided
+/// by this number.
 const CLOCK_DRIFT_DIVISOR: u32 = 10;
 
 /// The kind of a request, which determines the errors that it may return.
@@ -36,16 +38,16 @@ pub enum RequestCategory {
     Read,
     /// A request that only the leader serves, such as a lease renewal.
     OfLeader,
-    /// Any other request. Every error is accepted.
+    /// Any other request. The checker accepts every error for it.
     Other,
 }
 
-/// Checks that no request from index `from` onward was committed twice.
+/// Checks that no request at Raft index `from` or later was committed twice.
 ///
-/// A restarted member may reuse a request ID that no longer appears on its disk, and the requests
-/// that it proposes at every startup may then be identical too. `log_start_of` therefore maps an ID
-/// to the first index of the member's log when it assigned that ID, and earlier entries are
-/// ignored.
+/// Two entries with the same request ID and payload are not always duplicates. A restarted member
+/// may reuse an ID that is no longer in its log, and it proposes some identical requests at every
+/// startup. `log_start_of` therefore returns, for a request ID, the first index that the member's
+/// log held when it assigned that ID. Entries before that index are ignored.
 pub fn check_once(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -73,8 +75,9 @@ pub fn check_once(
     Ok(())
 }
 
-/// Checks that a newly assigned request ID does not occur in `log_at_startup`, the range of entries
-/// that the member's log held when it started.
+/// Checks that no committed entry in `log_at_startup` has the request ID `id`, which `member` has
+/// just assigned. `log_at_startup` is the range of indexes that the member's Raft log held when it
+/// started.
 pub fn check_id(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -119,7 +122,8 @@ pub fn check_error(
         (RequestError::KeyNotFound, RequestCategory::Proposal { puts, .. }) => puts,
         (RequestError::NoSpace, RequestCategory::Proposal { puts, grants, .. }) => puts || grants,
         (RequestError::RequestTooManyRequests, _) => true,
-        // The linearizability checker compares the exact error with the result of the entry.
+        // Accept `Corrupt` for any proposal here. The linearizability checker verifies that
+        // applying the proposal's entry really gives this error.
         (RequestError::Corrupt, RequestCategory::Proposal { .. }) => true,
         (error, RequestCategory::Proposal { .. }) => auth::is_auth_error(error),
         _ => false,
@@ -153,7 +157,8 @@ mod tests {
             results.push(check_once(&mut facts, &ledger, index, |_| 0).is_ok());
         }
         assert_eq!(results, [true, true, true, false]);
-        // Reusing the ID is allowed if the first entry was no longer in the member's log.
+        // Entries 1 and 4 are identical. That is allowed if the member's log started at index 2,
+        // because the member could then no longer see that the ID had been used.
         check_once(&mut facts, &ledger, 4, |_| 2).unwrap();
     }
 

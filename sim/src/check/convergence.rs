@@ -29,8 +29,8 @@ pub struct FinalState {
     pub alarms: Vec<AlarmMember>,
 }
 
-/// Checks a cluster that makes no progress after the faults have ended. This is acceptable only if
-/// at most half of the members have intact disks, because then no quorum can hold the whole log.
+/// Checks that a cluster that makes no progress after all faults have ended has a valid reason: at
+/// most half of its members have intact disks, so no quorum can hold the whole Raft log.
 pub fn check_stall_is_justified(
     facts: &mut Facts,
     intact: usize,
@@ -73,7 +73,7 @@ pub fn check_checkpoints(
     for (member, other) in checkpoints {
         let is_equal = !other.is_empty() && other == checkpoint;
         facts.expect("converge.images", is_equal, || {
-            let mismatch = checkpoint.iter().zip(other).position(|(one, two)| one != two);
+            let mismatch = checkpoint.iter().zip(other).position(|(left, right)| left != right);
             let (length, other_length) = (checkpoint.len(), other.len());
             let offset = mismatch.unwrap_or(length.min(other_length));
             match other_length {
@@ -90,7 +90,8 @@ pub fn check_checkpoints(
     Ok(())
 }
 
-/// Checks the lease IDs that a member lists against the committed log.
+/// Checks the lease IDs that a member lists against `expected`, the leases that exist according to
+/// the committed Raft log.
 pub fn check_leases(
     facts: &mut Facts,
     member: MemberId,

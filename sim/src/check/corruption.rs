@@ -18,7 +18,8 @@ pub struct Corruption {
 }
 
 impl Corruption {
-    /// Records that a member's data was corrupted, or that it installed a corrupted snapshot.
+    /// Records that the simulator corrupted a member's data, or that the member installed a
+    /// corrupted snapshot.
     pub fn alter(&mut self, member: MemberId) {
         self.corrupted.insert(member);
     }
@@ -33,8 +34,8 @@ impl Corruption {
         !self.corrupted.is_empty()
     }
 
-    /// Checks the findings of a hash comparison by `reporter` for false alarms. `voters` is the
-    /// number of voters in the cluster.
+    /// Checks that the member `reporter` raised no false alarm in `findings`, the result of
+    /// comparing its hash with those of its peers. `voters` is the number of voters in the cluster.
     pub fn on_compared(
         &self,
         facts: &mut Facts,
@@ -42,8 +43,8 @@ impl Corruption {
         reporter: MemberId,
         findings: &[Finding],
     ) -> Result<(), Violation> {
-        let damage = findings.iter().find(|finding| finding.kind.is_corruption());
-        let is_allowed = damage.is_none_or(|finding| match finding.member {
+        let corruption = findings.iter().find(|finding| finding.kind.is_corruption());
+        let is_allowed = corruption.is_none_or(|finding| match finding.member {
             MemberId(0) => self.any_altered(),
             member => {
                 self.is_altered(member)
@@ -52,7 +53,7 @@ impl Corruption {
             }
         });
         facts.expect("corruption.no-false-alarm", is_allowed, || {
-            let finding = damage.expect("only a finding of damage fails the check");
+            let finding = corruption.expect("only a finding of corruption fails the check");
             format!(
                 "{} reported corruption in intact data (suspect: {}): {}",
                 show::member(reporter),
@@ -62,14 +63,15 @@ impl Corruption {
         })
     }
 
-    /// Returns whether at least half of the voters are corrupted. Snapshots spread corruption, and
-    /// a majority vote may then blame a healthy member.
+    /// Returns whether at least half of the voters are corrupted, which can happen because
+    /// snapshots spread corruption. Comparing hashes by majority may then blame a healthy member.
     fn at_least_half_corrupted(&self, voters: usize) -> bool {
         2 * self.corrupted.len() >= voters
     }
 
-    /// Checks a CORRUPT alarm that the request `id` raised for `member`. A corrupted member may
-    /// blame a healthy one, because etcd's leader trusts its own data.
+    /// Checks that a CORRUPT alarm for `member` is justified. `id` is the ID of the request that
+    /// raised the alarm, and its top 16 bits identify the proposing member. A corrupted proposer
+    /// may blame a healthy member, because etcd's leader trusts its own data.
     pub fn on_alarm(
         &self,
         facts: &mut Facts,
@@ -107,7 +109,8 @@ mod tests {
     use super::*;
     use crate::check::fixtures::*;
 
-    /// Checks a report by member A that `member` is ahead of the leader.
+    /// Runs the checker on a corruption report in which member A claims that the revision of
+    /// `member` is ahead of the leader's.
     fn report(corruption: &Corruption, voters: usize, member: MemberId) -> Result<(), Violation> {
         let (newest, leader) = (Revision(9), Revision(8));
         let kind = FindingKind::AheadOfLeader { newest, leader };
@@ -126,8 +129,8 @@ mod tests {
         corruption.alter(B);
         report(&corruption, 3, B).unwrap();
         assert!(report(&corruption, 3, C).is_err());
-        // After a snapshot, two of three members are corrupted, so the majority blames the healthy
-        // one.
+        // Corrupt C too, as a snapshot from B would. Blaming the healthy member A is then accepted
+        // in a cluster of three, where B and C are the majority, but not in a cluster of five.
         corruption.alter(C);
         report(&corruption, 3, A).unwrap();
         assert!(report(&corruption, 5, A).is_err());

@@ -14,8 +14,8 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_durability::*;
 use crate::disk::SimDisk;
 
-/// Checks that the entry of request `id` is synced on a quorum at the moment when the client is
-/// acknowledged.
+/// Checks that the Raft entry of request `id` is synced on a quorum at the moment when the client
+/// receives the response.
 pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Result<(), Violation> {
     for &index in ledger.indexes_of(id) {
         facts.expect(
@@ -32,8 +32,9 @@ pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Resul
     Ok(())
 }
 
-/// Checks that the recovered log `found` contains the entries, term and vote that `shadow` records
-/// as synced, or newer ones that replaced them.
+/// Checks that the Raft log that crash recovery `found` has every entry, the term and the vote that
+/// the member had synced, unless newer ones replaced them. `shadow` is the checker's own record of
+/// what the member had synced.
 pub fn check_recovered(
     facts: &mut Facts,
     property: &'static str,
@@ -56,14 +57,15 @@ pub fn check_recovered(
             show::member(member)
         )
     })?;
-    // An unsynced snapshot may survive a crash. If it conflicts with the synced entries, it
-    // legitimately replaces them.
+    // A snapshot may survive a crash even though it was not yet reported as synced. If its term
+    // conflicts with the synced entry at the same index, it legitimately replaces the whole log, so
+    // there are no entries to compare.
     let base_term = durable.term(found.base);
     if base_term.is_some_and(|term| term != found.base_term) {
         return Ok(());
     }
-    // An unsynced write may survive a crash, and may have truncated the log to append newer
-    // entries.
+    // An unsynced write may survive a crash, and may have truncated the log to append entries of a
+    // newer term. Compare only the entries before that truncation.
     let replaces = |it: &&Entry| durable.term(it.index).is_none_or(|term| term < it.term);
     let first_replacement = found.entries.iter().find(replaces);
     let truncated_at = first_replacement.map_or(u64::MAX, |entry| entry.index);
@@ -81,8 +83,8 @@ pub fn check_recovered(
     })
 }
 
-/// Checks that a range of entries copied from a member's WAL has no gaps and matches what was
-/// written.
+/// Checks that `copied`, a range of entries read back from a member's WAL, has no gaps and matches
+/// the entries that the member had synced.
 pub fn check_copy(
     facts: &mut Facts,
     member: MemberId,
@@ -90,7 +92,7 @@ pub fn check_copy(
     shadow: &Shadow,
 ) -> Result<(), Violation> {
     let Ok(entries) = &copied.entries else {
-        return Ok(()); // The copy reported disk damage.
+        return Ok(()); // Reading the WAL failed, so there are no entries to check.
     };
     let is_right = |(index, entry): (u64, &Entry)| {
         let synced = shadow.durable.entry(index);
@@ -112,7 +114,7 @@ pub fn check_copy(
 /// The Raft log that crash recovery reads from a member's disk.
 #[derive(Clone, Copy, Debug)]
 pub struct RecoveredLog<'a> {
-    /// The index of the checkpoint that the log follows.
+    /// The Raft index of the checkpoint that recovery starts from.
     pub base: u64,
     /// The term of the entry at `base`.
     pub base_term: u64,
@@ -181,7 +183,7 @@ mod tests {
     use crate::disk::DiskFaults;
     use crate::random::{Purpose, Stream};
 
-    /// Returns the WAL write with this number, which holds the entry with the same index.
+    /// Returns WAL write number `number`, which holds one entry whose index is also `number`.
     fn write(number: u64) -> Write {
         wal_write(number, &[(number, 1)], Some(hard_state(1, 1)))
     }

@@ -1,4 +1,4 @@
-//! Ledgers, WAL writes and stores for the checkers' tests.
+//! Builders of committed Raft logs, WAL writes and MVCC stores for the checkers' tests.
 
 use std::fmt::Debug;
 
@@ -25,7 +25,7 @@ pub(super) fn violated<T: Debug>(result: Result<T, Violation>) -> &'static str {
     result.unwrap_err().property
 }
 
-/// Returns a ledger in which `requests` are committed from index 1.
+/// Returns a committed Raft log ([`Ledger`]) that holds `requests`, starting at index 1.
 pub(super) fn ledger_of(requests: impl IntoIterator<Item = Request>) -> Ledger {
     let mut ledger = Ledger::new(Model::new(1));
     for request in requests {

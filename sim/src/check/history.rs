@@ -1,9 +1,10 @@
-//! Records the history of the register clients, and cross-checks the black-box linearizability
-//! checker against the committed log.
+//! Records the operations that clients run on registers (keys that no other workload writes), and
+//! cross-checks the black-box linearizability checker against the committed Raft log.
 //!
-//! The checker in [`crate::history`] never sees the log. At the end of a run, it receives the real
-//! history and a copy with one falsified response. It must accept every history that matches the
-//! log, so any history that it rejects must contradict the log.
+//! The black-box checker ([`crate::history`]) sees only requests and responses, never the Raft log.
+//! At the end of a run, it checks the real history and a copy with one falsified response. Both
+//! histories are also compared with the Raft log, and the black-box checker must not reject one
+//! that matches the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,21 +24,25 @@ use crate::history::{
 };
 use crate::random::Stream;
 
-/// The outcome of checking a copy of the history in which one response was falsified.
+/// The outcome of testing the black-box linearizability checker on a copy of the client history in
+/// which one response was falsified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TamperVerdict {
-    /// The copy contradicts the committed log, and the black-box checker rejects it.
+    /// The falsified history contradicts the committed Raft log, and the black-box checker rejects
+    /// it.
     Seen,
-    /// The copy contradicts the committed log, but is still linearizable.
+    /// The falsified history contradicts the committed Raft log, but is still linearizable, so the
+    /// black-box checker accepts it.
     Explained,
-    /// The copy still matches the committed log.
+    /// The falsified history still matches the committed Raft log.
     Harmless,
     /// No response could be falsified.
     Nothing,
 }
 
-/// Checks `history`, and a copy with one falsified response, with both the committed log and the
-/// black-box checker.
+/// Checks `history` in two ways: against the committed Raft log, and with the black-box
+/// linearizability checker. Then repeats both checks on a copy with one falsified response, and
+/// returns the outcome for that copy.
 pub fn check(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -61,8 +66,9 @@ pub fn check(
     })
 }
 
-/// Returns the white-box verdict from the committed log and whether the black-box checker accepts
-/// `history`, or a violation if the verdicts are incompatible.
+/// Checks `history` against the committed Raft log (white box) and with the linearizability checker
+/// that sees only the history (black box), and returns both verdicts. Fails if the black-box
+/// checker reaches no verdict, or rejects a history that matches the log.
 fn cross_check(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -86,23 +92,24 @@ fn compare_verdicts(
     );
     let agrees = is_decided && (black_box.is_ok() || white_box.is_err());
     facts.expect("linearizable.history", agrees, || {
-        let fault = black_box.as_ref().err().map(ToString::to_string);
-        let fault = fault.unwrap_or_default();
+        let error = black_box.as_ref().err().map(ToString::to_string);
+        let error = error.unwrap_or_default();
         match is_decided {
             true => format!(
                 "the linearizability checker rejected a history of {operations} operations that \
-                 matches the committed log: {fault}"
+                 matches the committed log: {error}"
             ),
             false => format!(
                 "the linearizability checker could not decide a history of {operations} \
-                 operations: {fault}"
+                 operations: {error}"
             ),
         }
     })
 }
 
-/// Checks `history` against the committed log: each response matches the model at its revision,
-/// revisions respect real-time order, and only the recorded operations changed the keys.
+/// Checks `history` against the committed Raft log: each response matches the reference model at
+/// its revision, revisions respect real-time order, and only operations in the history changed its
+/// keys.
 fn check_against_log(ledger: &Ledger, history: &History) -> Result<(), String> {
     check_changes_have_writers(ledger, history, &revision_floors(history)?)?;
     for (number, operation) in history.0.iter().enumerate() {
@@ -112,8 +119,9 @@ fn check_against_log(ledger: &Ledger, history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns, for each operation, the highest revision returned by any operation that finished before
-/// it started. Fails if a response has a lower revision, or a write has the same one.
+/// Returns each operation's revision floor: the highest revision returned by any operation that
+/// finished before it started. Fails if an operation returned a revision below its floor, or if a
+/// write returned a revision equal to its floor.
 fn revision_floors(history: &History) -> Result<Vec<i64>, String> {
     let mut times = Vec::new();
     for (number, operation) in history.0.iter().enumerate() {
@@ -145,9 +153,12 @@ fn revision_floors(history: &History) -> Result<Vec<i64>, String> {
     Ok(floors)
 }
 
-/// Checks that every committed change to the history's keys comes from a completed operation, or
-/// can come from one without a response. In that case, the change's revision must be above the
-/// operation's floor.
+/// Checks that an operation in `history` accounts for every committed change to the history's keys.
+/// That is either a completed write with the change's revision, or a matching write that received
+/// no response.
+///
+/// In the second case, the change's revision must be above the write's element of `floors`: the
+/// highest revision that any operation had returned when the write started.
 fn check_changes_have_writers(
     ledger: &Ledger,
     history: &History,
@@ -181,8 +192,9 @@ fn check_changes_have_writers(
             continue;
         }
         let is_known = if change.deleted {
-            // Any matching delete can be consumed here: revisions ascend, so the others also match
-            // all later changes.
+            // Each delete without a response can explain only one deletion. It does not matter
+            // which eligible delete is used up here: changes come in revision order, so every
+            // delete that started early enough for this change also did for all later ones.
             let floors = deletions.entry(key).or_default();
             let fits = floors.iter().position(|floor| *floor < revision);
             fits.map(|index| floors.swap_remove(index)).is_some()
@@ -277,7 +289,7 @@ fn show_step(step: &Step, found: &StepResult) -> String {
 }
 
 /// Falsifies one random response with a stale value, a missing key, a value that was never written,
-/// or a wrong revision. Returns whether it changed anything.
+/// or a wrong revision. Returns whether `history` was changed.
 fn tamper(history: &mut History, ledger: &Ledger, stream: &mut Stream) -> bool {
     let responses = history.0.iter_mut().filter_map(|it| it.answer.as_mut());
     let mut completed: Vec<_> = responses.collect();
@@ -308,15 +320,15 @@ fn tamper(history: &mut History, ledger: &Ledger, stream: &mut Stream) -> bool {
 /// the request.
 pub fn operation(
     client: u64,
-    began_ns: u64,
+    start_ns: u64,
     request: &pb::InternalRaftRequest,
 ) -> Option<Operation> {
     if let Some(put) = &request.put {
-        return Some(Operation::of(client, began_ns, put_step(put)));
+        return Some(Operation::of(client, start_ns, put_step(put)));
     }
     if let Some(delete) = &request.delete_range {
         let keys = keys(&delete.key, &delete.range_end);
-        return Some(Operation::of(client, began_ns, Step::Delete(keys)));
+        return Some(Operation::of(client, start_ns, Step::Delete(keys)));
     }
     let txn = request.txn.as_ref()?;
     let compares = txn.compare.iter().map(|it| match it.target_union {
@@ -334,7 +346,7 @@ pub fn operation(
     };
     Some(Operation {
         client,
-        began_ns,
+        began_ns: start_ns,
         compares: compares.collect::<Option<_>>()?,
         success: txn.success.iter().map(step).collect::<Option<_>>()?,
         failure: txn.failure.iter().map(step).collect::<Option<_>>()?,
@@ -343,9 +355,9 @@ pub fn operation(
 }
 
 /// Converts a linearizable read to a history operation.
-pub fn read(client: u64, began_ns: u64, range: &pb::RangeRequest) -> Operation {
+pub fn read(client: u64, start_ns: u64, range: &pb::RangeRequest) -> Operation {
     let step = Step::Get(keys(&range.key, &range.range_end));
-    Operation::of(client, began_ns, step)
+    Operation::of(client, start_ns, step)
 }
 
 /// Completes `operation` with the response to a put, delete or transaction.
@@ -411,7 +423,8 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Records the invocations and responses of the register clients during a run.
+/// Records the requests and responses of simulated clients during a run, as a [`History`] for the
+/// linearizability checker.
 #[derive(Debug, Default)]
 pub struct Recorder {
     history: History,
@@ -426,11 +439,11 @@ impl Recorder {
         assert!(before.is_none(), "one pending operation per client");
     }
 
-    /// Records that the client's pending operation has returned or timed out. `end` attaches the
-    /// response, if any.
-    pub fn on_return(&mut self, client: u64, end: impl FnOnce(Operation) -> Operation) {
+    /// Records that the client's pending operation has returned or timed out. `attach_response`
+    /// adds the response to the operation, if there is one.
+    pub fn on_return(&mut self, client: u64, attach_response: impl FnOnce(Operation) -> Operation) {
         if let Some(operation) = self.pending.remove(&client) {
-            self.history.0.push(end(operation));
+            self.history.0.push(attach_response(operation));
         }
     }
 
@@ -455,14 +468,16 @@ mod tests {
         ledger_of([fixtures::put("k", "a"), fixtures::put("k", "b")])
     }
 
-    /// Returns whether the committed log and the black-box checker each accept the history.
+    /// Returns two verdicts on `operations`: whether they match the committed Raft log, and whether
+    /// the black-box linearizability checker accepts them.
     fn verdicts(operations: &[Operation]) -> (bool, bool) {
         let history = History(operations.to_vec());
         let (white_box, black_box) = cross_check(&mut Facts::new(), &ledger(), &history).unwrap();
         (white_box.is_ok(), black_box)
     }
 
-    /// Returns the puts that [`ledger`] holds, followed by `last`.
+    /// Returns a history of two puts of `k` (`a` at revision 2, then `b` at revision 3), followed
+    /// by `last`.
     fn after_puts(last: Operation) -> [Operation; 3] {
         [put(0, "k", "a", 2), put(10, "k", "b", 3), last]
     }
@@ -493,7 +508,8 @@ mod tests {
             verdicts(&[put(0, "k", "a", 2), earlier, late, last])
         };
         assert_eq!(verdicts_with(read(20, "k", ("a", 2), 2)), (true, true));
-        // A read of another key returned revision 3 before the write at that revision had started.
+        // Both checkers must reject this history: a read of another key returned revision 3 at time
+        // 20, but the put that created revision 3 started only at time 30.
         assert_eq!(verdicts_with(read_absent(20, "other", 3)), (false, false));
     }
 

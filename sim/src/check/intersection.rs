@@ -29,8 +29,9 @@ pub fn check_step(
     })
 }
 
-/// Checks an entry that a leader appends at applied index `applied`. A membership change must not
-/// be joint, and must not follow an unapplied change.
+/// Checks an `entry` that a leader appends while its applied index is `applied`. If the entry is a
+/// membership change, it must not use joint consensus, and `log` must hold no earlier membership
+/// change that the leader has yet to apply.
 pub fn check_proposed(
     facts: &mut Facts,
     leader: MemberId,

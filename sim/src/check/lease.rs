@@ -17,7 +17,8 @@ use super::state::everything;
 use super::{Facts, Violation, show};
 
 const SECOND: u64 = 1_000_000_000;
-/// Clock rates in parts per million: an accurate clock, and the slowest simulated clock.
+/// Clock rates, in parts per million of true speed. `RATE_NOMINAL` is the rate of an accurate
+/// clock, and `RATE_MIN` is that of the slowest simulated clock.
 const RATE_NOMINAL: u64 = 1_000_000;
 const RATE_MIN: u64 = 900_000;
 /// The maximum delay from a lease's deadline to its committed revocation in a healthy cluster. It
@@ -26,13 +27,14 @@ const EXPIRY_DELAY_NS_MAX: u64 = 8 * SECOND;
 /// The interval at which a leader checkpoints the remaining TTL of a lease.
 const CHECKPOINT_INTERVAL_NS: u64 = 300 * SECOND;
 
-/// The lease checker, which tracks every lease that the committed log has granted.
+/// Checks when leases expire and which keys they delete. It tracks every lease that the committed
+/// Raft log has granted.
 #[derive(Debug)]
 pub struct Leases {
     leases: BTreeMap<i64, TrackedLease>,
     /// The leases that a client has tried to revoke, whether or not the request succeeded.
     revoke_requested: BTreeSet<i64>,
-    /// The ID of the revoked lease, keyed by the log index of the revocation.
+    /// The ID of each lease that expired or was revoked, keyed by the Raft index of its revocation.
     ended_at: BTreeMap<u64, i64>,
     /// The rate of the fastest clock so far, in parts per million.
     rate_max: u64,
@@ -42,8 +44,9 @@ pub struct Leases {
     elected_ns: Vec<u64>,
     /// Whether lease checkpointing is enabled.
     has_checkpoints: bool,
-    /// The election timeout, if lease checkpointing is enabled and only leadership transfers
-    /// disturb the cluster. `None` disables the deadline that relies on checkpoints.
+    /// The election timeout, for computing the stricter expiry deadline that lease checkpoints make
+    /// possible. `None` disables that check, which is valid only if lease checkpointing is enabled
+    /// and the run has no faults other than leadership transfers.
     stable_election_ns: Option<u64>,
 }
 
@@ -85,8 +88,9 @@ impl Default for Leases {
 }
 
 impl Leases {
-    /// Creates the checker for a cluster with lease checkpointing. Pass the election timeout only
-    /// if the run has no disruptive faults; it enables a tighter expiry deadline.
+    /// Creates the checker for a cluster with lease checkpointing. Passing the election timeout as
+    /// `election_ns` enables a stricter check for late expiry, so pass it only if the run has no
+    /// faults other than leadership transfers.
     pub fn with_checkpoints(election_ns: Option<u64>) -> Self {
         Self {
             has_checkpoints: true,
@@ -122,7 +126,8 @@ impl Leases {
         self.processed_index
     }
 
-    /// Processes the entries committed since the last call, and checks the timing of each expiry.
+    /// Processes the Raft entries that were committed since the last call, and checks that no lease
+    /// among them expired too early or too late.
     pub fn follow(
         &mut self,
         facts: &mut Facts,
@@ -188,8 +193,10 @@ impl Leases {
         };
         let is_earlier = |at_ns: &u64| *at_ns < tracked.extended_ns;
         let since = &self.elected_ns[self.elected_ns.partition_point(is_earlier)..];
-        // Each leader change loses only the time since that leader's last checkpoint. The first
-        // leader may not have written a checkpoint yet.
+        // A new leader resumes from the last lease checkpoint, so each leader change extends the
+        // lease by the time that the previous leader ran after its last checkpoint. For the leader
+        // at the time of the last renewal, `first_ns` allows a whole checkpoint interval, because
+        // that leader may not have written a checkpoint yet.
         let uncheckpointed = since.windows(2).map(|terms| {
             let tenure_ns = (terms[1] - terms[0]).saturating_sub(EXPIRY_DELAY_NS_MAX);
             tenure_ns % CHECKPOINT_INTERVAL_NS
@@ -217,8 +224,8 @@ impl Leases {
         tracked: &TrackedLease,
         ended_ns: u64,
     ) -> Result<(), Violation> {
-        // Use the fastest rate of the whole run, because a clock may speed up after the
-        // acknowledgment.
+        // Compute the earliest valid expiry from the fastest clock rate seen in the whole run,
+        // because a clock may speed up after the grant or renewal was acknowledged.
         let deadline_ns =
             tracked.acknowledged_from_ns + true_duration_ns(tracked.ttl, self.rate_max);
         let is_promised = tracked.acknowledged_from_ns > 0;
@@ -235,7 +242,8 @@ impl Leases {
         })
     }
 
-    /// Checks and records an acknowledged grant.
+    /// Checks that an acknowledged grant matches the committed lease, and records that the lease
+    /// must last for its TTL.
     pub fn on_granted(&mut self, facts: &mut Facts, promise: Promise) -> Result<(), Violation> {
         self.on_promise(facts, promise)
     }
@@ -276,7 +284,8 @@ impl Leases {
         })?;
         tracked.acknowledged_from_ns = tracked.acknowledged_from_ns.max(arrived_ns);
         let tracked = *tracked;
-        // The lease may have expired while the response was in flight.
+        // The lease may have expired while the response was in flight. If so, check now that it
+        // lasted as long as this response guarantees.
         if let Some(ended_ns) = tracked.ended_ns
             && !self.revoke_requested.contains(&lease)
         {
@@ -326,8 +335,8 @@ impl Leases {
         Some(tracked.ended_ns.is_some())
     }
 
-    /// Returns the longest TTL of any live lease, in nanoseconds as the slowest clock would time
-    /// it.
+    /// Returns the longest TTL of any live lease, converted to the simulated nanoseconds that it
+    /// lasts on the slowest clock.
     pub fn longest_ns(&self) -> u64 {
         let live = self.leases.values().filter(|it| it.ended_ns.is_none());
         let longest = live.map(|tracked| true_duration_ns(tracked.ttl, RATE_MIN));
@@ -354,7 +363,7 @@ impl Leases {
                 view.range(&request).ok()
             };
             let (Some(kvs_before), Some(kvs_after)) = (at(earlier), at(after)) else {
-                continue; // The revision was compacted.
+                continue; // Compaction has removed one of the two revisions.
             };
             let expected = kvs_before.kvs.iter().filter(|kv| kv.lease != *lease);
             facts.expect("lease.keys", expected.clone().eq(&kvs_after.kvs), || {
@@ -373,7 +382,8 @@ impl Leases {
     }
 }
 
-/// Returns the simulated nanoseconds in which a clock with this `rate` advances by `seconds`.
+/// Returns how many nanoseconds of simulated time pass while a member's clock advances by
+/// `seconds`. `rate` is that clock's speed, in parts per million.
 fn true_duration_ns(seconds: i64, rate: u64) -> u64 {
     let exact = u128::from(seconds.unsigned_abs()) * u128::from(SECOND) * u128::from(RATE_NOMINAL);
     u64::try_from(exact / u128::from(rate)).unwrap_or(u64::MAX / 4)
@@ -394,7 +404,8 @@ mod tests {
         }
     }
 
-    /// Returns a checker in which lease 7 was granted at 1 s and renewed at 2 s.
+    /// Returns a checker in which lease 7, with a TTL of 2 s, was granted at time 1 s and renewed
+    /// at time 2 s.
     fn renewed() -> (Leases, Ledger, Facts) {
         let (ledger, mut leases) = (ledger_of([grant(7, 2)]), Leases::default());
         let mut facts = Facts::new();
@@ -434,7 +445,9 @@ mod tests {
             commit(&mut ledger, revoke(7));
             leases.follow(&mut Facts::new(), at_ns, &ledger).is_ok()
         };
-        // Three leaders each lose the minute since their last lease checkpoint.
+        // The TTL is 30 minutes, and the leader changes every 6 minutes. With a lease checkpoint
+        // every 5 minutes, the changes add only a few minutes in total, so expiry at minute 38 is
+        // accepted. Expiry at minute 54 means that the last leader restarted the full TTL.
         assert!(ended(38 * MINUTE) && !ended(54 * MINUTE));
     }
 

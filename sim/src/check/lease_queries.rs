@@ -13,18 +13,19 @@ use super::state::everything;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_lease_queries::*;
 
-/// Checks the lease IDs that a member reported, either for all leases or only for `queried_id`.
-/// `floor` is the last committed index when the request arrived.
+/// Checks the lease IDs that a member `reported` in response to a query for all leases, or only for
+/// `queried_id` if that is set. `arrival_index` is the last committed Raft index when the request
+/// arrived.
 pub fn check_listed(
     facts: &mut Facts,
     ledger: &Ledger,
     member: MemberId,
-    floor: u64,
+    arrival_index: u64,
     queried_id: Option<i64>,
     reported: &[i64],
 ) -> Result<(), Violation> {
     let (mut granted, mut revoked) = (BTreeSet::new(), BTreeSet::new());
-    for index in floor + 1..=ledger.last() {
+    for index in arrival_index + 1..=ledger.last() {
         let committed = ledger.at(index);
         match committed.response() {
             Some(Response::LeaseGrant(new)) => _ = granted.insert(new.id),
@@ -44,7 +45,7 @@ pub fn check_listed(
             Some(_) => format!("did not report lease {lease}, which existed"),
             None => format!("reported lease {lease}, which did not exist"),
         };
-        format!("{member} {problem} when the request arrived at commit index {floor}")
+        format!("{member} {problem} when the request arrived at commit index {arrival_index}")
     })
 }
 
@@ -72,8 +73,8 @@ pub fn check_attached(
     })
 }
 
-/// Checks that the TTLs in a `LeaseTimeToLive` response are plausible `elapsed_ns` into the run.
-/// `granted` is the TTL in the committed log, if known.
+/// Checks that the TTLs in a `LeaseTimeToLive` response are plausible. `granted` is the TTL with
+/// which the lease was committed, if known, and `elapsed_ns` is the time since the run started.
 ///
 /// The remaining TTL may exceed the granted TTL. A new leader extends leases by an election
 /// timeout, and a paused leader extends them by the length of the pause, measured on a clock that
@@ -145,14 +146,15 @@ mod tests {
     fn detects_missing_and_revoked_leases() {
         let ledger = ledger_of([grant(7, 2), grant(8, 2), revoke(7)]);
         let mut facts = Facts::new();
-        let mut check = |floor, queried_id, response: &[i64]| {
-            check_listed(&mut facts, &ledger, A, floor, queried_id, response).is_ok()
+        let mut check = |arrival_index, queried_id, response: &[i64]| {
+            check_listed(&mut facts, &ledger, A, arrival_index, queried_id, response).is_ok()
         };
         assert!(check(3, None, &[8]));
         assert!(!check(3, None, &[]), "lease 8 is missing");
         assert!(!check(3, None, &[7, 8]), "lease 7 was already revoked");
-        // For a request that arrived after entry 1, later grants and revocations may or may not be
-        // visible.
+        // This request arrived when only entry 1 (the grant of lease 7) was committed. The grant of
+        // lease 8 and the revocation of lease 7 are concurrent with it, so the response may reflect
+        // either, both or neither.
         assert!(check(1, None, &[7]) && check(1, None, &[7, 8]) && check(1, None, &[]));
         assert!(!check(2, None, &[7]), "lease 8 is missing");
         assert!(check(3, Some(7), &[]) && check(3, Some(8), &[8]));

@@ -1,5 +1,5 @@
-//! The committed Raft log, with the result of applying each entry to the reference model. The
-//! checkers use this ledger as their ground truth.
+//! The ledger: the checkers' own copy of the committed Raft log, with the result of applying each
+//! entry to the reference model of etcd. The checkers use it as their ground truth.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::model::{Applied, Model};
 pub struct Committed {
     /// The Raft entry.
     pub entry: Entry,
-    /// The request ID and the model's result, or `None` if the entry holds no request.
+    /// The request ID and the result of applying the request to the reference model, or `None` if
+    /// the entry holds no request.
     pub applied: Option<(u64, Applied)>,
     /// The store's revision after this entry.
     pub revision: i64,
@@ -29,12 +30,13 @@ impl Committed {
         request.lease_revoke.map(|revoke| revoke.id)
     }
 
-    /// Returns the model's response, or `None` if the entry holds no request or the request failed.
+    /// Returns the reference model's response, or `None` if the entry holds no request or the
+    /// request failed.
     pub(super) fn response(&self) -> Option<&Response> {
         self.applied.as_ref()?.1.as_ref().ok()
     }
 
-    /// Returns the request of an entry that holds one.
+    /// Decodes the request in this entry. Call this only if the entry holds a request.
     pub(super) fn request(&self) -> pb::InternalRaftRequest {
         decode(self.entry.payload()).expect("an applied entry holds a request")
     }
@@ -45,13 +47,14 @@ impl Committed {
 pub struct Ledger {
     committed: Vec<Committed>,
     model: Model,
-    /// The log indexes of each request ID. An ID has several only if it was proposed more than
-    /// once.
+    /// The Raft indexes at which each request ID was committed. An ID has several indexes only if
+    /// it was proposed more than once.
     by_id: BTreeMap<u64, Vec<u64>>,
 }
 
 impl Ledger {
-    /// Creates an empty ledger that applies entries to `model`.
+    /// Creates a ledger with no committed entries. Entries that are pushed later are applied to
+    /// `model`.
     pub fn new(model: Model) -> Self {
         Self {
             committed: Vec::new(),
@@ -76,7 +79,7 @@ impl Ledger {
         self.get(index).expect("the index is committed")
     }
 
-    /// Returns the model after the last committed entry. The model can also be read at every
+    /// Returns the reference model with all committed entries applied. It can also be read at every
     /// earlier revision.
     pub fn model(&self) -> &Model {
         &self.model

@@ -1,5 +1,5 @@
-//! White-box linearizability checker. The committed log defines the order of operations, so no
-//! search is needed.
+//! White-box linearizability checker. It can see the committed Raft log, which defines the order of
+//! operations, so it does not have to search for a valid order.
 
 use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
@@ -11,8 +11,8 @@ use super::{Facts, Violation, auth, show};
 pub use crate::compat::check_linearizability::*;
 use crate::record::summary;
 
-/// Returns whether `error` is the result of applying an entry. Other errors, such as timeouts, say
-/// nothing about an entry's result.
+/// Returns whether `error` comes from applying a committed Raft entry to the store. Other errors,
+/// such as timeouts, do not reveal whether the request was applied or with what result.
 pub fn is_apply_error(error: &RequestError) -> bool {
     auth::is_auth_error(error)
         || matches!(
@@ -27,13 +27,13 @@ pub fn is_apply_error(error: &RequestError) -> bool {
         )
 }
 
-/// Checks the response to the write request `id` against the result of its log entry. `floor` is
-/// the last committed index when the request arrived.
+/// Checks the response to the write request `id` against the result of applying its Raft entry to
+/// the reference model. `arrival_index` is the last committed index when the request arrived.
 pub fn on_write(
     facts: &mut Facts,
     ledger: &Ledger,
     id: u64,
-    floor: u64,
+    arrival_index: u64,
     result: &Result<Response, RequestError>,
 ) -> Result<(), Violation> {
     if result.as_ref().is_err_and(|error| !is_apply_error(error)) {
@@ -41,12 +41,13 @@ pub fn on_write(
     }
     let indexes = ledger.indexes_of(id);
     let applied = |index: &u64| ledger.at(*index).applied.as_ref().map(|(_, result)| result);
-    // After a clock moves backward, a reused ID can also match older entries, so skip those.
-    let fits = |index: &u64| *index > floor && applied(index) == Some(result);
+    // A member whose clock moved backward can reuse a request ID. Only an entry that was committed
+    // after the request arrived can belong to this request.
+    let fits = |index: &u64| *index > arrival_index && applied(index) == Some(result);
     facts.expect("linearizable.write", indexes.iter().any(fits), || {
         let outcome = show::outcome(result);
         match indexes.last().map(|index| (index, applied(index))) {
-            Some((index, Some(expected))) if *index > floor => {
+            Some((index, Some(expected))) if *index > arrival_index => {
                 let difference = show::result_difference(result, expected, show::difference);
                 format!(
                     "the response to request {id:x} does not match the result of entry {index}: \
@@ -92,7 +93,8 @@ pub struct Read<'a> {
     pub compacted: i64,
 }
 
-/// Checks a range response against the model. The read must reflect at least `floor_revision`.
+/// Checks a range response against the reference model. The read must have been served at
+/// `floor_revision` or later.
 pub fn on_read(
     facts: &mut Facts,
     property: &'static str,
@@ -119,8 +121,8 @@ pub struct ObservedRead<'a> {
     pub compacted: i64,
 }
 
-/// Checks the response to a range request or read-only transaction against the model. The read must
-/// reflect at least `floor_revision`, and only committed data.
+/// Checks the response to a range request or read-only transaction against the reference model. The
+/// read must have been served at `floor_revision` or later, and must contain only committed data.
 pub fn on_observed_read(
     facts: &mut Facts,
     property: &'static str,
@@ -173,9 +175,10 @@ pub fn on_observed_read(
     }
 }
 
-/// Returns whether a read-only transaction may be served from possibly stale local state. This
-/// requires at least one operation, and all operations must be serializable ranges. Comparisons
-/// have no such flag.
+/// Returns whether a read-only transaction may be served from possibly stale local state. The
+/// transaction must have at least one operation, and all of its operations must be serializable
+/// ranges. A transaction with only comparisons is linearizable, because a comparison has no
+/// `serializable` flag.
 pub fn may_be_stale(txn: &pb::TxnRequest) -> bool {
     let operations = || txn.success.iter().chain(&txn.failure);
     let is_serializable_range = |operation: &pb::RequestOp| match &operation.request {
@@ -193,12 +196,13 @@ mod tests {
     use crate::check::fixtures::*;
     use crate::check::state::everything;
 
-    /// Returns a ledger with one put, which has request ID 9 and index 1.
+    /// Returns a committed Raft log with one put, which has request ID 9 and index 1.
     fn ledger() -> Ledger {
         ledger_of([with_id(9, put("k", "v"))])
     }
 
-    /// Returns whether a linearizable read at `revision` is accepted if it must reflect `floor`.
+    /// Returns whether the checker accepts a linearizable read that was served at `revision`, given
+    /// that revision `floor` was already committed when the read arrived.
     fn accepts(reading: Reading<'_>, revision: i64, floor: i64) -> bool {
         let read = ObservedRead {
             reading,

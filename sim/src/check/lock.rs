@@ -1,9 +1,9 @@
-//! Checks mutual exclusion for locks and elections, in revision order.
+//! Checks mutual exclusion for etcd's client-side locks and elections.
 //!
 //! A client may still believe that it holds a lock after its lease has expired, which is inherent
-//! in leases. The guarantee is therefore stated in revisions. At the revision at which a client
-//! acquires the lock, its own key exists, no older key has the same prefix, and the previous
-//! holder's key is gone.
+//! in leases. The guarantee is therefore stated in revisions, not in real time. At the revision at
+//! which a client acquires the lock, its own key exists, no older key has the lock's prefix, and
+//! the previous holder's key is gone.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::model::in_range;
 /// An observation that a client has acquired a lock or won an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockAcquisition {
-    /// The name of the statistics counter for this event, such as "lock taken".
+    /// The name under which the run's statistics count this acquisition, such as "lock taken".
     pub kind: &'static str,
     /// The key prefix of the lock or election. Its last byte must not be `0xff`.
     pub prefix: Bytes,
@@ -44,13 +44,13 @@ impl Locks {
         acquisition: &LockAcquisition,
     ) -> Result<(), Violation> {
         let model = ledger.model();
-        let own = model.get(&acquisition.key, acquisition.revision);
-        let exists = own.is_some_and(|own| own.create_revision == acquisition.created);
+        let own_kv = model.get(&acquisition.key, acquisition.revision);
+        let exists = own_kv.is_some_and(|own_kv| own_kv.create_revision == acquisition.created);
         facts.expect("lock.own-key", exists, || {
-            let state = match own {
-                Some(own) => format!(
+            let state = match own_kv {
+                Some(own_kv) => format!(
                     "had create revision {} instead of {}",
-                    own.create_revision, acquisition.created
+                    own_kv.create_revision, acquisition.created
                 ),
                 None => "did not exist".to_owned(),
             };
@@ -80,8 +80,9 @@ impl Locks {
         if let Some((earlier_client, earlier)) = self.0.get(&acquisition.prefix)
             && (&earlier.key, earlier.created) != (&acquisition.key, acquisition.created)
         {
-            // Responses can arrive out of revision order, so sort the two holders by revision. The
-            // earlier holder's key must be gone.
+            // Responses can arrive out of revision order, so sort the two holders by the revision
+            // at which they acquired the lock. The first holder's key must be gone when the second
+            // acquires it.
             let (first, second) = if earlier.revision <= acquisition.revision {
                 (earlier, acquisition)
             } else {
@@ -115,8 +116,8 @@ mod tests {
     use super::*;
     use crate::check::fixtures::*;
 
-    /// Returns a ledger that puts `lock/a` at revision 2, puts `lock/b` at 3, and deletes `lock/a`
-    /// at 4.
+    /// Returns a committed Raft log that puts `lock/a` at revision 2, puts `lock/b` at 3, and
+    /// deletes `lock/a` at 4.
     fn ledger() -> Ledger {
         ledger_of([put("lock/a", ""), put("lock/b", ""), delete("lock/a", "")])
     }

@@ -1,5 +1,5 @@
-//! Derives the cluster membership and its quorums from the committed log, and checks that each
-//! member's list matches it at the applied index.
+//! Derives the cluster membership and its quorums from the committed Raft log, and checks that the
+//! member list of each member matches the membership at its applied index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -86,7 +86,8 @@ impl MembershipHistory {
         Self(BTreeMap::from([(0, initial)]))
     }
 
-    /// Applies the next committed entry. Returns whether it changed the voters or learners.
+    /// Updates the membership with the next committed Raft entry. Returns whether the entry changed
+    /// the voters or learners.
     pub fn push(&mut self, entry: &Entry) -> bool {
         let Some(change) = conf_change_of(entry) else {
             return false;
@@ -121,9 +122,9 @@ impl MembershipHistory {
 
     /// Returns the membership that a member should report at applied index `applied`.
     ///
-    /// The bootstrap entries add the initial members one at a time, in ID order. A member that
-    /// joins later receives these entries from the leader, so it may have applied only some of
-    /// them.
+    /// This differs from [`Self::at`] only within the first entries of the Raft log, which add the
+    /// initial members one at a time, in ID order. A member that joins later receives these entries
+    /// from the leader, so it may have applied only some of them.
     pub fn known_at(&self, applied: u64) -> Members {
         let initial = &self.at(0).voters;
         let applied_count = usize::try_from(applied).unwrap_or(usize::MAX);

@@ -1,8 +1,8 @@
 //! Invariant checkers (test oracles), one module per group of properties.
 //!
-//! Checkers can read everything (the committed log, the disks and the simulated clock) but change
-//! nothing. [`Facts`] counts how often each property was checked. A count of zero over a whole set
-//! of runs means that a checker never ran, which is as serious as a violation.
+//! Checkers can read everything (the committed Raft log, the disks and the simulated clock) but
+//! change nothing. [`Facts`] counts how often each property was checked. A count of zero over a
+//! whole set of runs means that a checker never ran, which is as serious as a violation.
 
 pub mod addresses;
 pub mod auth;
@@ -53,7 +53,8 @@ pub struct Violation {
     pub detail: String,
 }
 
-/// Counts how often each property in [`PROPERTIES`] was checked. One evaluated check is a "fact".
+/// Counts how often each property in [`PROPERTIES`] was checked. The simulator calls each such
+/// check, whether it passes or fails, a "fact".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts([u64; PROPERTIES.len()]);
 
@@ -72,8 +73,8 @@ impl Violation {
         }
     }
 
-    /// Prefixes the message with `summary`. Failures are grouped by the first words of their
-    /// message.
+    /// Prefixes the message with `summary`. Reports group failures by the first words of their
+    /// message, so `summary` determines this violation's group.
     pub(crate) fn with_summary(self, summary: &str) -> Self {
         Self::new(self.property, format!("{summary}: {}", self.detail))
     }
@@ -130,7 +131,8 @@ impl Facts {
 #[cfg(feature = "museum")]
 use keep_going::tolerate_violation;
 
-/// Without the `museum` feature, every violation ends the run.
+/// Returns `false`, so that every violation ends the run. Only builds with bug injection (the
+/// `museum` feature) can continue after a violation.
 #[cfg(not(feature = "museum"))]
 const fn tolerate_violation(_: &str) -> bool {
     false

@@ -1,4 +1,5 @@
-//! The properties that the simulator checks, each with the usual name of its violation.
+//! The properties that the simulator checks. Each has an ID, a description, and the standard name
+//! of the anomaly that violates it, such as "Stale read".
 
 /// A guarantee that the simulator checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +16,8 @@ impl Property {
         ALL
     }
 
-    /// Looks up a property by its ID. Panics and test assertions are not properties.
+    /// Looks up a property by its ID. Returns `None` for an unknown ID, and for the IDs under which
+    /// panics and failed test assertions are reported.
     pub fn find(id: &str) -> Option<&'static Self> {
         ALL.iter().find(|property| property.id == id)
     }
@@ -36,7 +38,8 @@ impl Property {
     }
 }
 
-/// The ID and description of every property. Violations and fact counts use the same IDs.
+/// The ID and description of every property. [`Violation`](super::Violation) and
+/// [`Facts`](super::Facts) use the same IDs.
 pub const PROPERTIES: &[(&str, &str)] = &{
     let mut rows = [("", ""); ALL.len()];
     let mut row = 0;

@@ -1,7 +1,7 @@
-//! Compile-time perfect hash from a property ID to its row in the property table.
+//! Compile-time perfect hash from a property ID to its index in [`PROPERTIES`].
 //!
-//! A run counts millions of checks. Property IDs are constants, so the compiler can evaluate most
-//! of each lookup.
+//! A run performs millions of checks, and each looks up its property to increment a counter.
+//! Property IDs are constants, so the compiler can evaluate most of each lookup.
 
 use super::PROPERTIES;
 
@@ -28,8 +28,8 @@ pub(super) fn row_of(property: &str) -> usize {
     row
 }
 
-/// Builds the table from hash slot to property row. Returns `None` if two IDs collide under
-/// `factor`.
+/// Builds the hash table, which maps the hash of a property ID to its index in [`PROPERTIES`].
+/// Returns `None` if two IDs collide with the multiplier `factor`.
 const fn build_table(factor: u64) -> Option<[u8; SLOTS]> {
     let mut rows = [EMPTY; SLOTS];
     let mut row = 0;

@@ -1,7 +1,8 @@
-//! Checks log compaction: purged index <= checkpoint index <= applied index.
+//! Checks Raft log compaction: last purged index <= checkpoint index <= applied index.
 //!
-//! A checkpoint covers every purged entry, the WAL never refers to a checkpoint that is not on
-//! disk, and a checkpoint contains only applied entries.
+//! A checkpoint is the copy of a member's store on its disk. It must cover every entry that is
+//! purged from the WAL, and must contain only applied entries. The WAL must never refer to a
+//! checkpoint that is not on disk.
 
 use quorate_core::boundary::Write;
 use quorate_core::types::MemberId;
@@ -10,7 +11,7 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_purging::*;
 use crate::member_map::MemberMap;
 
-/// The index of the checkpoint on each member's disk.
+/// The Raft index of the checkpoint on each member's disk.
 #[derive(Debug, Default)]
 pub struct CheckpointIndexes(MemberMap<u64>);
 
@@ -58,7 +59,8 @@ impl CheckpointIndexes {
         })
     }
 
-    /// Checks that the checkpoint on disk covers the snapshot record and the purge in a WAL write.
+    /// Checks a WAL write against the member's checkpoint. If the write records a snapshot or
+    /// purges entries, the checkpoint on disk must already cover that index.
     pub fn check_write(
         &self,
         facts: &mut Facts,
@@ -66,7 +68,7 @@ impl CheckpointIndexes {
         write: &Write,
     ) -> Result<(), Violation> {
         let checkpoint_index = match &write.install {
-            Some(install) => install.index().0, // A snapshot in the same write is installed first.
+            Some(install) => install.index().0, // This write installs a new checkpoint first.
             None => self.index_of(member),
         };
         if let Some(record) = &write.snapshot {
@@ -97,9 +99,12 @@ impl CheckpointIndexes {
     }
 }
 
-/// Checks the WAL after a purge of the entries below `before` deleted `removed` segments.
-/// `segment_starts` holds the first index of each remaining segment. The oldest of them must still
-/// be needed, and no needed entry may be gone.
+/// Checks that a WAL purge deleted neither too few nor too many segments. The purge was for the
+/// entries below index `before`, and deleted `removed` segments. `segment_starts` holds the first
+/// index of each remaining segment.
+///
+/// The oldest remaining segment must still be needed, and no entry from `before` onward may be
+/// gone.
 pub fn check_purged(
     facts: &mut Facts,
     member: MemberId,

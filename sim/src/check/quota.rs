@@ -1,8 +1,9 @@
 //! Checks quota enforcement: a member rejects a write for lack of space if, and only if, the write
 //! would exceed its quota.
 //!
-//! The checker computes the cost of a request and a lower bound on the database size independently
-//! of the core. It therefore detects wrong accounting as well as a skipped quota check.
+//! The checker computes the cost of a request and a lower bound on the database size without using
+//! any code from `quorate_core`. It therefore detects wrong accounting as well as a skipped quota
+//! check.
 
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
@@ -11,9 +12,10 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_quota::*;
 
-/// The overhead that etcd charges for a put, in addition to its key and value.
+/// The fixed number of bytes that etcd counts against the quota for a put, in addition to its key
+/// and value.
 const PUT_BYTES: u64 = 256;
-/// The cost that etcd charges for a lease grant.
+/// The number of bytes that etcd counts against the quota for a lease grant.
 const LEASE_BYTES: u64 = 64;
 
 /// A member's quota and its database size while it handled a request.
@@ -76,8 +78,8 @@ pub fn check_no_space(
     })
 }
 
-/// Checks that a member's reported database size is at least that of an empty database plus its
-/// keys and values.
+/// Checks that the database size that a member reports, `size_bytes`, is at least the size of an
+/// empty database (`empty_bytes`) plus the keys and values in `kvs`.
 pub fn check_size(
     facts: &mut Facts,
     member: MemberId,
@@ -139,7 +141,8 @@ mod tests {
             let result = check_success(&mut facts, A, &put("k", "v"), usage);
             result.map_err(|violation| violation.property)
         };
-        // The put costs 258 bytes.
+        // The put costs 258 bytes (256 plus its key and value), and the total must stay below the
+        // quota of 1000. The put therefore fits in a database of 741 bytes, but not in one of 742.
         assert_eq!(check(741, None), Ok(()));
         assert_eq!(check(741, Some(741)), Ok(()));
         assert_eq!(check(742, None), Err("quota.refused"));

@@ -2,11 +2,14 @@
 //! quorum has confirmed the leader since the request arrived.
 //!
 //! Other checkers verify the response itself, but a deposed leader that skips the confirmation
-//! usually returns the right data by luck. This checker uses the simulator's global clock instead.
-//! A leader that received the request directly needs heartbeat responses that were sent after the
-//! request arrived. On any member, the response must not come from a term that was already
-//! superseded, because a quorum that had elected a newer leader would not have confirmed the old
-//! one.
+//! usually returns the right data by luck. This checker uses the simulator's global clock to verify
+//! two rules instead:
+//!
+//! - A leader that receives the request directly from a client needs heartbeat responses from a
+//!   quorum, all sent after the request arrived.
+//! - No member may serve the request in a term that a newer leader had already superseded when the
+//!   request arrived. A quorum that had elected the newer leader would not have confirmed the old
+//!   one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +50,8 @@ impl Confirmations {
         }
     }
 
-    /// Checks that a quorum has confirmed `leader` since a request arrived at `arrived_ns`. `term`
-    /// is the term in which it was leader at that time.
+    /// Checks that a quorum has sent heartbeat responses to `leader` since a request arrived at
+    /// `arrived_ns`. `term` is the leader's term at that time.
     pub fn check(
         &self,
         facts: &mut Facts,
@@ -60,7 +63,8 @@ impl Confirmations {
         self.check_request(facts, history, leader, ANY_REQUEST, term, arrived_ns)
     }
 
-    /// Like [`Self::check`], but names the kind of request in the message.
+    /// Like [`Self::check`], but the violation message names the kind of request, given as
+    /// `request`.
     pub(crate) fn check_request(
         &self,
         facts: &mut Facts,
@@ -102,7 +106,8 @@ pub fn check_not_deposed(
     check_term(facts, member, ANY_REQUEST, term, (newest_leader_term, None))
 }
 
-/// Like [`check_not_deposed`], but names the kind of request and the newer leader in the message.
+/// Like [`check_not_deposed`], but the violation message names the kind of request and the newer
+/// leader.
 pub(crate) fn check_term(
     facts: &mut Facts,
     member: MemberId,
@@ -154,7 +159,8 @@ mod tests {
         let early = check(&confirmations, 5, 101).unwrap_err();
         assert_eq!(early.property, "raft.confirmed");
         check(&confirmations, 6, 90).unwrap_err();
-        // A delayed response from an older term does not replace the newer confirmation.
+        // A response from the older term 4 must not replace the one from term 5, even though it was
+        // sent later. Only the response sent at time 100 counts.
         response.term = 4;
         confirmations.on_delivery(&response, 200);
         check(&confirmations, 5, 90).unwrap();

@@ -1,9 +1,9 @@
 //! Shadow copies of each member's in-memory and durable Raft log, which the checkers rebuild from
-//! its WAL writes.
+//! the member's WAL writes.
 //!
-//! A write enters the in-memory copy when the node emits it, and the durable copy when the driver
-//! reports it as synced. Installing a snapshot replaces a copy with the committed entries that the
-//! snapshot covers.
+//! A write enters the in-memory copy when the Raft state machine emits it, and the durable copy
+//! when the I/O layer reports it as synced. When a write installs a snapshot, the copy is replaced
+//! with the committed entries that the snapshot covers, so a copy always starts at index 1.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,22 +24,25 @@ pub struct Shadow {
     pub durable: ShadowLog,
     /// The term, vote and commit index that are synced to disk.
     pub hard_state: HardState,
-    /// The highest durable log index during each term.
+    /// For each term, the highest log index that was durable while the member was in that term.
     ///
-    /// One fsync can cover both an append and a later term's truncation of it. The member may still
-    /// acknowledge that append, because the effect is the same as a delayed message.
+    /// One fsync can cover both an append and a later term's truncation of the appended entries.
+    /// The member may still acknowledge the append afterward, because the leader cannot tell this
+    /// from an acknowledgment that the network delayed.
     max_index_by_term: BTreeMap<u64, u64>,
     /// The durable writes that raised the term and may have truncated entries from earlier terms.
     truncations: Vec<Truncation>,
-    /// The writes that are not yet durable, each with the entries covered by the snapshot that it
-    /// installs, if any.
+    /// The WAL writes that are not yet durable. A write that installs a snapshot is paired with the
+    /// entries that the snapshot covers.
     pending: VecDeque<(Write, Option<Vec<Entry>>)>,
-    /// The sequence number of the last write that the node emitted.
+    /// The sequence number of the last WAL write that the member emitted, whether or not it is
+    /// durable.
     pub write_last: WriteNumber,
 }
 
-/// A write that raised the term and overwrote the log from `first_index` onward. Entries in that
-/// range that were acknowledged in the terms `old_term..new_term` may never have been written.
+/// A WAL write that raised the term and overwrote the log from `first_index` onward. The member may
+/// have accepted entries at those indexes in the terms `old_term..new_term`, and truncated them
+/// before they ever reached the disk.
 #[derive(Clone, Copy, Debug)]
 struct Truncation {
     /// The durable term before the write.
@@ -100,9 +103,9 @@ impl ShadowLog {
 }
 
 impl Shadow {
-    /// Records a write that the node has emitted. If the write installs a snapshot, `restored`
-    /// holds the entries that the snapshot covers. Returns `false` if the write leaves a gap in the
-    /// log.
+    /// Records a WAL write that the member has emitted but not yet synced. If the write installs a
+    /// snapshot, `restored` holds the entries that the snapshot covers. Returns `false` if the
+    /// write leaves a gap in the log.
     pub fn emit(&mut self, write: &Write, restored: Option<Vec<Entry>>) -> bool {
         self.write_last = write.number;
         if let Some(entries) = &restored {
@@ -141,16 +144,18 @@ impl Shadow {
         }
     }
 
-    /// Returns whether the log was durable enough for the member to acknowledge `index` in `term`.
+    /// Returns whether the member may acknowledge an append up to `index` in `term`. Either the log
+    /// was durable up to that index, or a later term has truncated those entries.
     pub fn has_reached(&self, term: u64, index: u64) -> bool {
         if term == self.hard_state.term {
             return self.durable.last() >= index;
         }
         let is_past = term < self.hard_state.term;
         let reached = self.max_index_by_term.get(&term).copied().unwrap_or(0);
-        // A newer leader can truncate entries before they are ever written, while their
-        // acknowledgment is still queued. Accept that only if a single write both moved past `term`
-        // and overwrote `index`.
+        // A newer leader can truncate entries before they reach the disk, while the member's
+        // acknowledgment of them is still waiting to be sent. Allow such an acknowledgment only if
+        // a single WAL write both raised the term above `term` and overwrote the log at or before
+        // `index`.
         let was_truncated =
             |it: &Truncation| (it.old_term..it.new_term).contains(&term) && it.first_index <= index;
         is_past
@@ -158,8 +163,9 @@ impl Shadow {
                 || self.truncations.iter().any(was_truncated))
     }
 
-    /// Resets both copies to the recovered state after a restart. `restored` holds the entries that
-    /// the checkpoint covers, and `entries` holds the rest of the log.
+    /// Resets the in-memory log and the durable log to what the member recovered after a restart.
+    /// `restored` holds the entries that its checkpoint covers, and `entries` holds the rest of the
+    /// log.
     pub fn restart(&mut self, restored: Vec<Entry>, entries: &[Entry], hard_state: HardState) {
         self.durable.replace(restored);
         self.durable.append(entries);
@@ -178,7 +184,8 @@ mod tests {
     use super::*;
     use crate::check::fixtures::*;
 
-    /// Returns a shadow that has emitted one write for each `(term, entries)`, none of them synced.
+    /// Returns a [`Shadow`] that has recorded one unsynced WAL write for each element of `writes`.
+    /// An element holds the member's term and the `(index, term)` of each entry.
     fn emitted(writes: &[(u64, &[(u64, u64)])]) -> Shadow {
         let mut shadow = Shadow::default();
         for (number, (term, entries)) in (1..).zip(writes) {
@@ -206,8 +213,8 @@ mod tests {
         assert!(!shadow.emit(&write(4, &[(5, 3)]), None), "a gap");
     }
 
-    /// Returns a shadow in which one fsync covered three entries of term 1 and then the write
-    /// `second` in term 2.
+    /// Returns a [`Shadow`] in which one fsync covered two WAL writes: entries 1 to 3 in term 1,
+    /// and then the `(index, term)` entries in `second` in term 2.
     fn in_one_sync(second: &[(u64, u64)]) -> Shadow {
         let mut shadow = emitted(&[(1, &[(1, 1), (2, 1), (3, 1)]), (2, second)]);
         assert!(!shadow.has_reached(1, 3), "not synced yet");
@@ -225,12 +232,15 @@ mod tests {
 
     #[test]
     fn entries_truncated_before_being_written_may_be_acknowledged() {
-        // Entries 2..=4 arrived in term 1, and term 3 truncated them before the second write.
+        // Suppose that entries 2 to 4 arrived in term 1, but the leader of term 3 truncated them
+        // before they were written. They appear in no WAL write, yet acknowledging them in a term
+        // before 3 is allowed.
         let mut shadow = emitted(&[(1, &[(1, 1)]), (3, &[(2, 3)])]);
         shadow.written(WriteNumber(2));
         assert!(shadow.has_reached(1, 4) && shadow.has_reached(2, 3));
         assert!(!shadow.has_reached(3, 3), "not durable in the current term");
-        // An append that does not itself raise the term does not count as a truncation.
+        // Here, one write raises the term and a separate write appends entry 2. Nothing shows that
+        // entries of term 1 were truncated, so acknowledging entry 4 is not allowed.
         let mut shadow = emitted(&[(1, &[(1, 1)]), (3, &[]), (3, &[(2, 3)])]);
         shadow.written(WriteNumber(3));
         assert!(!shadow.has_reached(1, 4), "entry 4 was never written");

@@ -1,9 +1,11 @@
 //! Formats members, keys, responses and differences for violation messages.
 //!
-//! Two other modules read these messages. `evidence` finds related events through member names and
-//! phrases such as `index 7`, `term 2` and `key "a"`. `Failure::signature` groups failures by the
-//! first five lowercase words outside brackets, so a message puts variable text after those words,
-//! or in parentheses.
+//! The wording of these messages matters, because other code parses them:
+//!
+//! - The `evidence` module finds related trace events by looking for member names and for phrases
+//!   such as `index 7`, `term 2` and `key "a"`.
+//! - `Failure::signature` groups failures by the first five lowercase words outside brackets. Text
+//!   that varies between runs must therefore come after those words, or in parentheses.
 
 use std::fmt::{Debug, Display};
 
@@ -16,10 +18,11 @@ use quorate_proto::raftpb::HardState;
 
 use crate::record::summary;
 
-/// Longer lists are cut off.
+/// The maximum number of items that [`list`] shows. It replaces the rest with a count.
 const ITEMS_MAX: usize = 8;
 
-/// A member's name. Replacement members have no number and are named by a prefix of their ID.
+/// Formats a member's name: `m1`, `m2` and so on for the initial members, and `member#` with a
+/// prefix of the ID for members that joined later.
 pub(crate) fn member(member: MemberId) -> String {
     match crate::initial_members::name(member) {
         _ if member.0 == 0 => "no member".to_owned(),
@@ -28,7 +31,7 @@ pub(crate) fn member(member: MemberId) -> String {
     }
 }
 
-/// Items in brackets, separated by commas.
+/// Formats items as a comma-separated list in brackets.
 pub(crate) fn list(items: impl IntoIterator<Item: Display>) -> String {
     let mut items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
     if items.len() > ITEMS_MAX {
@@ -38,14 +41,14 @@ pub(crate) fn list(items: impl IntoIterator<Item: Display>) -> String {
     format!("[{}]", items.join(", "))
 }
 
-/// The names of members, in order.
+/// Formats members as a sorted list of their names.
 pub(crate) fn members(members: impl IntoIterator<Item = MemberId>) -> String {
     let mut names: Vec<_> = members.into_iter().map(member).collect();
     names.sort_unstable();
     list(names)
 }
 
-/// A count with its noun, which must have a regular plural.
+/// Formats a count with its noun, such as "1 key" or "2 keys". The noun must have a regular plural.
 pub(crate) fn count(count: impl Display, noun: &str) -> String {
     match count.to_string() {
         one if one == "1" => format!("1 {noun}"),
@@ -53,12 +56,12 @@ pub(crate) fn count(count: impl Display, noun: &str) -> String {
     }
 }
 
-/// A point in simulated time, with the precision of the trace.
+/// Formats a simulated time in seconds, with microsecond precision as in the trace.
 pub(crate) fn time(ns: u64) -> String {
     format!("{}.{:06} s", ns / 1_000_000_000, ns / 1000 % 1_000_000)
 }
 
-/// The term and vote of a hard state.
+/// Formats the term and vote of a Raft hard state.
 pub(crate) fn term_and_vote(&HardState { term, vote, .. }: &HardState) -> String {
     match vote {
         0 => format!("term {term} and no vote"),
@@ -66,12 +69,12 @@ pub(crate) fn term_and_vote(&HardState { term, vote, .. }: &HardState) -> String
     }
 }
 
-/// A key or value in quotes, shortened if it is long.
+/// Formats a key or value in quotes, truncated if it is long.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
     format!("{:?}", summary::truncate(bytes))
 }
 
-/// A key or a range of keys.
+/// Formats a single key or a range of keys. `end` has the meaning of etcd's `range_end`.
 pub(crate) fn keys(key: &[u8], end: &[u8]) -> String {
     match end {
         [] => format!("key {}", quoted(key)),
@@ -81,18 +84,19 @@ pub(crate) fn keys(key: &[u8], end: &[u8]) -> String {
     }
 }
 
-/// A key with its value and mod revision.
+/// Formats a key with its value and mod revision.
 pub(crate) fn key_value(kv: &KeyValue) -> String {
     let (key, value) = (quoted(&kv.key), quoted(&kv.value));
     format!("key {key} = {value} (mod revision {})", kv.mod_revision)
 }
 
-/// A store's revision and compact revision. A store that was never compacted reports -1.
+/// Formats a store's revision and compact revision. A compact revision of -1 means that the store
+/// was never compacted.
 pub(crate) fn revisions((revision, compacted): (i64, i64)) -> String {
     format!("revision {revision} ({})", compaction(compacted))
 }
 
-/// How far a store is compacted.
+/// Formats a compact revision, which is negative if the store was never compacted.
 pub(crate) fn compaction(compacted: i64) -> String {
     match compacted {
         ..0 => "never compacted".to_owned(),
@@ -100,26 +104,26 @@ pub(crate) fn compaction(compacted: i64) -> String {
     }
 }
 
-/// A `HashKV` result.
+/// Formats a `HashKV` result.
 pub(crate) fn hash(hash: quorate_core::mvcc::HashKv) -> String {
     let at = revisions((hash.hash_revision.0, hash.compact_revision.0));
     format!("hash {:08x} at {at}", hash.hash)
 }
 
-/// Alarms with the members that they name.
+/// Formats a list of alarms, each with the member that it was raised for.
 pub(crate) fn alarms(alarms: &[pb::AlarmMember]) -> String {
     list(alarms.iter().map(|alarm| {
-        let on = member(MemberId(alarm.member_id));
-        format!("{} for {on}", alarm.alarm().as_str_name())
+        let target = member(MemberId(alarm.member_id));
+        format!("{} for {target}", alarm.alarm().as_str_name())
     }))
 }
 
-/// An error as a client sees it.
+/// Formats an error with the message that a client would see.
 pub(crate) fn error(error: &RequestError) -> String {
     format!("error \"{error}\"")
 }
 
-/// The outcome of a request.
+/// Formats the response or error that a request returned.
 pub(crate) fn outcome(result: &Result<Response, RequestError>) -> String {
     match result {
         Ok(response) => format!("success ({})", summary::response(response)),
@@ -127,7 +131,7 @@ pub(crate) fn outcome(result: &Result<Response, RequestError>) -> String {
     }
 }
 
-/// How two results differ. `compare` describes the difference if both are successes.
+/// Describes how two results differ. `compare` describes the difference if both are `Ok`.
 pub(crate) fn result_difference<T>(
     found: &Result<T, RequestError>,
     expected: &Result<T, RequestError>,
@@ -140,12 +144,13 @@ pub(crate) fn result_difference<T>(
     }
 }
 
-/// The first difference between two range responses.
+/// Describes the first difference between two range responses.
 pub(crate) fn range_difference(found: &pb::RangeResponse, expected: &pb::RangeResponse) -> String {
     keys_difference(&found.kvs, &expected.kvs).unwrap_or_else(|| difference(found, expected))
 }
 
-/// The first key that is missing, unexpected or different. Ignores the order of the keys.
+/// Describes the first key that is missing, unexpected or different in `found`, if any. Ignores the
+/// order of the keys.
 pub(crate) fn keys_difference(found: &[KeyValue], expected: &[KeyValue]) -> Option<String> {
     for wanted in expected {
         let Some(kv) = found.iter().find(|kv| kv.key == wanted.key) else {
@@ -161,12 +166,13 @@ pub(crate) fn keys_difference(found: &[KeyValue], expected: &[KeyValue]) -> Opti
     Some(format!("{} should not exist", key_value(unexpected)))
 }
 
-/// The first field in which two values differ, such as `header.revision is 5, expected 6`.
+/// Describes the first field in which two values differ, such as
+/// `header.revision is 5, expected 6`.
 ///
-/// Compares the pretty-printed `Debug` output, so that it covers every field of any message.
+/// Compares the pretty-printed `Debug` output, so that it covers every field of any type.
 pub(crate) fn difference<T: Debug>(found: &T, expected: &T) -> String {
     let (found, expected) = (format!("{found:#?}"), format!("{expected:#?}"));
-    // The enclosing fields, each with its indentation.
+    // The indentation and name of each field that encloses the current line, outermost first.
     let mut path: Vec<(usize, &str)> = Vec::new();
     for (line, other) in found.lines().zip(expected.lines()) {
         let depth = indentation(line).max(indentation(other));
@@ -204,7 +210,7 @@ fn field(line: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// A value from a line of `Debug` output, without Rust syntax.
+/// Strips the Rust syntax from a value in `Debug` output. For example, `None` becomes "unset".
 fn plain(value: &str) -> String {
     let text = value
         .strip_prefix("b\"")

@@ -68,8 +68,8 @@ const SOURCE_PATHS: &[(&str, &[&str])] = &[
     ("contract.", &["core/src/node"]),
 ];
 
-/// Returns the source paths that implement `property`. Returns none for other failures, such as a
-/// panic, which reports its own location.
+/// Returns the source paths that implement `property`. Returns an empty slice for a failure that is
+/// not a property violation, such as a panic, which reports its own location.
 pub fn source_paths(property: &str) -> &'static [&'static str] {
     let mut rows = SOURCE_PATHS.iter();
     let row = rows.find(|(prefix, _)| property.starts_with(prefix));

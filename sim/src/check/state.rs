@@ -49,7 +49,7 @@ pub fn check_revisions(
     })
 }
 
-/// Checks all of a member's keys against the model at the member's current revision.
+/// Checks all of a member's keys against the reference model at the member's current revision.
 pub fn check_content(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -68,8 +68,8 @@ pub fn check_content(
     })
 }
 
-/// Checks that a member's MVCC history holds every change that compaction must keep, at the right
-/// revision. Extra rows are allowed, because a compaction may be in progress.
+/// Checks that a member's MVCC history holds every key version that compaction must keep, at the
+/// right revision. Older versions may also be present, because a compaction may be in progress.
 pub fn check_history(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -108,7 +108,8 @@ pub fn check_history(
     })
 }
 
-/// Returns whether a stored row records the same put or deletion as `change`.
+/// Returns whether `row`, a key version in a member's MVCC history, records the same put or
+/// deletion as the reference model's `change`.
 pub(super) fn is_row_of(row: &Row, change: &Change) -> bool {
     let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
     row.tombstone == change.deleted
@@ -116,7 +117,8 @@ pub(super) fn is_row_of(row: &Row, change: &Change) -> bool {
         && (change.deleted || kv == change.kv)
 }
 
-/// Describes a stored row in the same words as a [`Change`].
+/// Describes a key version in a member's MVCC history, in the format in which a [`Change`] is
+/// displayed.
 pub(super) fn show_row(row: &Row) -> String {
     let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
     let kind = if row.tombstone { "deletion" } else { "put" };
@@ -124,7 +126,9 @@ pub(super) fn show_row(row: &Row) -> String {
     format!("the {kind} of key {key} at revision {}", row.main)
 }
 
-/// Names the differing field if a row and a change are puts of the same key, which read alike.
+/// If `row` and `change` are different puts of the same key, returns the first differing field in
+/// parentheses, because their descriptions alone may look identical. Otherwise returns an empty
+/// string.
 pub(super) fn row_difference(row: &Row, change: &Change) -> String {
     let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
     let is_same_put = kv.key == change.kv.key && !row.tombstone && !change.deleted;
@@ -162,8 +166,8 @@ impl Hashes {
         Ok(Some(found))
     }
 
-    /// Records a member's `HashKV` result, and checks it against the first result for the same
-    /// revisions.
+    /// Records a member's `HashKV` result, and checks it against the first result from any member
+    /// for the same revision and compact revision.
     pub fn record(
         &mut self,
         facts: &mut Facts,

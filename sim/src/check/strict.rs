@@ -15,15 +15,16 @@ pub struct Voter {
     pub id: MemberId,
     /// Whether the voter has published its name to the cluster.
     pub has_started: bool,
-    /// Whether the handling member has a connection to the voter. Always true for the handling
-    /// member itself.
+    /// Whether the member that handles the request has a connection to this voter, however recent.
+    /// Always true if the voter is that member itself.
     pub is_linked: bool,
-    /// Whether that connection has been up long enough for the voter to count as healthy.
+    /// Whether the connection to this voter has been up long enough for the voter to count as
+    /// healthy.
     pub is_connected: bool,
 }
 
-/// Returns the error with which the strict check must reject `change`, or `None` if it must allow
-/// the change.
+/// Returns the error with which `--strict-reconfig-check` must reject `change`, or `None` if the
+/// change must be allowed.
 pub fn expected_rejection(change: &MembersChange, voters: &[Voter]) -> Option<RequestError> {
     let count = |holds: fn(&Voter) -> bool| voters.iter().filter(|voter| holds(voter)).count();
     let (started, connected) = (count(|it| it.has_started), count(|it| it.is_connected));
@@ -41,11 +42,12 @@ pub fn expected_rejection(change: &MembersChange, voters: &[Voter]) -> Option<Re
             let quorum = quorum(voters.len() - 1);
             (
                 started - usize::from(removed.has_started) < quorum,
-                // Removing a disconnected member cannot break the active quorum.
+                // Removing a disconnected member cannot reduce the number of connected voters, so
+                // connectivity matters only if the removed member is connected.
                 removed.is_linked && connected.saturating_sub(1) < quorum,
             )
         }
-        // The promoted learner counts as started.
+        // The `+ 1` counts the promoted learner as a started voter.
         MembersChange::Promote(_) => (started + 1 < quorum_after_add, false),
         MembersChange::UpdateUrls { .. } => return None,
     };
@@ -55,8 +57,9 @@ pub fn expected_rejection(change: &MembersChange, voters: &[Voter]) -> Option<Re
     }
 }
 
-/// Checks a member's response to a membership change. `expected` is the error that the strict check
-/// requires, and `rejection` is the error that the member returned.
+/// Checks a member's response to a membership change. `expected` is the error that
+/// `--strict-reconfig-check` requires, if any, and `rejection` is the error that the member
+/// returned, if any.
 pub fn check_response(
     facts: &mut Facts,
     member: MemberId,
@@ -65,7 +68,8 @@ pub fn check_response(
 ) -> Result<(), Violation> {
     use RequestError::{MemberNotEnoughStarted, Unhealthy};
     let is_strict = |error: &&RequestError| matches!(error, MemberNotEnoughStarted | Unhealthy);
-    // The change may also be invalid for another reason, so any unrelated error is accepted.
+    // The change may also be invalid for another reason, so accept any error other than the two
+    // that `--strict-reconfig-check` returns.
     let is_right = match (expected, rejection) {
         (None, rejection) => rejection.filter(is_strict).is_none(),
         (Some(expected), Some(rejection)) => !is_strict(&rejection) || rejection == expected,
@@ -91,8 +95,8 @@ mod tests {
     use super::*;
     use crate::check::fixtures::*;
 
-    /// Returns `count` voters. The other arguments give how many of them, counting from the first,
-    /// have each flag set.
+    /// Returns `count` voters, with IDs from 1. The first `started` of them have `has_started` set,
+    /// the first `linked` have `is_linked` set, and the first `connected` have `is_connected` set.
     fn voters(count: u64, started: u64, linked: u64, connected: u64) -> Vec<Voter> {
         let voter = |number| Voter {
             id: MemberId(number),
@@ -123,10 +127,10 @@ mod tests {
             (add(true), voters(3, 2, 3, 3), None),
             (add(true), voters(3, 3, 3, 2), Some(Unhealthy)),
             (Remove(C), voters(3, 3, 3, 3), None),
-            (Remove(C), voters(3, 3, 2, 2), None), // C is down.
+            (Remove(C), voters(3, 3, 2, 2), None), // C is down, so removing it is safe.
             (Remove(B), voters(3, 3, 2, 2), Some(Unhealthy)),
             (Remove(A), voters(3, 2, 3, 3), Some(Started)),
-            (Remove(other), voters(3, 1, 1, 1), None), // Not a voter.
+            (Remove(other), voters(3, 1, 1, 1), None), // Removing a non-voter is safe.
             (Promote(other), voters(3, 2, 3, 3), None),
             (Promote(other), voters(3, 1, 3, 3), Some(Started)),
         ] {

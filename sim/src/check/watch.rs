@@ -15,7 +15,8 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_watch::*;
 use crate::model::{Change, in_range};
 
-/// Message prefixes shared by the check of responses and the check of the member's watch cursor.
+/// The opening words of two violation messages. The checks of watch responses and of a member's
+/// position in a watch both use them, so that their failures are grouped together.
 const GOES_BACK: &str = "a watch went back to an earlier revision";
 const SKIPS: &str = "a watch skipped an event";
 
@@ -30,8 +31,8 @@ pub struct WatchChecker {
     pub prev_kv: bool,
     /// Whether deletions are filtered out.
     pub no_delete: bool,
-    /// The next revision that the client needs. All earlier events were delivered or not requested.
-    /// The value is 0 until the server reports the start revision.
+    /// The next revision that the client needs. Each event at an earlier revision was either
+    /// delivered or not requested. The value is 0 until the server reports the start revision.
     pub next: i64,
 }
 
@@ -89,8 +90,9 @@ impl WatchChecker {
         Ok(WatchOutcome::Going)
     }
 
-    /// Checks that a member resuming this watch at revision `cursor` would neither skip nor repeat
-    /// an event. `start_revision` is the revision that the client requested.
+    /// Checks a member's internal position in this watch: if the member continues to deliver from
+    /// revision `cursor`, the client must neither miss an event nor receive one twice.
+    /// `start_revision` is the revision that the client requested.
     pub fn check_cursor(
         &self,
         facts: &mut Facts,
@@ -198,9 +200,12 @@ impl WatchChecker {
         Ok(())
     }
 
-    /// Returns whether `events` legitimately omits `change` because compaction removed it. Two
-    /// deletions of one key in the same revision are indistinguishable, so this compares the number
-    /// of events for that key and revision.
+    /// Returns whether `change` is missing from `events` for a valid reason, namely that compaction
+    /// removed it.
+    ///
+    /// Two deletions of one key in the same revision look identical. `change` therefore counts as
+    /// missing only if `events` has fewer events for that key and revision than the reference model
+    /// has left to deliver.
     fn is_omitted(&self, ledger: &Ledger, change: &Change, events: &[Event]) -> bool {
         if !is_compacted_away(ledger, change) {
             return false;
@@ -284,8 +289,9 @@ pub fn check_length(
     })
 }
 
-/// Returns whether compaction may have removed `change`: its revision is at or below the compact
-/// revision, and the same transaction changed the key again.
+/// Returns whether compaction may have removed `change`. That requires its revision to be at or
+/// below the compact revision, and a later operation in the same transaction to have changed the
+/// key again.
 fn is_compacted_away(ledger: &Ledger, change: &Change) -> bool {
     let revision = change.kv.mod_revision;
     let same = ledger.model().changes_from(revision).iter();
@@ -296,7 +302,7 @@ fn is_compacted_away(ledger: &Ledger, change: &Change) -> bool {
     revision <= ledger.model().compacted() && later.any(|other| other.kv.key == change.kv.key)
 }
 
-/// Describes an event in the same words as a [`Change`].
+/// Describes a watch event in the format in which a [`Change`] is displayed.
 fn show_event(event: &Event) -> String {
     let change = Change {
         kv: event.kv.clone().unwrap_or_default(),
@@ -313,16 +319,16 @@ mod tests {
     use crate::check::fixtures::*;
     use crate::model::header;
 
-    /// Returns a ledger that puts the keys `a`, `b` and `a` at revisions 2, 3 and 4.
+    /// Returns a committed Raft log that puts the keys `a`, `b` and `a` at revisions 2, 3 and 4.
     fn ledger() -> Ledger {
         ledger_of([put("a", ""), put("b", ""), put("a", "")])
     }
 
-    /// Returns a ledger compacted to revision 3. Revision 2 puts `a`, and revision 3 deletes, puts
-    /// and deletes it again.
+    /// Returns a committed Raft log that puts `a` at revision 2, then deletes, puts and deletes `a`
+    /// in one transaction at revision 3, and finally compacts to revision 3.
     fn compacted_ledger() -> Ledger {
-        // As in etcd, this range end sorts before the key, so the delete does not count as
-        // overlapping the transaction's put.
+        // etcd rejects a transaction that puts and deletes the same key. The range end `\0` avoids
+        // that: it sorts before the key, so etcd's overlap check treats the range as empty.
         let operations = [delete("a", "\0"), put("a", ""), delete("a", "\0")];
         ledger_of([put("a", ""), txn(&[], &operations, &[]), compact(3)])
     }
@@ -390,7 +396,8 @@ mod tests {
         };
         deliver_events(&[deletion(), event("a", 3, 3, 1), deletion()]).unwrap();
         deliver_events(&[deletion()]).unwrap();
-        // The final deletion is missing.
+        // Compaction keeps the last change of a revision, so omitting the final deletion is a
+        // violation. So is delivering three deletions when the transaction made two.
         assert!(deliver_events(&[event("a", 3, 3, 1)]).is_err());
         assert!(deliver_events(&[deletion(), deletion(), deletion()]).is_err());
     }

@@ -1,5 +1,5 @@
-//! `museum --causes` and `museum --groups`: measure the accuracy of cause analysis and failure
-//! grouping against injected bugs, whose causes are known.
+//! Implements `museum --causes` and `museum --groups`. Both inject known bugs, and measure how
+//! accurately the simulator finds the cause of a failure, or groups failures by cause.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -14,12 +14,13 @@ use super::case_source::CaseSource;
 use super::output::ProgressTimer;
 use super::{artifacts, emit, exit_code};
 
-/// The budget for shrinking one run, in CPU time.
+/// The approximate CPU time allowed for minimizing one failing run.
 const SHRINK_LIMIT: Duration = Duration::from_secs(60);
-/// A reported origin counts as correct if it is within this many events of where the bug triggered.
+/// Cause analysis reports the event at which a failure originated. The report counts as correct if
+/// that event is within this many events of the one at which the injected bug triggered.
 const DISTANCE_MAX: u64 = 10;
 
-/// The minimum percentage of failures that must be grouped correctly.
+/// The minimum percentage of failures that must be grouped correctly for `museum --groups` to pass.
 const CORRECT_PERCENT_MIN: usize = 95;
 
 struct Row<'a> {
@@ -35,7 +36,7 @@ pub(super) fn check_causes(
     out: Option<&Path>,
 ) -> ExitCode {
     let mut rows: Vec<_> = Vec::new();
-    let explain = |index: usize| {
+    let diagnose = |index: usize| {
         let target = &targets[index];
         let detection = target.find_failure(SEARCH_SEED_STRIDE, seeds_max)?;
         let diagnosis = target.diagnose(&detection, budget::events_in(SHRINK_LIMIT))?;
@@ -44,7 +45,7 @@ pub(super) fn check_causes(
         }
         Some(diagnosis)
     };
-    parallel_for_each(jobs, targets.len(), explain, |index, diagnosis| {
+    parallel_for_each(jobs, targets.len(), diagnose, |index, diagnosis| {
         let target = &targets[index];
         let row = Row { target, diagnosis };
         eprintln!("{}/{} {}", rows.len() + 1, targets.len(), row.to_line());
@@ -67,10 +68,10 @@ fn write_reports(out: &Path, target: &BugTarget, detection: &Detection, diagnosi
         None => CaseSource::Random,
     };
     let directory = out.join(target.exhibit.id);
-    let (small, cause) = (&diagnosis.small, &diagnosis.cause);
+    let (minimized, cause) = (&diagnosis.small, &diagnosis.cause);
     let written = target.with_bug(|| {
         let original = source.repro(detection.seed);
-        artifacts::write_analysis(&directory, small, cause, diagnosis.before.0, &original)
+        artifacts::write_analysis(&directory, minimized, cause, diagnosis.before.0, &original)
     });
     if let Err(error) = written {
         eprintln!("{}", artifacts::write_error(&directory, &error));
@@ -83,13 +84,14 @@ impl Row<'_> {
         let Some(it) = &self.diagnosis else {
             return format!("{}   no reproducible failure found", bug_info.id);
         };
-        let [shrinking, needs, all] = it.took.map(|elapsed| elapsed.as_secs_f64());
+        let [shrinking, fault_analysis, origin_analysis] =
+            it.took.map(|elapsed| elapsed.as_secs_f64());
         let needed = describe_faults(&it.cause.needed());
         let is_correct = it.has_expected_faults(bug_info);
         let note = if is_correct { "" } else { " (wrong)" };
         let number = |event: Option<u64>| event.map_or("-".to_owned(), |it| it.to_string());
         format!(
-            "{}  {:>7}  {:>5}  {:>5.1}  {shrinking:>7.1}  {:<23}  {needs:>7.1}  {:>6}  {:>5}  {all:>7.1}  {}",
+            "{}  {:>7}  {:>5}  {:>5.1}  {shrinking:>7.1}  {:<23}  {fault_analysis:>7.1}  {:>6}  {:>5}  {origin_analysis:>7.1}  {}",
             bug_info.id,
             it.before.1,
             it.small.events,
@@ -102,8 +104,8 @@ impl Row<'_> {
     }
 }
 
-/// Prints the totals over all bugs. Returns whether the required faults were identified correctly
-/// for every bug.
+/// Prints the totals over all bugs. Returns whether, for every bug, the analysis reported exactly
+/// the faults that the bug is known to require.
 fn summarize(rows: &[Row<'_>]) -> bool {
     let found = rows
         .iter()
@@ -159,9 +161,9 @@ pub(super) fn check_groups(
     for (index, group) in grouping.groups.iter().enumerate() {
         let bugs = grouping.bugs_of(index).into_iter();
         let bugs: Vec<_> = bugs.map(|(id, count)| format!("{id} {count}")).collect();
-        let (damage, occasion) = (&group.origin.damage, group.origin.occasion);
+        let (damage, step_kind) = (&group.origin.damage, group.origin.occasion);
         emit(format_args!(
-            "{:<14}  {} ({} ...) {occasion}",
+            "{:<14}  {} ({} ...) {step_kind}",
             bugs.join(", "),
             damage.checker,
             damage.signature()

@@ -9,8 +9,8 @@ use super::case_source::CaseSource;
 
 /// The default seeds when no scenario is given.
 const DEFAULT_SEEDS: Range<u64> = 0..1000;
-/// The default seeds for each scenario. A scenario's coverage expectations are enforced only if at
-/// least this many seeds run.
+/// The default seeds for each scenario. A scenario can list faults and situations that some seed
+/// must reach. Missing one is a failure only if at least this many seeds run.
 pub(crate) const SCENARIO_SEEDS: Range<u64> = 0..20;
 
 /// The arguments that select a single run.
@@ -26,7 +26,7 @@ pub(crate) struct SeedArguments {
 }
 
 impl SeedArguments {
-    /// Returns the selected case source and seed.
+    /// Returns the selected configuration (random, standard or a scenario) and the seed.
     pub(crate) fn resolve(&self) -> Result<(CaseSource, u64), ScenarioError> {
         match self.standard {
             true => Ok((CaseSource::Standard, self.seed)),
@@ -71,7 +71,7 @@ pub(crate) struct RunArguments {
 }
 
 impl RunArguments {
-    /// Returns the seeds to run for each case source.
+    /// Returns the seeds to run. With several scenarios, each scenario runs all of these seeds.
     pub(crate) fn range(&self) -> Range<u64> {
         let default = match self.scenarios.is_empty() {
             true => DEFAULT_SEEDS,
@@ -81,8 +81,8 @@ impl RunArguments {
         single.or_else(|| self.seeds.clone()).unwrap_or(default)
     }
 
-    /// Returns the scenarios named on the command line, or else the random or standard
-    /// configuration.
+    /// Returns the scenarios named on the command line. If there are none, returns the benchmark
+    /// configuration with `--standard`, and the random configuration otherwise.
     pub(crate) fn sources(&self) -> Result<Vec<CaseSource>, ScenarioError> {
         if self.scenarios.is_empty() {
             return Ok(vec![match self.standard {
@@ -132,7 +132,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs(u64::from(number) * scale))
 }
 
-/// Loads the single scenario at `path`. Without a path, returns the random configuration.
+/// Loads the single scenario at `path`. Without a path, returns [`CaseSource::Random`].
 pub(crate) fn find_one(path: Option<&str>) -> Result<CaseSource, ScenarioError> {
     let Some(path) = path else {
         return Ok(CaseSource::Random);

@@ -1,5 +1,5 @@
-//! Writes the output files of a failure. An initial report is written immediately; the minimized
-//! scenario, regression test and cause analysis follow after shrinking.
+//! Writes the output files for a failing seed. An initial report is written immediately. The
+//! scenario file, regression test and cause analysis follow once the run has been minimized.
 
 use std::fs;
 use std::io;
@@ -39,8 +39,9 @@ pub(super) fn directory(out: &Path, source: &CaseSource, seed: u64) -> PathBuf {
     out.join(format!("{}-{seed}", source.name()))
 }
 
-/// Reruns a failing seed and writes the reports that need no analysis. Returns the headline, and
-/// the directory of the reports or why they could not be written.
+/// Reruns a failing seed and writes its text and HTML reports, without minimizing the run or
+/// analyzing its cause. Returns the summary that starts the report, and either the directory of the
+/// reports or the reason why they could not be written.
 pub(super) fn write_initial_report(
     out: &Path,
     failed: &Failed<'_>,
@@ -78,7 +79,7 @@ pub(super) fn write_initial_report(
     (headline, written.map(|()| directory))
 }
 
-/// Describes a failure to write the reports into `directory`.
+/// Returns the error message for when the reports cannot be written into `directory`.
 pub(super) fn write_error(directory: &Path, error: &io::Error) -> String {
     format!("cannot write into {}: {error}", directory.display())
 }
@@ -89,11 +90,15 @@ pub(super) fn print_paths(directory: &Path) {
     emit_field("HTML report:", directory.join(HTML_REPORT).display());
 }
 
-/// Describes how much the run named by `seed` was shrunk, for the "Minimized:" line.
-pub(super) fn describe_minimized(seed: &str, events_before: u64, small: &Failing) -> String {
-    let (before, after) = (count(events_before, "event"), count(small.events, "event"));
-    let minimized_seed = small.case.seed;
-    if small.events >= events_before {
+/// Returns the text of a report's "Minimized:" line, which compares the event counts before and
+/// after minimizing. `seed` describes the original run, as in "seed 3".
+pub(super) fn describe_minimized(seed: &str, events_before: u64, minimized: &Failing) -> String {
+    let (before, after) = (
+        count(events_before, "event"),
+        count(minimized.events, "event"),
+    );
+    let minimized_seed = minimized.case.seed;
+    if minimized.events >= events_before {
         return format!("no run shorter than {seed} ({before}) was found within the time limit");
     }
     format!(
@@ -101,15 +106,17 @@ pub(super) fn describe_minimized(seed: &str, events_before: u64, small: &Failing
     )
 }
 
-/// Returns the headline of a minimized run that was written to `file` but not analyzed.
-pub(super) fn headline_of(small: &Failing, file: &Path) -> Headline {
-    let (_, record) = record(|| run_case(&small.case, u64::MAX));
-    let command = CaseSource::repro_file(small.case.seed, &file.display().to_string());
-    Headline::new(&small.failure, &record, command)
+/// Returns the summary that starts a failure report, for a minimized run whose cause was not
+/// analyzed. `file` is the scenario file that reproduces the run.
+pub(super) fn headline_of(minimized: &Failing, file: &Path) -> Headline {
+    let (_, record) = record(|| run_case(&minimized.case, u64::MAX));
+    let command = CaseSource::repro_file(minimized.case.seed, &file.display().to_string());
+    Headline::new(&minimized.failure, &record, command)
 }
 
-/// Reruns `seed` and returns its failure as a shrinkable case. Returns `None` if the seed passes,
-/// or if the failure does not recur in a form that a scenario can express.
+/// Reruns `seed` and returns its failure in the form that the shrinker takes as input. Returns
+/// `None` if the seed passes, or if the failure does not recur once the run is restricted to
+/// settings that a scenario file can express.
 pub(super) fn reproduce(source: &CaseSource, seed: u64) -> Option<Failing> {
     let failure = source.run(seed, false).failure?;
     Failing::find(source.case(seed), &failure)
@@ -189,42 +196,43 @@ fn {function}() {{
 
 /// Writes the minimized scenario and its regression test, which need no cause analysis. Returns the
 /// path of the scenario.
-pub(super) fn write_minimized(directory: &Path, small: &Failing) -> io::Result<PathBuf> {
+pub(super) fn write_minimized(directory: &Path, minimized: &Failing) -> io::Result<PathBuf> {
     fs::create_dir_all(directory)?;
-    let name = name(small);
-    let scenario = to_scenario(&name, small);
+    let name = name(minimized);
+    let scenario = to_scenario(&name, minimized);
     let file = directory.join(format!("{name}.toml"));
     fs::write(&file, &scenario)?;
-    let test = to_regression_test(&name, &scenario, &small.failure);
+    let test = to_regression_test(&name, &scenario, &minimized.failure);
     let test_file = format!("{}.rs", name.replace('-', "_"));
     fs::write(directory.join(test_file), test)?;
     Ok(file)
 }
 
-/// Replaces the initial report with the full analysis. Returns the path of the scenario and the
-/// headline.
+/// Writes the minimized scenario and its regression test, and overwrites the reports in `directory`
+/// with versions that include the cause analysis. Returns the path of the scenario file and the
+/// summary that starts the report.
 pub(super) fn write_analysis(
     directory: &Path,
-    small: &Failing,
+    minimized: &Failing,
     cause: &Cause,
     faults_before: usize,
     original: &str,
 ) -> io::Result<(PathBuf, Headline)> {
-    let file = write_minimized(directory, small)?;
-    let name = name(small);
-    let scenario = to_scenario(&name, small);
+    let file = write_minimized(directory, minimized)?;
+    let name = name(minimized);
+    let scenario = to_scenario(&name, minimized);
     let parsed = Scenario::parse(&file.display().to_string(), &scenario);
     let parsed = parsed.map_err(|error| io::Error::other(error.to_string()))?;
     let source = CaseSource::Scenario(Box::new(parsed));
-    let seed = small.case.seed;
+    let seed = minimized.case.seed;
     let (report, record) = record(|| source.run(seed, false));
     let failure = report.failure.as_ref();
     let failure = failure
         .ok_or_else(|| io::Error::other("the minimized scenario passed when it was rerun"))?;
-    let analysis = text::explain(cause, small, faults_before);
+    let analysis = text::explain(cause, minimized, faults_before);
     let details = text::first_look(failure, &record);
     let command = source.repro(seed);
-    let headline = Headline::new(failure, &record, &command).with_cause(cause, small);
+    let headline = Headline::new(failure, &record, &command).with_cause(cause, minimized);
     let report = format!(
         "{headline}\n\n{details}\n{analysis}\nMinimized scenario ({}):\n\n{scenario}\n\
          The original run, before it was minimized:\n{original}\n\nTo reproduce:\n{command}\n",
@@ -253,12 +261,12 @@ fn page_findings(cause: &Cause, scenario: String) -> Findings<'_> {
             Need::NotNeeded => page::FaultRole::NotNeeded,
         },
     });
-    let other = cause.nearest.as_ref().zip(cause.difference.as_ref());
+    let passing = cause.nearest.as_ref().zip(cause.difference.as_ref());
     Findings {
         origin: Some(&cause.origin).filter(|it| it.is_latent),
         faults: faults.collect(),
         shrunk: Some(scenario),
-        other: other.map(|(nearest, difference)| page::PassingRun {
+        other: passing.map(|(nearest, difference)| page::PassingRun {
             change: nearest.change.clone(),
             record: &difference.passes,
             differs: Some(difference.moments()),

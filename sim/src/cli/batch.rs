@@ -14,13 +14,14 @@ use quorate_sim::run::{Failure, SeedReport};
 
 use super::case_source::CaseSource;
 
-/// The CPU time after which a run is reported as hung. No finite run takes this long on any
-/// machine.
+/// The CPU time after which a run is reported as hung. A run that terminates takes less than this,
+/// even on a slow machine.
 const HANG_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often the watchdog checks for hung runs.
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The current run of each worker thread: the index of its case source, its seed and its timer.
+/// The current run of each worker thread, or `None` if the thread is idle: (index into
+/// `Batch::sources`, seed, CPU timer).
 type Running = Mutex<Vec<Option<(usize, u64, CpuTimer)>>>;
 
 /// Measures the CPU time of a thread, so that other load on the machine cannot make a run appear
@@ -56,12 +57,13 @@ impl CpuTimer {
     }
 }
 
-/// A set of runs: a range of seeds for each case source.
+/// A set of runs: a range of seeds for each of `sources`. A source is a scenario, or the random or
+/// standard configuration.
 pub(crate) struct Batch<'a> {
     pub(crate) sources: &'a [CaseSource],
-    /// The seeds to run for each case source.
+    /// The seeds to run for each element of `sources`.
     pub(crate) seeds: Range<u64>,
-    /// Whether a scenario with a `seed` key runs only that seed instead of `seeds`.
+    /// Whether a scenario whose file contains `seed = N` runs only that seed instead of `seeds`.
     pub(crate) uses_pinned_seeds: bool,
     /// The number of worker threads.
     pub(crate) jobs: usize,
@@ -73,7 +75,7 @@ pub(crate) struct Batch<'a> {
 
 /// The report and timing of a finished run.
 pub(crate) struct FinishedRun {
-    /// The index into `Batch::sources`.
+    /// The index of the run's scenario or configuration in `Batch::sources`.
     pub(crate) source: usize,
     pub(crate) report: SeedReport,
     pub(crate) wall: Duration,
@@ -88,7 +90,7 @@ impl Batch<'_> {
         sources.map(|source| self.count(source)).sum()
     }
 
-    /// Returns the seeds to run for the case source at index `source`.
+    /// Returns the seeds to run for `self.sources[source]`.
     pub(crate) fn seeds_of(&self, source: usize) -> Range<u64> {
         let scenario = self.sources[source].scenario();
         let pinned = scenario.and_then(|scenario| scenario.seed);
@@ -103,7 +105,8 @@ impl Batch<'_> {
         (seeds.end - seeds.start) as usize
     }
 
-    /// Runs all seeds, one case source after another. Calls `on_result` in order of completion.
+    /// Runs all seeds of the first element of `sources`, then those of the next, and so on. Calls
+    /// `on_result` for each run, in order of completion.
     pub(crate) fn run(&self, mut on_result: impl FnMut(FinishedRun)) {
         let start = Instant::now();
         let next = AtomicUsize::new(0);
@@ -148,8 +151,8 @@ impl Batch<'_> {
         });
     }
 
-    /// Reports a run that has exceeded `HANG_TIMEOUT` and exits the process, because a spinning
-    /// thread cannot be canceled.
+    /// If a run has exceeded `HANG_TIMEOUT`, reports it and exits the whole process, because a
+    /// spinning thread cannot be canceled.
     fn exit_if_hung(&self, running: &Running) {
         let running = lock(running);
         let mut runs = running.iter().flatten();
@@ -169,7 +172,7 @@ impl Batch<'_> {
         std::process::exit(1);
     }
 
-    /// Returns the case source index and the seed of the run at position `number` in the batch.
+    /// Returns the index into `sources` and the seed of the run at position `number` in the batch.
     fn locate(&self, number: usize) -> (usize, u64) {
         let (mut source, mut offset) = (0, number);
         while offset >= self.count(source) {
@@ -208,18 +211,18 @@ mod tests {
 
     #[test]
     fn blocked_thread_uses_no_cpu_time() {
-        let (ready, begins) = channel();
-        let (end, ends) = channel::<()>();
+        let (ready_tx, ready_rx) = channel();
+        let (stop_tx, stop_rx) = channel::<()>();
         let waiting = std::thread::spawn(move || {
             let timer = CpuTimer::start();
-            ready.send(()).unwrap();
-            ends.recv().unwrap();
+            ready_tx.send(()).unwrap();
+            stop_rx.recv().unwrap();
             (timer.cpu_time(), timer.started_at.elapsed())
         });
-        begins.recv().unwrap();
+        ready_rx.recv().unwrap();
         let timer = CpuTimer::start();
         while timer.elapsed() < Duration::from_millis(50) {}
-        end.send(()).unwrap();
+        stop_tx.send(()).unwrap();
         let (used, waited) = waiting.join().unwrap();
         assert!(
             used.is_none_or(|used| used < waited / 2),

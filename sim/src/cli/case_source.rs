@@ -1,5 +1,5 @@
-//! Selects how a seed becomes a test case (random, standard or scenario), and formats the commands
-//! that reproduce a run.
+//! Turns a seed into a test case, by using a random configuration, the fixed benchmark
+//! configuration or a scenario file. Also formats the commands that reproduce a run.
 
 use quorate_sim::options::{Case, Options};
 use quorate_sim::run::{SeedReport, run_at_most};
@@ -13,7 +13,8 @@ pub(crate) enum CaseSource {
     /// The configuration for benchmarking the simulator: three members, etcd's default timeouts, 20
     /// operations per second, and random faults.
     Standard,
-    /// A scenario file, whose open details the seed fills in.
+    /// A scenario file. The seed chooses the values that the file leaves unspecified or gives as
+    /// ranges.
     Scenario(Box<Scenario>),
 }
 
@@ -25,7 +26,8 @@ impl CaseSource {
         }
     }
 
-    /// Returns the reason why the core simulator must skip this scenario, if any.
+    /// Returns the reason why `quorate-sim` cannot simulate this scenario, if the scenario file
+    /// gives one.
     pub(crate) fn skipped(&self) -> Option<&str> {
         self.scenario()?.skipped_in_simulation.as_deref()
     }
@@ -49,8 +51,9 @@ impl CaseSource {
         }
     }
 
-    /// Returns the options that `seed` generates, and the scenario's faults that the seed omits.
-    pub(crate) fn concrete(&self, seed: u64) -> ResolvedScenario {
+    /// Returns the options that `seed` generates. For a scenario, the result also lists the
+    /// optional faults that were not chosen for this seed.
+    pub(crate) fn resolve(&self, seed: u64) -> ResolvedScenario {
         let with_options = |options| ResolvedScenario {
             options,
             absent: Vec::new(),
@@ -66,7 +69,7 @@ impl CaseSource {
     pub(crate) fn case(&self, seed: u64) -> Case {
         match self {
             Self::Scenario(scenario) => scenario.case(seed),
-            _ => Case::new(seed, self.concrete(seed).options),
+            _ => Case::new(seed, self.resolve(seed).options),
         }
     }
 
@@ -94,7 +97,7 @@ impl CaseSource {
         cargo_run(&format!("repro {seed} {}", quoted(file)))
     }
 
-    /// Returns the shell command that runs `subcommand` with this source.
+    /// Returns the shell command that runs `subcommand` on this scenario or configuration.
     pub(crate) fn command(&self, subcommand: &str) -> String {
         match self {
             Self::Scenario(it) => cargo_run(&format!("{subcommand} {}", quoted(&it.file))),
@@ -103,15 +106,16 @@ impl CaseSource {
     }
 }
 
-/// Returns the shell command that runs the simulator with `arguments`, keeping the current features
-/// and injected bug.
+/// Returns the shell command that runs the simulator with `arguments`, and with the same Cargo
+/// features and injected bug as the current process.
 pub(crate) fn cargo_run(arguments: &str) -> String {
     let features = cfg!(feature = "museum").then_some(" --features museum");
     let (features, bug) = (features.unwrap_or_default(), bug_argument());
     format!("cargo run --release -p quorate-sim{features} -- {arguments}{bug}")
 }
 
-/// Returns the argument that injects the active bug, with a leading space. Empty if there is none.
+/// Returns the `--inject-bug` argument for the currently injected bug, with a leading space. Empty
+/// if no bug is injected.
 pub(crate) fn bug_argument() -> String {
     #[cfg(feature = "museum")]
     return quorate_sim::museum::argument();

@@ -13,8 +13,8 @@ use super::arguments::cores;
 use super::failures::{Failed, Finding, by_property};
 use super::{artifacts, emit, interrupt};
 
-/// The budget for shrinking one group's run, in CPU time, so that a single group cannot use up the
-/// total budget.
+/// The approximate CPU time allowed for minimizing a run from one group of failures. The limit
+/// keeps a single group from using up all of `--shrink-limit`.
 const SHRINK_LIMIT_PER_GROUP: Duration = Duration::from_secs(60);
 /// The number of failures to process between progress lines while grouping.
 const PROGRESS_BATCH: usize = 50;
@@ -32,8 +32,8 @@ struct Analysis {
 /// The analysis of a group, or the reason why there is none.
 type AnalysisResult = Result<Analysis, String>;
 
-/// Groups the failures by cause, and writes a report for the first seed of each group. No further
-/// group is analyzed after `events_max` events.
+/// Groups the failures by cause, and writes a report for the first seed of each group. Once
+/// `events_max` events have been simulated in total, the remaining groups are not analyzed.
 fn analyze(failures: &[Failed<'_>], out: &Path, events_max: u64) -> Vec<(Group, AnalysisResult)> {
     let end = budget::spent().saturating_add(events_max);
     let analysis = group(origins(failures)).into_iter().map(|group| {
@@ -45,7 +45,8 @@ fn analyze(failures: &[Failed<'_>], out: &Path, events_max: u64) -> Vec<(Group, 
     analysis.collect()
 }
 
-/// Analyzes the failures and returns one finding per cause.
+/// Groups the failures by cause, analyzes each group, and returns one printable [`Finding`] per
+/// group.
 pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, events_max: u64) -> Vec<Finding<'a>> {
     let mut ungrouped: BTreeSet<_> = (0..failed.len()).collect();
     let mut findings = Vec::new();
@@ -85,8 +86,9 @@ pub(super) fn print_json(failures: &[Failed<'_>], out: &Path, events_max: u64) {
     }
 }
 
-/// Returns the index of each failure with its origin, the event that first damaged the state. Stops
-/// early on Ctrl-C.
+/// Replays each failure to find its origin, which is the first event that left the cluster in an
+/// incorrect state. Returns pairs of an index into `failures` and the origin. Stops early on
+/// Ctrl-C.
 fn origins(failures: &[Failed<'_>]) -> Vec<(usize, Origin)> {
     let mut origins = Vec::new();
     let total = failures.len();
@@ -135,7 +137,7 @@ fn analyze_failure(failed: &Failed<'_>, out: &Path, events_max: u64) -> Analysis
         ));
     }
     let cause = Cause::find(&smallest, cores());
-    let faults = source.concrete(seed).options.plan.len();
+    let faults = source.resolve(seed).options.plan.len();
     let written =
         artifacts::write_analysis(&directory, &smallest, &cause, faults, &source.repro(seed));
     let (file, headline) = written.map_err(write_error)?;

@@ -1,5 +1,5 @@
-//! Display labels for event counters. The counter names are fixed: the library exposes them, and
-//! coverage points refer to them.
+//! Display labels for the simulator's event counters. The counters cannot simply be renamed,
+//! because the library exposes their names, and the coverage conditions in `points` refer to them.
 
 use quorate_sim::cause::fault_label;
 

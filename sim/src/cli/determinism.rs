@@ -13,7 +13,8 @@ use super::{CommandResult, exit_code};
 /// A seed whose two runs produced different traces.
 struct Difference {
     seed: u64,
-    /// The scenario file or `--standard`, with a leading space. Empty for a random run.
+    /// The command-line argument that selects the run's configuration, with a leading space: a
+    /// scenario file or `--standard`. Empty for a random run.
     argument: String,
     /// The first differing line of the two traces.
     event: String,
@@ -75,7 +76,8 @@ fn run_twice(args: &[&str]) -> io::Result<[String; 2]> {
     Ok(outputs.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()))
 }
 
-/// Parses the output of `run --hashes` into sorted `((scenario argument, seed), hash)` tuples.
+/// Parses the output of `run --hashes` into sorted `((argument, seed), hash)` tuples. `argument` is
+/// the scenario file or `--standard`, as in `Difference::argument`.
 fn sorted_lines(text: &str) -> Vec<((String, u64), String)> {
     let parse = |line: &str| {
         let (seed, rest) = line.split_once(' ')?;
@@ -88,7 +90,7 @@ fn sorted_lines(text: &str) -> Vec<((String, u64), String)> {
     lines
 }
 
-/// Runs `seed` twice with tracing, and returns the first pair of lines that differ.
+/// Runs `seed` twice with its trace printed, and returns the first pair of trace lines that differ.
 fn first_difference(seed: u64, argument: &str) -> io::Result<String> {
     let seed = seed.to_string();
     let mut args = vec!["repro", seed.as_str()];

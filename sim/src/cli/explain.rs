@@ -32,14 +32,14 @@ impl Explain {
 
 /// Returns the cluster settings, workload and fault schedule of `seed` as text.
 pub(crate) fn explain(source: &CaseSource, seed: u64) -> String {
-    let concrete = source.concrete(seed);
+    let resolved = source.resolve(seed);
     let mut text = format!("Configuration of {}:\n", source.describe(seed));
-    let options = &concrete.options;
+    let options = &resolved.options;
     for (name, line) in settings(options) {
         text += &format!("  {name:<9} {line}\n");
     }
     for group in &options.load.groups {
-        text += &format!("  workload  {}\n", load(group));
+        text += &format!("  workload  {}\n", describe_group(group));
     }
     let mut by_time: Vec<_> = options.plan.iter().enumerate().collect();
     by_time.sort_by_key(|(_, fault)| fault.from.latest_ns());
@@ -47,7 +47,7 @@ pub(crate) fn explain(source: &CaseSource, seed: u64) -> String {
         let line = fault_line(fault, &options.plan);
         text += &format!("  fault {index:>3} {line}\n");
     }
-    for id in &concrete.absent {
+    for id in &resolved.absent {
         text += &format!("  omitted   {id}: not selected for this seed\n");
     }
     text
@@ -92,17 +92,17 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
         "write latency {:?}, fsync latency {:?}, {} stalls, {} torn writes",
         ns(disk.write_ns),
         ns(disk.sync_ns),
-        ppm(disk.stall_ppm),
-        ppm(disk.torn_ppm),
+        percent(disk.stall_ppm),
+        percent(disk.torn_ppm),
     );
     let queue_max = network.queue_max;
     let held = "partitions delay messages instead of dropping them";
     let links = format!(
         "latency {:?}, {} lost, {} duplicated, {} reordered, bandwidth {}, queue {}{}",
         ns(network.delay_ns),
-        ppm(network.loss_ppm),
-        ppm(network.repeat_ppm),
-        ppm(network.overtake_ppm),
+        percent(network.loss_ppm),
+        percent(network.repeat_ppm),
+        percent(network.overtake_ppm),
         limit(network.bandwidth, "B/s", network.bandwidth == 0),
         limit(queue_max.into(), "messages", queue_max == u32::MAX),
         suffix_if(network.hold, held),
@@ -121,11 +121,11 @@ fn settings(options: &Options) -> [(&'static str, String); 6] {
 }
 
 /// Formats parts per million as a percentage.
-fn ppm(rate: u32) -> String {
+fn percent(rate: u32) -> String {
     format!("{}%", f64::from(rate) / 10_000.0)
 }
 
-fn load(group: &Group) -> String {
+fn describe_group(group: &Group) -> String {
     let think_time = Duration::from_nanos(group.think_ns);
     let target = match group.target {
         load::Target::Any => "on random members",
@@ -151,14 +151,14 @@ fn work_details(work: &Work) -> String {
             lease_ttl_max,
         } => format!(
             "; {} compactions, {} lease operations, TTL up to {lease_ttl_max} s",
-            ppm(*compaction_ppm),
-            ppm(*lease_ppm)
+            percent(*compaction_ppm),
+            percent(*lease_ppm)
         ),
         Work::Lease(it) | Work::Lock(it) | Work::Election(it) => format!(
             "; TTL up to {} s, held for about {:?}, {} left to expire",
             it.ttl_max,
             Duration::from_nanos(it.hold_ns),
-            ppm(it.silent_ppm)
+            percent(it.silent_ppm)
         ),
         Work::Watch(it) => {
             let start = match it.start {
@@ -177,7 +177,7 @@ fn work_details(work: &Work) -> String {
             format!(
                 "; from {start}, up to {} per stream, {} progress requests or reconnects",
                 it.watches_max,
-                ppm(it.restless_ppm)
+                percent(it.restless_ppm)
             )
         }
         Work::Compaction { behind_max } => format!("; keeps up to {behind_max} revisions"),
@@ -216,15 +216,15 @@ fn fault_details(kind: &Kind) -> Option<String> {
         Kind::Alter(Alteration::Revision) => "wrong revision".to_owned(),
         Kind::Alter(Alteration::Missing) => "missing key".to_owned(),
         Kind::Alter(Alteration::Extra) => "extra key".to_owned(),
-        Kind::Partition(shape, direction) => partition(*shape, *direction),
+        Kind::Partition(shape, direction) => describe_partition(*shape, *direction),
         Kind::Flap(shape, direction, period_ns) => {
             let (shape, period) = (
-                partition(*shape, *direction),
+                describe_partition(*shape, *direction),
                 Duration::from_nanos(*period_ns),
             );
             format!("{shape}, toggles every {period:?}")
         }
-        Kind::LossyLinks(rate) => ppm(*rate),
+        Kind::LossyLinks(rate) => percent(*rate),
         Kind::NarrowLinks(bytes) => format!("{bytes} B/s"),
         Kind::ClockRate(rate_ppm) => format!("{} times real time", *rate_ppm as f64 / 1e6),
         Kind::WallJump(by_ms) => format!("{by_ms:+} ms"),
@@ -232,7 +232,7 @@ fn fault_details(kind: &Kind) -> Option<String> {
     })
 }
 
-fn partition(shape: Shape, direction: Direction) -> String {
+fn describe_partition(shape: Shape, direction: Direction) -> String {
     let shape = match shape {
         Shape::Isolate => "target isolated".to_owned(),
         Shape::Split(size) => format!("group of {size} isolated"),
@@ -247,20 +247,20 @@ fn partition(shape: Shape, direction: Direction) -> String {
     }
 }
 
-fn describe_trigger(trigger: &Trigger, word: &str) -> String {
+fn describe_trigger(trigger: &Trigger, preposition: &str) -> String {
     match trigger {
-        Trigger::At(at_ns) => format!("{word} {}", seconds(*at_ns)),
+        Trigger::At(at_ns) => format!("{preposition} {}", seconds(*at_ns)),
         Trigger::When {
             predicate,
             at_most_ns,
         } => {
-            let word = if word == "at" { "when" } else { "until" };
+            let preposition = if preposition == "at" { "when" } else { "until" };
             let is_limited = *at_most_ns < 24 * 3600 * 1_000_000_000;
             let limit = match is_limited {
                 true => format!(" (or {})", seconds(*at_most_ns)),
                 false => String::new(),
             };
-            format!("{word} {}{limit}", predicate.text)
+            format!("{preposition} {}{limit}", predicate.text)
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Prints the text report of a failed `run`: one short block per cause, however many seeds share
-//! that cause.
+//! Prints the failures that the `run` subcommand found: one short block per cause, however many
+//! seeds share that cause.
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,8 @@ use super::case_source::CaseSource;
 use super::output::{count, emit_field, list};
 use super::{artifacts, emit};
 
-/// The maximum number of causes that are printed in full. The rest get one line each, so that the
-/// first report stays on the screen.
+/// The maximum number of causes that are printed in full. Each further cause gets one line, so that
+/// the first report does not scroll off the screen.
 const FULL_REPORTS_MAX: usize = 3;
 /// The maximum number of failing seeds listed per cause without `--verbose`.
 const SEEDS_LISTED_MAX: usize = 8;
@@ -36,8 +36,8 @@ pub(super) struct Finding<'a> {
 }
 
 impl<'a> Finding<'a> {
-    /// Creates a finding from the first of `seeds` without shrinking it. `reason` explains why it
-    /// was not shrunk.
+    /// Creates the finding for a group of failing `seeds`, and writes the reports for the first
+    /// seed without minimizing its run. `reason` tells the user why the run was not minimized.
     pub(super) fn unanalyzed(seeds: Vec<&'a Failed<'a>>, out: &Path, reason: &str) -> Self {
         let first = seeds[0];
         let (headline, directory) = artifacts::write_initial_report(out, first);
@@ -82,7 +82,8 @@ impl<'a> Finding<'a> {
     }
 }
 
-/// Groups the failures by violated property and returns one finding per group, the largest first.
+/// Groups the failures by violated property and returns one [`Finding`] per group, the largest
+/// group first. The runs are not minimized, and `reason` tells the user why.
 pub(super) fn by_property<'a>(
     failures: impl Iterator<Item = &'a Failed<'a>>,
     out: &Path,

@@ -14,7 +14,8 @@ use super::CommandResult;
 use super::arguments::find_one;
 use super::case_source::CaseSource;
 
-/// The number of clients and keys of the register workload that is added to a run without one.
+/// The (number of clients, number of keys) of the `Work::Register` workload that is added to a run
+/// that lacks it. Only that workload records an exportable history.
 const REGISTER_WORKLOAD: (u64, u64) = (3, 2);
 
 #[derive(Debug, clap::Args)]
@@ -63,8 +64,8 @@ impl History {
     }
 }
 
-/// Runs `seed` and returns the history of its register clients. Adds such clients if the workload
-/// has none.
+/// Runs `seed` and returns the requests and responses of its `Work::Register` clients, which read
+/// and write keys that no other client uses. Adds such clients if the workload has none.
 fn simulate_history(seed: u64, source: &CaseSource) -> history::History {
     let mut case = source.case(seed);
     let groups = &mut case.options.load.groups;

@@ -11,8 +11,8 @@ use super::batch::FinishedRun;
 use super::case_source::CaseSource;
 use super::report::Summary;
 
-/// Returns the JSON line for one seed. `headline` is given only for failing seeds that got a
-/// report.
+/// Returns the JSON line for one seed. `headline` is the summary from the seed's failure report, or
+/// `None` if no such report was written.
 pub(crate) fn seed_line(
     source: &CaseSource,
     finished: &FinishedRun,

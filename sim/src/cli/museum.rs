@@ -39,7 +39,8 @@ pub(super) struct Museum {
     json: bool,
 }
 
-/// The results of all searches for one bug.
+/// One row of the output table: the results of all searches for one injected bug. Each search tries
+/// a different range of seeds.
 struct Row<'a> {
     target: &'a BugTarget,
     searches: Vec<SearchResult>,
@@ -98,15 +99,16 @@ impl Museum {
 }
 
 impl Row<'_> {
-    /// Returns whether every search found a failing seed that passes without the bug.
+    /// Returns whether every search found a seed that fails with the bug injected and passes
+    /// without it.
     fn is_found(&self) -> bool {
         let is_caught =
             |result: &SearchResult| result.catch.as_ref().is_some_and(|it| it.holds_without);
         self.searches.iter().all(is_caught)
     }
 
-    /// Returns the given percentile of the number of seeds that the searches needed, or `None` if
-    /// the search at that percentile did not find the bug.
+    /// Each search tries seeds until one fails. Returns the given percentile of the number of seeds
+    /// tried, or `None` if the search at that percentile gave up without a failure.
     fn seeds_percentile(&self, percent: usize) -> Option<u64> {
         let needed = |result: &SearchResult| result.catch.as_ref().map_or(u64::MAX, |it| it.seeds);
         let mut needed: Vec<_> = self.searches.iter().map(needed).collect();
@@ -136,7 +138,7 @@ impl Row<'_> {
         elapsed.sum::<f64>() / self.searches.len() as f64
     }
 
-    /// Returns the failing run of each search that found one.
+    /// Returns the failing run of each search, skipping the searches in which no run failed.
     fn detections(&self) -> impl Iterator<Item = &Detection> {
         self.searches.iter().filter_map(|it| it.catch.as_ref())
     }

@@ -1,9 +1,10 @@
-//! The hidden `mutants` subcommand, the worker process of `quorate-mutants`. It reads one run per
-//! line from stdin and prints one line of JSON per run.
+//! The hidden `mutants` subcommand, which is the worker process of the mutation testing tool
+//! `quorate-mutants`. The worker reads one run (a seed and an optional scenario) per line from
+//! stdin, and prints one line of JSON per run.
 //!
-//! With a mutant enabled, the worker stops at the first failing run. It repeats that run past the
-//! violation, to list the other properties that detect the mutant. Without a mutant, each result
-//! lists the mutants that would affect the run.
+//! With a mutant enabled, the worker stops at the first failing run. It then repeats that run
+//! without stopping at the violation, to list the other properties that detect the mutant. With no
+//! mutant enabled, each result lists the mutants that would affect the run.
 
 use std::io::BufRead as _;
 use std::process::ExitCode;
@@ -17,9 +18,11 @@ use serde_json::json;
 use super::arguments::find_one;
 use super::{CommandResult, emit};
 
-/// The event limit for repeating a failing run, as a multiple of that run's event count.
+/// A failing run is repeated without stopping at the violation, to find further violations. The
+/// repetition may take this many times the events of the failing run.
 const EVENTS_FACTOR: u64 = 4;
-/// The minimum event limit for repeating a failing run.
+/// The repetition of a failing run may always take this many events, however short the failing run
+/// was.
 const EVENTS_MIN: u64 = 50_000;
 
 /// With a mutant enabled, every Nth run is repeated to check that its trace hash is the same.
@@ -55,32 +58,35 @@ impl Mutants {
                 found.map(|(number, _)| number).collect::<Vec<u32>>()
             };
             finished += 1;
-            let mut broken = report.failure.as_ref().map(|it| it.checker.clone());
+            let mut violated = report.failure.as_ref().map(|it| it.checker.clone());
             let is_repeated =
-                has_mutant && broken.is_none() && finished % DETERMINISM_CHECK_INTERVAL == 0;
+                has_mutant && violated.is_none() && finished % DETERMINISM_CHECK_INTERVAL == 0;
             if is_repeated && run_once().hash != report.hash {
-                broken = Some("determinism".to_owned());
+                violated = Some("determinism".to_owned());
             }
             let failure = report.failure.as_ref();
             emit(json!({
                 "run": line,
                 "events": report.events,
                 "trace_hash": report.hash.map(|hash| hash.to_string()),
-                "broken": broken,
+                "broken": violated,
                 "message": failure.map(|it| &it.message),
                 "same": mutants_with(Effect::Same),
                 "different": mutants_with(Effect::Different),
             }));
-            if broken.as_deref() == Some("determinism") {
+            if violated.as_deref() == Some("determinism") {
                 break;
             }
             if has_mutant && failure.is_some() {
                 let events_max = (report.events * EVENTS_FACTOR).max(EVENTS_MIN);
                 let run_to_end = || run_at_most(source.case(seed), false, events_max);
-                let (report, broken) = keep_going::collect_violations(run_to_end);
+                let (report, violated) = keep_going::collect_violations(run_to_end);
                 let last = report.failure.map(|it| it.checker);
-                let all: std::collections::BTreeSet<_> =
-                    broken.into_iter().map(str::to_owned).chain(last).collect();
+                let all: std::collections::BTreeSet<_> = violated
+                    .into_iter()
+                    .map(str::to_owned)
+                    .chain(last)
+                    .collect();
                 emit(json!({"run": line, "all_broken": all}));
                 break;
             }

@@ -29,7 +29,8 @@ pub(crate) fn emit(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// Prints a line of a failure report, aligned with the lines of the headline.
+/// Prints a `label` and its `text` in a failure report. The label is padded so that the text lines
+/// up with the summary at the top of the report.
 pub(crate) fn emit_field(label: &str, text: impl std::fmt::Display) {
     emit(format_args!("{label:<14} {text}"));
 }

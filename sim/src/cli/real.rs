@@ -8,7 +8,8 @@ use std::time::Duration;
 use super::arguments::parse_duration;
 use super::{CommandResult, RunArguments};
 
-/// The names of the binary that runs the scenarios and of the default server binary.
+/// The binary that runs scenarios against real servers. `SERVER` is the server binary that it tests
+/// by default.
 const RUNNER: &str = "quorate-sim-real";
 const SERVER: &str = "quorate";
 

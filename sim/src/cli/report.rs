@@ -1,4 +1,5 @@
-//! Aggregates the results of a batch, checks its coverage, and prints the text summary.
+//! Aggregates the results of a batch of runs, checks that the runs covered the required faults and
+//! situations, and prints the text summary.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,11 +24,11 @@ const COVERAGE_SEEDS_MIN: u64 = 200;
 /// The aggregated results of a batch.
 pub(crate) struct Report<'a> {
     batch: &'a Batch<'a>,
-    /// One summary per case source, in the order of `Batch::sources`.
+    /// One summary per scenario or configuration, in the order of `Batch::sources`.
     summaries: Vec<Summary>,
 }
 
-/// The totals over all seeds of one case source.
+/// The totals over all seeds of one scenario, or of the random or standard configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) seeds: u64,
@@ -40,14 +41,17 @@ pub(crate) struct Summary {
     pub(crate) counts: BTreeMap<&'static str, u64>,
     /// The seeds that failed.
     pub(crate) failures: BTreeSet<u64>,
-    /// The coverage expectations that no seed met.
+    /// The coverage gaps: descriptions of the faults, checks and situations that were required to
+    /// occur in some seed, but occurred in none.
     pub(crate) unmet: Vec<String>,
-    /// Whether too few seeds ran for `unmet` to fail the batch.
+    /// Whether so few seeds ran that gaps in coverage are to be expected. If so, the gaps in
+    /// `unmet` do not fail the batch.
     pub(crate) has_few_seeds: bool,
 }
 
 impl Summary {
-    /// Returns whether every seed passed and the coverage expectations, if enforced, were met.
+    /// Returns whether every seed passed and no required coverage is missing. Missing coverage is
+    /// tolerated if only a few seeds ran.
     pub(crate) fn passed(&self) -> bool {
         self.failures.is_empty() && (self.unmet.is_empty() || self.has_few_seeds)
     }
@@ -113,13 +117,13 @@ impl Summary {
         if self.seeds < COVERAGE_SEEDS_MIN {
             return Vec::new();
         }
-        let empty = self.facts.iter();
-        let empty = empty.filter(|(name, count)| *count == 0 && !is_recovery_test(name));
-        let empty = empty.map(|(name, _)| format!("property {name} was never checked"));
+        let unchecked = self.facts.iter();
+        let unchecked = unchecked.filter(|(name, count)| *count == 0 && !is_recovery_test(name));
+        let unchecked = unchecked.map(|(name, _)| format!("property {name} was never checked"));
         let absent = self.faults();
         let absent = absent.filter(|(kind, count)| *count == 0 && !is_recovery_test(kind));
         let absent = absent.map(|(kind, _)| format!("fault {kind} was never injected"));
-        empty.chain(absent).collect()
+        unchecked.chain(absent).collect()
     }
 }
 
@@ -142,7 +146,8 @@ impl<'a> Report<'a> {
         if summary.seeds < seeds {
             return;
         }
-        // Coverage applies to the whole seed range, so check it only after the last seed.
+        // A required fault or situation may occur in any seed of the range, so look for missing
+        // ones only now, after the last seed.
         summary.unmet = match &self.batch.sources[finished.source] {
             CaseSource::Random => summary.random_coverage_gaps(),
             CaseSource::Scenario(scenario) if summary.failures.is_empty() => {
@@ -157,12 +162,12 @@ impl<'a> Report<'a> {
         };
     }
 
-    /// Returns whether every seed passed and all enforced coverage expectations were met.
+    /// Returns whether [`Summary::passed`] holds for every scenario or configuration in the batch.
     pub(crate) fn passed(&self) -> bool {
         self.summaries.iter().all(Summary::passed)
     }
 
-    /// Returns each case source with its summary.
+    /// Returns each scenario or configuration of the batch with its summary.
     pub(crate) fn summaries(&self) -> impl Iterator<Item = (&CaseSource, &Summary)> {
         self.batch.sources.iter().zip(&self.summaries)
     }
@@ -279,8 +284,9 @@ impl<'a> Report<'a> {
         self.print_gaps(false);
     }
 
-    /// Prints the coverage expectations that no seed met. With `tolerated`, prints the gaps that
-    /// are allowed because few seeds ran; otherwise, prints the gaps that fail the batch.
+    /// Prints the coverage gaps, which are required faults and situations that occurred in no seed.
+    /// If `tolerated` is true, prints the gaps that are allowed because few seeds ran. Otherwise,
+    /// prints the gaps that fail the batch.
     pub(crate) fn print_gaps(&self, tolerated: bool) {
         for (index, summary) in self.summaries.iter().enumerate() {
             if summary.has_few_seeds != tolerated {
@@ -294,7 +300,8 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Returns the command that reruns the first case source that did not pass, if any.
+    /// Returns the shell command that reruns the first scenario or configuration that did not pass,
+    /// if any.
     pub(crate) fn rerun_command(&self) -> Option<String> {
         let index = self.summaries.iter().position(|it| !it.passed())?;
         let Range { start, end } = self.batch.seeds_of(index);
@@ -325,8 +332,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns whether a batch passes if none of its `seeds` runs reaches the scenario's required
-    /// coverage point.
+    /// Returns whether a batch of `seeds` runs passes if its scenario requires a leader change in
+    /// some run, but no run has one.
     fn passes_without_coverage(seeds: u64) -> bool {
         let text = "# Nothing happens.\nformat = 1\nname = \"dull\"\n[[load]]\nkind = \"put\"\nclients = 1\nrate = 1\n[expect]\nsometimes = [\"leader.changed\"]\n";
         let scenario = Scenario::parse("dull.toml", text).unwrap();
@@ -356,7 +363,8 @@ mod tests {
                 cpu_time: None,
             });
         }
-        // The gap is reported for any number of seeds.
+        // The missing leader change is always listed, even if too few seeds ran for it to fail the
+        // batch.
         assert_eq!(report.summaries[0].unmet.len(), 1);
         report.passed()
     }

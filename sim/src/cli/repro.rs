@@ -44,7 +44,8 @@ fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode {
         ));
         return ExitCode::SUCCESS;
     };
-    // Recording is slow, so rerun with recording only after the run has failed.
+    // The failure report needs an in-memory record of all events. Recording is slow, so the first
+    // run went without it and the failing seed is now run again.
     let (_, record) = record(|| source.run(seed, false));
     let headline = Headline::new(failure, &record, source.repro(seed));
     let gap = if quiet { "" } else { "\n" };

@@ -18,8 +18,8 @@ use super::real::Real;
 use super::report::Report;
 use super::{CommandResult, RunArguments, artifacts, causes, emit, exit_code, json, tables};
 
-/// The number of failures that get an immediate report. Later failures are only listed, unless they
-/// violate a new property.
+/// The number of failures whose report files are written as soon as they occur. Later failures are
+/// only listed, unless they are the first to violate their property.
 const REPORTS_MAX: usize = 20;
 
 #[derive(Debug, clap::Args)]
@@ -112,7 +112,7 @@ impl Run {
         (!self.no_shrink).then(|| budget::events_in(self.shrink_limit))
     }
 
-    /// Runs the batch. Returns its totals and its failures, ordered by case source and seed.
+    /// Runs the batch. Returns its totals and its failures, ordered by scenario and then by seed.
     fn simulate<'a>(&self, batch: &'a Batch<'a>, out: &Path) -> (Report<'a>, Vec<Failed<'a>>) {
         let start = Instant::now();
         let mut progress = ProgressTimer::start();
@@ -146,9 +146,9 @@ impl Run {
     }
 }
 
-/// Writes a failure's initial report right away, so that it exists even if the batch is
-/// interrupted. The first violation of each property is announced on stderr, because stdout must
-/// start with the final report.
+/// Writes a failure's report files right away, so that they exist even if the batch is interrupted.
+/// With `is_announced`, also prints a one-line notice. The notice goes to stderr, because stdout
+/// must start with the final report.
 fn report_immediately(out: &Path, failed: &Failed<'_>, is_announced: bool) -> Headline {
     let (headline, directory) = artifacts::write_initial_report(out, failed);
     let seed = failed.source.describe(failed.seed);
@@ -172,8 +172,8 @@ fn print_details(report: &Report<'_>, skipped: &[(String, String)]) {
     tables::print(report);
 }
 
-/// Prints the reproduction command. Scripts rely on the last line of a failed run being this
-/// command alone.
+/// Prints the command that reproduces a failure, if there is one. Scripts rely on the last line of
+/// the output containing only this command.
 fn print_last_line(command: Option<String>) {
     if let Some(command) = command {
         emit(format_args!("To reproduce:\n{command}"));

@@ -45,39 +45,39 @@ impl Shrink {
         let jobs = self.jobs.map_or_else(cores, |jobs| jobs as usize);
         let (start, before) = (Instant::now(), failing.events);
         let faults_before = failing.case.options.plan.len();
-        let small = artifacts::shrink(failing, jobs, budget::events_in(self.time_limit));
+        let smallest = artifacts::shrink(failing, jobs, budget::events_in(self.time_limit));
         eprintln!("minimized in {:.1} s", start.elapsed().as_secs_f64());
         let directory = artifacts::directory(&artifacts::root(&self.out), &source, seed);
         let unanalyzed = |file: PathBuf| {
-            let headline = artifacts::headline_of(&small, &file);
+            let headline = artifacts::headline_of(&smallest, &file);
             (file, headline, None)
         };
         let written = if let Some(file) = &self.output {
             let stem = file.file_stem().unwrap_or_default().to_string_lossy();
-            let written = std::fs::write(file, artifacts::to_scenario(&stem, &small));
+            let written = std::fs::write(file, artifacts::to_scenario(&stem, &smallest));
             written.map(|()| unanalyzed(file.clone()))
         } else if interrupt::is_requested() {
-            artifacts::write_minimized(&directory, &small).map(unanalyzed)
+            artifacts::write_minimized(&directory, &smallest).map(unanalyzed)
         } else {
             let start = Instant::now();
-            let cause = Cause::find(&small, jobs);
+            let cause = Cause::find(&smallest, jobs);
             eprintln!("analyzed in {:.1} s", start.elapsed().as_secs_f64());
             let original = source.repro(seed);
             let saved =
-                artifacts::write_analysis(&directory, &small, &cause, faults_before, &original);
+                artifacts::write_analysis(&directory, &smallest, &cause, faults_before, &original);
             saved.map(|(file, headline)| (file, headline, Some(cause)))
         };
         let path = self.output.as_ref().unwrap_or(&directory).display();
         let (file, headline, cause) =
             written.map_err(|error| format!("cannot write {path}: {error}"))?;
-        let minimized = artifacts::describe_minimized(&name, before, &small);
+        let minimized = artifacts::describe_minimized(&name, before, &smallest);
         emit(format_args!("{headline}\n"));
-        emit_field("Property:", text::rule(&small.failure));
+        emit_field("Property:", text::rule(&smallest.failure));
         emit_field("Minimized:", minimized);
         emit_field("Scenario:", file.display());
         if let Some(cause) = cause {
             artifacts::print_paths(&directory);
-            let analysis = text::explain(&cause, &small, faults_before);
+            let analysis = text::explain(&cause, &smallest, faults_before);
             emit(format_args!("\n{}", analysis.trim_end()));
         }
         emit(format_args!("\nTo reproduce:\n{}", headline.command));

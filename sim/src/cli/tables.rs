@@ -11,7 +11,8 @@ use super::report::{Report, Summary};
 /// The width at which lists wrap.
 const WIDTH: usize = 118;
 
-/// Prints the counts for each case source, followed by a table with one row per scenario.
+/// Prints the counts of faults and checks for each scenario or configuration, followed by a table
+/// with one row per scenario.
 pub(crate) fn print(report: &Report<'_>) {
     let mut scenarios = Vec::new();
     for (source, summary) in report.summaries() {

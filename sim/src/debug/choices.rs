@@ -46,14 +46,16 @@ pub(super) fn list(record: &Record, at: EventIndex, count: usize) -> Result<Stri
     }
 }
 
-/// Describes a random choice by its purpose, its owner and its position in the stream.
+/// Describes a random choice by the random number stream that produced it: the stream's purpose,
+/// the member, client or link that uses the stream, and the choice's position in it.
 pub(super) fn name(record: &Record, choice: &RandomChoice) -> String {
     let purpose = usize::try_from(choice.purpose).ok();
     let purpose = purpose
         .and_then(|purpose| PURPOSES.get(purpose))
         .unwrap_or(&"other");
     let members = &record.members;
-    // A network stream's ID combines the member IDs of both ends of the link (see `crate::network`).
+    // For a network choice, `choice.node` combines the IDs of the sender and the receiver (see
+    // `crate::network`). Try every pair of members to find which link it stands for.
     let links = members
         .iter()
         .flat_map(|from| members.iter().map(move |to| (from, to)));

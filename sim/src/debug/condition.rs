@@ -4,8 +4,8 @@ use crate::plan::{Field, Predicate, Subject, Term};
 use crate::record::history::MemberState;
 use crate::record::{EventIndex, Record};
 
-/// Returns whether `predicate` is true after the given event. A comparison with an unavailable
-/// value is false.
+/// Returns whether `predicate` is true after the given event. A comparison is false if one of its
+/// values is unavailable, such as `leader.term` while there is no leader.
 pub(super) fn holds(record: &Record, predicate: &Predicate, event_index: EventIndex) -> bool {
     predicate.holds(|term| value(record, term, event_index))
 }

@@ -1,8 +1,9 @@
 //! Time-travel debugger for simulated runs, driven by text commands.
 //!
-//! A run executes once and is recorded. The record holds every state change, so jumping to an event
-//! is a binary search rather than a replay, and stepping backward is as fast as stepping forward.
-//! Only changing a random choice requires a new run, which can then be inspected like the original.
+//! A run executes once and is recorded. The recording holds every state change, so jumping to an
+//! event is a binary search rather than a replay, and stepping backward is as fast as stepping
+//! forward. The simulation runs again only if the user changes one of its random choices, and the
+//! new run can then be inspected like the original.
 
 mod choices;
 mod condition;
@@ -40,7 +41,8 @@ pub const HELP: &str = "\
 
 /// A completed run, with the debugger's position in it.
 struct RecordedRun {
-    /// How this run differs from the run that it was derived from.
+    /// Text for the `runs` command: "original", or the earlier run that this one repeats and the
+    /// random choice that was changed.
     description: String,
     edits: Edits,
     report: SeedReport,
@@ -48,7 +50,8 @@ struct RecordedRun {
     at: EventIndex,
 }
 
-/// A debugger session over a run and any variants derived from it.
+/// A debugger session. It holds the original run, and each rerun in which the user changed a random
+/// choice.
 pub struct Session {
     case: Case,
     runs: Vec<RecordedRun>,
@@ -191,7 +194,8 @@ impl Session {
         Ok(self.go_to(event_index))
     }
 
-    /// Returns the events after or before the current one, nearest first.
+    /// Returns the events after the current event if `is_forward`, or else the events before it.
+    /// The nearest event comes first.
     fn events_from_here(&self, is_forward: bool) -> Box<dyn Iterator<Item = EventIndex>> {
         match is_forward {
             true => Box::new(self.at() + 1..self.record().events.len()),
@@ -249,7 +253,7 @@ impl Session {
         let (record, at) = (self.record(), self.at());
         let only_member = (!rest.is_empty()).then(|| self.member(rest)).transpose()?;
         let members = record.members.iter().map(|(id, _)| *id);
-        // Members that join later in the run are not listed yet.
+        // The full listing omits members that have not yet started as of the current event.
         let has_joined = |id: &MemberId| {
             let mut changes = record.histories.members.get(id).into_iter();
             let first = changes.find_map(|history| history.changes().next());
@@ -423,9 +427,9 @@ impl Session {
     }
 }
 
-fn required<'t>(text: &'t str, what: &str) -> Result<&'t str, String> {
+fn required<'t>(text: &'t str, expected: &str) -> Result<&'t str, String> {
     match text.is_empty() {
-        true => Err(format!("expected {what}")),
+        true => Err(format!("expected {expected}")),
         false => Ok(text),
     }
 }

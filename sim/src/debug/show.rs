@@ -102,7 +102,7 @@ pub(super) fn leases(record: &Record, at: EventIndex) -> String {
     or_none(text, "no leases")
 }
 
-/// Lists the connected watchers and their watches as of event `at`.
+/// Lists the watch clients that are connected as of event `at`, each with its open watches.
 pub(super) fn watchers(record: &Record, at: EventIndex) -> String {
     let mut text = String::new();
     for (number, history) in record.histories.watchers.iter() {

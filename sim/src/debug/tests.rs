@@ -72,8 +72,8 @@ fn changed_choice_forks_the_run_at_that_point() {
     let is_client = |choice: &crate::record::RandomChoice| {
         choice.purpose == Purpose::Client as u64 && choice.after > 1000
     };
-    // A client's think time takes two random choices: first its scale, then its length. This test
-    // changes the length.
+    // A client's delay between requests takes two consecutive random choices: an order of
+    // magnitude, then the exact delay. The `+ 1` selects the second choice.
     let number = choices.iter().position(is_client).unwrap() + 1;
     let choice = choices[number];
     let is_high = choice.value > u64::MAX / 2;
@@ -91,8 +91,8 @@ fn changed_choice_forks_the_run_at_that_point() {
         "{output}"
     );
     assert_ne!(session.report().hash, hash);
-    // A few earlier lines may differ, because a send event also shows whether its message is lost
-    // later.
+    // The events before the changed choice must be the same in both runs. A few of their lines may
+    // still differ, because the line of a sent message also says whether it is lost later.
     let after = texts(&session);
     let same = after.iter().zip(&before).filter(|(a, b)| a == b).count();
     assert!(same + 5 > before.len(), "{same} of {}", before.len());

@@ -25,8 +25,9 @@ pub(super) struct Content {
     syncs: u64,
     /// The sectors written by the most recent sync that had dirty sectors.
     last_synced: SectorSet,
-    /// Whether the file is a WAL segment. Corruption must spare the last synced batch of a WAL,
-    /// because recovery cannot distinguish that damage from a batch that was never written.
+    /// Whether the file is a WAL segment. Injected corruption must spare the sectors of a WAL's
+    /// most recent sync, because recovery cannot distinguish damage there from records that were
+    /// never written.
     is_wal: bool,
 }
 
@@ -44,7 +45,8 @@ struct CorruptSector {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CorruptionCause {
     BitRot,
-    /// A lost or misdirected write, in the sync with this number.
+    /// A lost or misdirected write. The number identifies the sync that it hit: it is the value of
+    /// `Content::syncs` after that sync.
     WriteFault(u64),
     /// A power loss left the sector partially written. A member may legitimately accept such a
     /// sector and rewrite it.
@@ -65,7 +67,7 @@ pub(super) enum WriteFault {
 pub(super) enum Survival {
     None,
     All,
-    /// The first `n` items survive.
+    /// This many items survive, counted from the first, and the rest are lost.
     Prefix(u64),
     /// Each item survives with this probability, in parts per million.
     Each(u32),
@@ -132,8 +134,9 @@ impl Content {
         }
     }
 
-    /// Returns the sectors that are eligible for bit rot: all nonzero sectors, except the last
-    /// synced batch of a WAL segment.
+    /// Returns the sectors that are eligible for bit rot: all nonzero sectors, except those written
+    /// by the most recent sync of a WAL segment. Recovery would mistake damage there for a write
+    /// that never finished.
     pub(super) fn sectors_to_rot(&self) -> Vec<usize> {
         let mut sectors = self.sectors_in_use();
         sectors.retain(|sector| !self.is_wal || !self.last_synced.contains(*sector));
@@ -205,8 +208,8 @@ impl Content {
         }
     }
 
-    /// Extends the file with zeros. The zeros count as dirty where they cover durable bytes from
-    /// before a truncation.
+    /// Extends the file with zeros. After an unsynced truncation, old bytes may still be durable in
+    /// the new range, so that part is marked dirty for the next sync to overwrite.
     fn grow(&mut self, length: usize) {
         let old_length = self.current.len();
         self.current.resize(length, 0);
@@ -284,8 +287,8 @@ impl Content {
         }
     }
 
-    /// Applies a write of the bytes `start..end` to the correct copies of any corrupted sectors
-    /// that it overlaps.
+    /// Repeats a write of the bytes `start..end` on the uncorrupted copy (`correct_cached`) of each
+    /// corrupted sector that it overlaps, so that a later repair keeps the write.
     fn update_correct_cached(&mut self, start: usize, end: usize) {
         let sectors = start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES);
         for (sector, corrupt) in self.corrupted.range_mut(sectors) {
@@ -299,8 +302,9 @@ impl Content {
         }
     }
 
-    /// Updates the correct copy of a corrupted sector that is being written back. Clears the
-    /// corruption if the new bytes are correct or the sector was only torn.
+    /// Updates the uncorrupted copy (`correct_durable`) of a corrupted sector that is being written
+    /// to durable storage. The sector stops counting as corrupted if the bytes being written match
+    /// that copy, or if it was only torn by a power loss.
     fn update_correct_durable(&mut self, sector: usize, start: usize, end: usize) {
         let Some(corrupt) = self.corrupted.get_mut(&sector) else {
             return;
@@ -346,6 +350,8 @@ impl Content {
     /// does not survive is torn with probability `torn_ppm`.
     pub(super) fn lose_power(&mut self, stream: &mut Stream, torn_ppm: u32) -> u64 {
         // Undo a lost or misdirected write in a WAL's last sync, because recovery cannot detect it.
+        // `repair` restores everything in `self.corrupted`, so the other corrupted sectors are set
+        // aside while it runs.
         let last = if self.is_wal { self.syncs } else { u64::MAX };
         let (undetectable, detectable) = std::mem::take(&mut self.corrupted)
             .into_iter()
@@ -369,8 +375,8 @@ impl Content {
             } else if stream.chance(torn_ppm)
                 && let Some(changed) = self.changed_bytes(sector)
             {
-                // Tear the sector within its changed bytes. A tear elsewhere would leave it
-                // entirely old or entirely new.
+                // Keep the new bytes up to a random offset inside the changed range. With an offset
+                // outside that range, the sector would be entirely old or entirely new, not torn.
                 let first = changed.start as u64 + 1;
                 let kept = stream.between(first, changed.end as u64 - 1) as usize;
                 let before = self.durable_sector(sector).to_vec();

@@ -27,7 +27,8 @@ struct Directory {
     durable: BTreeMap<String, Inode>,
 }
 
-/// An atomic directory change: a power loss keeps all of its entries or none.
+/// One atomic create, rename or remove: a power loss keeps all of its directory entry updates or
+/// none.
 #[derive(Clone, Debug)]
 struct Change {
     /// The updated entries as (directory, name, new inode). An inode of `None` removes the name.

@@ -43,8 +43,8 @@ pub use content::SECTOR_BYTES;
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     state: Rc<RefCell<DiskState>>,
-    /// The number of the process that owns this handle. Operations fail after that process has
-    /// crashed.
+    /// The sequence number of the simulated process that owns this handle. Operations fail once
+    /// that process has crashed.
     process: u64,
 }
 
@@ -53,11 +53,12 @@ struct DiskState {
     tree: Tree,
     stream: Stream,
     faults: DiskFaults,
-    /// The number of the current process, incremented by each crash.
+    /// The sequence number of the machine's current process, incremented by each crash.
     process: u64,
     /// The number of operations that will complete before power is cut, if a crash point is set.
     crash_point: Option<u64>,
-    /// Whether the crash point was reached. All operations fail until `lose_power` is called.
+    /// Whether power was cut because the `crash_point` countdown ran out. All operations fail until
+    /// `lose_power` is called.
     is_powered_off: bool,
     /// Whether the next sync fails.
     fail_sync: bool,
@@ -114,8 +115,8 @@ impl DiskCounts {
     }
 }
 
-/// Files under this path are treated as append-only WAL segments. A new WAL is first built under
-/// another name.
+/// Files whose paths start with this prefix are treated as append-only WAL segments. It has no
+/// trailing slash, so it also matches the temporary directory in which a new WAL is built.
 const WAL_DIRECTORY: &str = "member/wal";
 
 /// An open file of a [`SimDisk`].
@@ -202,8 +203,8 @@ impl SimDisk {
         self.state.borrow_mut().crash_point = Some(operations);
     }
 
-    /// Returns whether the disk has reached its crash point. All operations then fail until
-    /// [`Self::lose_power`] is called.
+    /// Returns whether power was cut at the operation chosen with [`Self::set_crash_point`]. All
+    /// operations then fail until [`Self::lose_power`] is called.
     pub fn is_powered_off(&self) -> bool {
         self.state.borrow().is_powered_off
     }
@@ -325,8 +326,8 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Counts a mutating operation and returns whether it completes. If it does not, the machine
-    /// loses power in the middle of it.
+    /// Counts a mutating operation. Returns `true` if the operation completes, and `false` if the
+    /// machine loses power in the middle of it.
     fn begin_operation(&self, operation: Operation<'_>) -> Result<bool, DiskError> {
         self.check_alive(operation)?;
         let mut state = self.state.borrow_mut();
@@ -353,7 +354,7 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Applies an atomic directory change. If the operation hits the crash point, the change is
+    /// Applies an atomic directory change. If power is cut during this operation, the change is
     /// applied either fully or not at all.
     fn change_directory(
         &self,
@@ -440,8 +441,8 @@ impl SimFile {
         use_content(content.expect("an open file keeps its content"), stream)
     }
 
-    /// Begins an operation that makes the file at least `length` bytes long. Returns whether it
-    /// completes.
+    /// Checks the free space for an operation that makes the file at least `length` bytes long, and
+    /// counts the operation. Returns `false` if the machine loses power in the middle of it.
     fn begin_growth(&self, operation: Operation<'_>, length: u64) -> Result<bool, DiskError> {
         self.disk.check_alive(operation)?;
         let growth = length.saturating_sub(self.length());
@@ -523,7 +524,7 @@ impl DiskFile for SimFile {
             WriteFault::Misdirected => state.counts.misdirected += u64::from(was_injected),
         }
         if !was_injected {
-            state.write_fault = Some(write_fault); // This sync changed nothing, so retry on the next.
+            state.write_fault = Some(write_fault); // This sync had no changed sector to lose or misdirect, so keep the fault for the next sync.
         }
         Ok(())
     }

@@ -11,11 +11,11 @@ fn disk(seed: u64) -> SimDisk {
     SimDisk::new(Stream::new(seed, Purpose::Disk, 1), DiskFaults::default())
 }
 
-/// Creates a disk with a durable file `f` that holds 2048 copies of the byte `old`.
-fn disk_with_file(seed: u64, old: u8) -> SimDisk {
+/// Creates a disk with a durable file `f` that holds 2048 copies of `byte`.
+fn disk_with_file(seed: u64, byte: u8) -> SimDisk {
     let mut disk = disk(seed);
     disk.create("f", 2048).unwrap();
-    write_and_sync(&mut disk, "f", 0, &[old; 2048]);
+    write_and_sync(&mut disk, "f", 0, &[byte; 2048]);
     disk.sync_directory("").unwrap();
     disk
 }
@@ -67,7 +67,11 @@ fn unsynced_sectors_survive_independently() {
         }
         outcomes.insert(sectors);
     }
-    assert_eq!(outcomes.len(), 16, "all combinations of four sectors");
+    assert_eq!(
+        outcomes.len(),
+        16,
+        "all 16 combinations of old and new contents in four sectors must occur"
+    );
 }
 
 #[test]
@@ -219,10 +223,18 @@ fn bit_rot_persists_until_repair_and_spares_the_durable_copy() {
         assert_eq!(disk.rot(|path| path == "g"), None);
         let rotted = content(&mut disk, "f").unwrap();
         assert_ne!(rotted, vec![7; 2048]);
-        assert_eq!(content(&mut disk, "f"), Some(rotted.clone()), "re-read");
+        assert_eq!(
+            content(&mut disk, "f"),
+            Some(rotted.clone()),
+            "a second read must return the same corrupted bytes"
+        );
         assert_eq!(content(&mut disk.durable_copy(), "f"), Some(vec![7; 2048]));
         let mut disk = disk.lose_power();
-        assert_eq!(content(&mut disk, "f"), Some(rotted), "after a power loss");
+        assert_eq!(
+            content(&mut disk, "f"),
+            Some(rotted),
+            "the corruption must survive a power loss"
+        );
         assert!(disk.is_corrupted());
         disk.repair();
         assert_eq!(content(&mut disk, "f"), Some(vec![7; 2048]));

@@ -1,9 +1,9 @@
-//! Text encoding of a test case: a seed, plus the overrides that shrinking has applied.
+//! Text encoding of a test case: a seed, plus the overrides with which the shrinker has simplified
+//! a failing run. For example:
 //!
-//! ```text
-//! 7                                    seed 7 without overrides
-//! 7,faults=3+9,plain=network,rounds=2  only faults 3 and 9, fixed network latency, two rounds
-//! ```
+//! - `7` is seed 7 without overrides.
+//! - `7,faults=3+9,plain=network,rounds=2` is seed 7 with only the random faults 3 and 9, with a
+//!   fixed network latency, and with the test parameter `rounds` set to 2.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,7 +11,8 @@ use std::str::FromStr;
 
 use crate::decisions::{RandomSources, SOURCES};
 
-/// Sources of randomness that `plain=` can replace with fixed values.
+/// Sources of randomness that a test case can replace with fixed values, by listing them after
+/// `plain=`, as in `7,plain=network+disks`.
 pub(super) const FIXABLE_SOURCES: [&str; 2] = ["network", "disks"];
 const FAULTS_KEY: &str = "faults";
 const PLAIN_KEY: &str = "plain";
@@ -22,7 +23,8 @@ pub(super) struct Case {
     pub(super) seed: u64,
     /// IDs of the random faults to inject, or `None` to inject all of them.
     pub(super) faults: Option<BTreeSet<u64>>,
-    /// The components that behave randomly in this run.
+    /// The parts of the simulation, such as the network and the disks, that behave randomly in this
+    /// run. The other parts use fixed values.
     pub(super) random_sources: RandomSources,
     /// Overrides for the values that `Cluster::draw` returns, by parameter name.
     pub(super) parameters: BTreeMap<String, u64>,

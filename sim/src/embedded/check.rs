@@ -15,11 +15,11 @@ use crate::budget;
 use crate::record::{Record, record};
 use crate::run::{ASSERTED, Failure, Panic, catch_panics};
 
-/// Time budget for shrinking. It is converted to the number of events that one core simulates in
-/// this time.
+/// Approximate time to spend on shrinking a failure. It is enforced as a number of simulation
+/// events: as many as one CPU core simulates in this time.
 const SHRINK_BUDGET: Duration = Duration::from_secs(30);
-/// Maximum number of runs during shrinking. The event budget alone does not account for time spent
-/// in the test's own code.
+/// Maximum number of test runs during shrinking. `SHRINK_BUDGET` is not enough of a limit, because
+/// it counts only simulation events and ignores time spent in the test's own code.
 const SHRINK_RUNS_MAX: u64 = 2_000;
 /// How long to wait for a new cluster's first leader, in virtual time. An election takes far less.
 const ELECTION_DEADLINE: Duration = Duration::from_secs(60);
@@ -128,8 +128,8 @@ impl Test<'_> {
         Some((failing, payload))
     }
 
-    /// Runs a case with panic output suppressed. Returns `None` if the test passes or exceeds
-    /// `events_max`.
+    /// Runs a case with panic output suppressed. Returns `None` if the test passes, or if the run
+    /// is aborted because it exceeds `events_max` simulation events.
     fn run_quietly(&self, case: &Case, events_max: u64) -> Option<FailingRun> {
         let (result, stats) = trial::run(case, events_max, true, || (self.run)(case.seed));
         let panic = result
@@ -170,8 +170,8 @@ impl Test<'_> {
         shrinker.shrink(failing.clone())
     }
 
-    /// Writes an HTML report immediately, replaces it once the failure is minimized, and then
-    /// propagates the test's panic.
+    /// Writes an HTML report of the failing run `first` right away. Then calls `minimize`,
+    /// overwrites the report with that of the minimized run, and propagates the test's panic.
     fn report(
         &self,
         first: &FailingRun,
@@ -227,8 +227,8 @@ impl Test<'_> {
     }
 }
 
-/// Builds a `Failure` from the message that the panic hook captured. Falls back to the panic
-/// payload if a different hook was installed.
+/// Builds a `Failure` from `message`, which the simulator's panic hook captured. If another hook
+/// has replaced ours, `message` is empty and the text of the panic payload is used instead.
 fn failure(message: String, payload: &Payload) -> Failure {
     let text = || {
         let owned = payload.downcast_ref::<String>().cloned();

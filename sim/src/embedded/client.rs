@@ -75,7 +75,7 @@ impl Future for Call {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CallResult> {
         let mut state = self.state.borrow_mut();
         let slot = state.calls.get_mut(&self.slot);
-        let slot = slot.expect("a call's slot exists until the call is dropped");
+        let slot = slot.expect("a call stays in `State::calls` until its future is dropped");
         match slot.result.clone() {
             Some(result) => Poll::Ready(result),
             None => {
@@ -128,8 +128,9 @@ impl Client {
             match self.send(request.clone()).await {
                 Err(Error::NotSent) => {}
                 Err(Error::Unknown) if is_idempotent => last_error = Error::Unknown,
-                // Use another member for the next call: a member that is unaware of its own removal
-                // would never respond.
+                // The request may have taken effect, so it is not retried. Still switch members for
+                // the next call: this member may have been removed without knowing it, and would
+                // never respond.
                 Err(Error::Unknown) => {
                     self.switch_member();
                     return Err(Error::Unknown);
@@ -144,7 +145,8 @@ impl Client {
         Err(last_error)
     }
 
-    /// Proposes a request. `fill` sets the one request field that it uses.
+    /// Proposes a write through Raft. `fill` receives an empty request and sets the field for the
+    /// desired operation, such as `put` or `txn`.
     async fn propose(
         &self,
         fill: impl FnOnce(&mut pb::InternalRaftRequest),
@@ -289,8 +291,9 @@ impl Client {
         }
     }
 
-    /// Watches a key range from `start_revision`. The watch reconnects and resumes when its member
-    /// crashes. If the next revision has been compacted, it skips ahead to the compact revision.
+    /// Watches a key range from `start_revision`. If the member that serves the watch crashes, the
+    /// watch reconnects and resumes where it left off. If the revision to resume from has been
+    /// compacted, the watch skips ahead to the compact revision.
     pub fn watch(
         &self,
         key: impl Into<Bytes>,
@@ -318,7 +321,8 @@ pub struct Watch {
     /// The request that creates the watch. Its start revision advances as events arrive, so that a
     /// reconnect resumes at the right point.
     request: pb::WatchCreateRequest,
-    /// The current connection: member index, process incarnation and watch stream.
+    /// The current connection, as (member index, incarnation, watch stream ID). The member's
+    /// incarnation changes when its process exits, which shows that the connection is lost.
     connection: Option<(usize, u64, StreamId)>,
     events: VecDeque<Event>,
     number: usize,
@@ -355,17 +359,17 @@ impl Watch {
             };
             let incarnation = state.members[member].incarnation();
             let process = state.members[member].process_mut();
-            let stream = process.hub.open(now);
+            let stream = process.watch_hub.open(now);
             let create = pb::WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
             };
             let view = process.node.view();
-            process.hub.handle(now, stream, create, &view);
+            process.watch_hub.handle(now, stream, create, &view);
             self.connection = Some((member, incarnation, stream));
         }
         let (member, _, stream) = self.connection.expect("the watch is connected");
         let process = state.members[member].process_mut();
-        let Some(response) = process.hub.next(stream, &process.node.view()) else {
+        let Some(response) = process.watch_hub.next(stream, &process.node.view()) else {
             process.watchers.push(context.waker().clone());
             let now_ns = state.now_ns;
             state.schedule_step(member, now_ns + 1_000_000);

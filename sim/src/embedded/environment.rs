@@ -5,22 +5,25 @@ use std::ops::Range;
 
 use super::case::Case;
 
-/// Environment variable that selects the run to reproduce: `NAME:CASE` for a test that uses
-/// `check`, or `SEED` for a test that creates its cluster directly.
+/// Environment variable that selects the run to reproduce. For a test that uses `embedded::check`,
+/// its value is `NAME:CASE`: the name passed to `check`, then a seed with optional overrides. For a
+/// test that calls `Cluster::new` itself, its value is just the seed.
 pub(super) const CASE: &str = "QUORATE_CASE";
-/// Environment variable that overrides the seed range of every `check`, such as `0..10000`.
+/// Environment variable that overrides the seeds of every test that uses `embedded::check`. Its
+/// value is a range such as `0..10000`.
 const SEEDS: &str = "QUORATE_SEEDS";
 
-/// Returns the case that `QUORATE_CASE` selects, if the variable names this check.
-pub(super) fn case(check: &str) -> Option<Case> {
+/// Returns the seed and overrides in `QUORATE_CASE`, if the variable starts with the given name,
+/// which the test passed to `embedded::check`.
+pub(super) fn case(check_name: &str) -> Option<Case> {
     let text = env::var(CASE).ok()?;
     let (name, case) = text.rsplit_once(':')?;
-    let parsed = (name == check).then(|| case.parse());
+    let parsed = (name == check_name).then(|| case.parse());
     parsed.map(|case| case.unwrap_or_else(|error| panic!("{CASE}={text}: {error}")))
 }
 
-/// Returns whether `QUORATE_CASE` requests an HTML report for a cluster that was created with this
-/// seed outside of `check`.
+/// Returns whether `QUORATE_CASE` is exactly `seed`. That is how a user requests an HTML report for
+/// a test that calls `Cluster::new` itself instead of using `embedded::check`.
 pub(super) fn wants_report(seed: u64) -> bool {
     env::var(CASE).is_ok_and(|text| text.parse() == Ok(seed))
 }

@@ -1,5 +1,5 @@
-//! Random fault injection for the embedded cluster. Each fault has a finite duration and an ID,
-//! which the shrinker uses to disable it.
+//! Random fault injection for a simulated cluster that runs inside a test. Each fault has a finite
+//! duration and an ID. The shrinker simplifies a failing run by disabling faults by ID.
 //!
 //! A disabled fault still consumes its random values, so that disabling it does not change the
 //! other faults.
@@ -12,12 +12,12 @@ use crate::record::{EventKind, EventLocation};
 
 /// Mean duration of a fault that targets a member.
 const MEAN_DURATION_NS: u64 = 500_000_000;
-/// How many times longer a task pause lasts than other faults, so that a lease can expire during
-/// the pause.
+/// A fault that pauses one of the test's async tasks lasts this many times longer than a fault on a
+/// member, so that a lease can expire during the pause.
 const TASK_PAUSE_FACTOR: u64 = 4;
 
-/// Partitions that the test creates get fault IDs counting down from this value, apart from the IDs
-/// of random faults.
+/// Reports need a fault ID for each member that the test cuts off with `Cluster::partition`. These
+/// IDs count down from this value, so they never collide with the IDs of random faults.
 const SCRIPTED_FAULT_ID_MAX: usize = usize::MAX;
 
 /// A random fault and its target.
@@ -38,8 +38,8 @@ enum Kind {
 }
 
 impl Kind {
-    /// Returns the name of this fault kind, which matches scenario files where they have the same
-    /// fault.
+    /// Returns the name of this fault kind. Kinds that also exist in scenario files have the same
+    /// name there.
     fn name(self) -> &'static str {
         match self {
             Self::Crash => "crash",
@@ -122,8 +122,9 @@ impl State {
         }
     }
 
-    /// Samples the next random fault, injects it if it is enabled and its target is eligible, and
-    /// schedules the following one.
+    /// Samples the next random fault and schedules the one after it. The sampled fault is skipped
+    /// if the shrinker has disabled it, if its target is already faulty, or if it would leave no
+    /// healthy majority.
     pub(super) fn inject_next_fault(&mut self) {
         if self.fault_interval.is_none() {
             return;
@@ -221,8 +222,8 @@ impl State {
         }
     }
 
-    /// Returns where reports show the fault. A paused task appears under the client that it last
-    /// used.
+    /// Returns the member or client on whose timeline a report shows the fault. The pause of an
+    /// async task is shown on the timeline of the client that the task used last.
     fn location_of(&self, fault: Fault) -> EventLocation {
         match fault.kind {
             Kind::TaskPause => {

@@ -1,5 +1,5 @@
-//! Simulated driver for one member of the embedded cluster: its disk and its process. The work of
-//! the server's threads runs here as discrete events.
+//! One member of a simulated cluster: its disk and its process. The work that a real server does on
+//! threads, such as writing the WAL, runs here as discrete simulation events.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -32,9 +32,9 @@ const SEGMENT_BYTES: u64 = 256 << 10;
 const CHECKPOINT_BYTES_MIN: u64 = 64 << 10;
 /// Time to write a checkpoint. The WAL keeps growing in the meantime.
 const CHECKPOINT_NS: u64 = 50_000_000;
-/// `expect` message for disk writes. The embedded cluster injects no disk errors.
+/// `expect` message for disk writes. This simulator injects no disk errors.
 pub(super) const WRITES_SUCCEED: &str = "writes to a simulated disk without faults cannot fail";
-/// `expect` message for recovery. The embedded cluster injects no disk corruption.
+/// `expect` message for recovery. This simulator injects no disk corruption.
 const SYNCED_DATA_SURVIVES: &str = "a simulated disk without faults keeps all fsynced data";
 
 pub(super) struct Member {
@@ -44,7 +44,7 @@ pub(super) struct Member {
     incarnation: u64,
     pub(super) process: Option<Process>,
     pub(super) is_paused: bool,
-    /// Whether the machine has been permanently removed.
+    /// Whether the member has been shut down for good, so that it can never restart.
     pub(super) is_retired: bool,
     /// Events that came due while the member was paused. They run when it resumes.
     deferred: Vec<Event>,
@@ -53,19 +53,19 @@ pub(super) struct Member {
 pub(super) struct Process {
     pub(super) node: Node,
     replica: Replica<SimDisk>,
-    pub(super) hub: Hub,
+    pub(super) watch_hub: Hub,
     /// Compresses every value in the store, regardless of size, so that small tests exercise
     /// compression.
     compressor: Compressor,
     inbox: Vec<Input>,
-    /// Time of the node's next scheduled step.
+    /// Virtual time at which `node` is next scheduled to process its inputs, if any.
     next_step_ns: Option<u64>,
     wal_work: Vec<Work>,
     /// Whether a WAL batch has been appended and is waiting for its fsync.
     is_syncing: bool,
     ids: RequestIds,
-    /// Client requests awaiting a response: the call's slot and, for a read, the range to serve
-    /// once ReadIndex completes.
+    /// Client requests that await a response, by request ID. Each value holds the call's key in
+    /// `State::calls` and, for a read, the range to serve once ReadIndex completes.
     pending: BTreeMap<Ticket, (u64, Option<pb::RangeRequest>)>,
     /// Wakers of the watches that are waiting for a response from this member.
     pub(super) watchers: Vec<Waker>,
@@ -110,7 +110,7 @@ impl State {
         Time(self.now_ns)
     }
 
-    /// Starts a member's process, unless it is already running or the machine is retired.
+    /// Starts a member's process, unless it is already running or has been shut down for good.
     pub(super) fn boot(&mut self, index: usize) {
         if self.members[index].is_up() || self.members[index].is_retired {
             return;
@@ -137,7 +137,7 @@ impl State {
             compressor: node.view().compressor().eager(),
             node,
             replica,
-            hub: Hub::new(hub),
+            watch_hub: Hub::new(hub),
             inbox: Vec::new(),
             next_step_ns: None,
             wal_work: Vec::new(),
@@ -237,7 +237,8 @@ impl State {
         self.schedule(after_ns, Event::Process(index, incarnation, event));
     }
 
-    /// Handles `event`. It is dropped if its process has exited, and deferred if it is paused.
+    /// Handles an event of a member's process. The event is dropped if that process has since
+    /// exited, and deferred if the process is paused.
     pub(super) fn on_process(&mut self, index: usize, incarnation: u64, event: ProcessEvent) {
         let member = &mut self.members[index];
         if member.incarnation != incarnation || !member.is_up() {
@@ -261,7 +262,8 @@ impl State {
         }
     }
 
-    /// Schedules a node step at `at_ns`, unless one is already scheduled no later.
+    /// Schedules the member's node to process its inputs at `at_ns`, unless it is already scheduled
+    /// to do so at or before that time.
     pub(super) fn schedule_step(&mut self, index: usize, at_ns: u64) {
         let Some(process) = &mut self.members[index].process else {
             return;
@@ -278,7 +280,7 @@ impl State {
         let compresses = mix(self.seed ^ mix(now_ns ^ index as u64)).is_multiple_of(16);
         let process = self.members[index].process_mut();
         if process.next_step_ns.is_none_or(|planned| planned > now_ns) {
-            return; // An earlier step has superseded this one.
+            return; // This event is stale: the step was rescheduled to an earlier time and has run.
         }
         process.next_step_ns = None;
         let inputs = std::mem::take(&mut process.inbox);
@@ -334,7 +336,8 @@ impl State {
                 self.end_process(index, false);
                 self.members[index].is_retired = true;
             }
-            // The embedded cluster does not model connections, so every peer is reported as active.
+            // This simulator does not model connections, so tell the node that every peer is
+            // connected.
             Output::Peers(peers) => {
                 for peer in peers {
                     let (member, is_active) = (peer.member, true);
@@ -346,15 +349,15 @@ impl State {
         }
     }
 
-    /// Advances the member's watches to the current store state, and schedules the next step at the
-    /// node's deadline.
+    /// Lets the member's watches catch up with its store, and wakes the tasks that wait for them.
+    /// Also schedules the node's next step for when its next timer expires.
     fn serve_watches(&mut self, index: usize) {
         let (now, now_ns) = (self.now(), self.now_ns);
         let Some(process) = &mut self.members[index].process else {
             return;
         };
-        process.hub.advance(now, &process.node.view());
-        if !process.hub.ready().is_empty() {
+        process.watch_hub.advance(now, &process.node.view());
+        if !process.watch_hub.ready().is_empty() {
             process.watchers.drain(..).for_each(Waker::wake);
         }
         let deadline = process.node.deadline();
@@ -363,12 +366,13 @@ impl State {
         }
     }
 
-    /// Records that `message` is sent, and returns its route unless a partition blocks it.
+    /// Adds the sending of `message` to the recorded events. Returns (sender index, receiver index,
+    /// message number), or `None` if the receiver is unknown or a partition blocks the message.
     pub(super) fn route(&mut self, from: usize, to: MemberId, message: &Message) -> Option<Route> {
         let index = self.members.iter().position(|member| member.id == to);
         let index = index.filter(|index| !self.is_cut(from, *index));
-        self.record_sent((from, to, self.scheduled), message, index.is_none());
-        Some((from, index?, self.scheduled))
+        self.record_sent((from, to, self.sequence), message, index.is_none());
+        Some((from, index?, self.sequence))
     }
 
     fn send(&mut self, from: usize, to: MemberId, message: &Message) {
@@ -399,8 +403,9 @@ impl State {
         }
     }
 
-    /// Runs the next stage of a WAL group commit. The first stage appends all queued writes. The
-    /// second, one fsync latency later, makes them durable and notifies the node.
+    /// Runs the next of the two stages of a WAL group commit. The first stage appends all queued
+    /// writes. The second stage runs after the simulated fsync latency, makes the writes durable
+    /// and notifies the node.
     fn run_wal_stage(&mut self, index: usize) {
         let sync_ns = self.options.sync.as_nanos() as u64;
         let process = self.members[index].process_mut();

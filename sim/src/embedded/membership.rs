@@ -1,5 +1,5 @@
-//! Membership changes in the embedded cluster: adding and retiring machines, and the client's
-//! member API.
+//! Membership changes in a simulated cluster: methods of `Cluster` that add machines or shut them
+//! down for good, and methods of `Client` that add, promote and remove members.
 
 use quorate_core::boundary::{MembersChange, Request, Response};
 use quorate_core::checkpoint::MemberRecord;

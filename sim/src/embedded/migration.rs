@@ -1,5 +1,5 @@
-//! Migration tests: a simulated cluster restarts on a `db` file with the errors of etcd 3.4 and
-//! 3.5.
+//! Tests of migration from etcd. etcd 3.4 and 3.5 can leave a wrong member list in their `db` file.
+//! Each test restarts a simulated member on such a file, and checks that the list is repaired.
 
 use std::time::Duration;
 
@@ -51,7 +51,8 @@ fn write(cluster: &mut Cluster, count: usize) {
     });
 }
 
-/// Rewrites the first member's checkpoint as an old etcd would have left it.
+/// Rewrites the first member's checkpoint (its `db` file) to look like that of an old etcd version:
+/// removes the storage version, and calls `change` with the contents and the member's ID.
 fn rewrite_checkpoint(cluster: &Cluster, change: fn(&mut Contents, MemberId)) {
     let state = cluster.state.borrow();
     let mut disk = state.members[0].disk.clone();
@@ -87,7 +88,8 @@ fn assert_membership_is_repaired(change: fn(&mut Contents, MemberId)) {
             "seed {seed}: the leaders are {isolated:?}"
         );
 
-        // Power losses hit before, during and after the checkpoint that replaces the file.
+        // Heal the partition, then cut the member's power at growing intervals. The power losses
+        // fall before, during and after the checkpoint that replaces the faulty `db` file.
         cluster.heal();
         for round in 1..8 {
             cluster.run_for(round * SECOND / 25);
@@ -111,30 +113,30 @@ fn assert_membership_is_repaired(change: fn(&mut Contents, MemberId)) {
 
 #[test]
 fn unpersisted_promotions_do_not_elect_a_second_leader() {
-    assert_membership_is_repaired(|contents, own| {
+    assert_membership_is_repaired(|contents, own_id| {
         for member in &mut contents.members {
-            member.is_learner = member.id != own;
+            member.is_learner = member.id != own_id;
         }
     });
 }
 
 #[test]
 fn members_missing_from_the_bucket_of_etcd_3_4_do_not_elect_a_second_leader() {
-    assert_membership_is_repaired(|contents, own| {
-        contents.members.retain(|member| member.id == own);
+    assert_membership_is_repaired(|contents, own_id| {
+        contents.members.retain(|member| member.id == own_id);
         (contents.conf_state, contents.term) = (ConfState::default(), Term(0));
     });
 }
 
 #[test]
 fn members_from_before_a_restore_do_not_return() {
-    assert_membership_is_repaired(|contents, own| {
+    assert_membership_is_repaired(|contents, own_id| {
         contents.members.push(MemberRecord {
             id: MemberId(1),
             peer_urls: vec!["http://10.0.0.1:2380".to_owned()],
             ..MemberRecord::default()
         });
-        contents.members_removed.push(own);
+        contents.members_removed.push(own_id);
         contents.conf_state = ConfState::simple(vec![1], Vec::new());
     });
 }

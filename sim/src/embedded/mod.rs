@@ -156,21 +156,22 @@ pub struct Cluster {
     tasks: Tasks,
 }
 
-/// The simulation state that the cluster shares with its clients. The tasks' futures are kept
-/// outside, because they borrow this state while they are polled.
+/// The simulation state that the cluster shares with its clients. The futures of spawned tasks are
+/// stored separately, in `Cluster::tasks`, because they borrow this state while they are polled.
 struct State {
     seed: u64,
     options: Options,
     now_ns: u64,
     queue: EventQueue<Event>,
     /// A counter that gives each message and snapshot file a unique number.
-    scheduled: u64,
+    sequence: u64,
     cluster: ClusterId,
     initial_members: Vec<MemberRecord>,
     members: Vec<Member>,
     /// Directed links (from, to) that the test has cut with [`Cluster::partition`].
     cut_links: BTreeSet<(usize, usize)>,
-    /// Pending calls and timers, by slot number. A slot is removed when its future is dropped.
+    /// Client calls and timers that are in progress, keyed by a unique slot number. An entry is
+    /// removed when the future that awaits it is dropped.
     calls: BTreeMap<u64, CallSlot>,
     call_count: u64,
     client_count: u64,
@@ -188,7 +189,7 @@ struct State {
     active_faults: BTreeMap<u64, Fault>,
     /// Members that a random partition fault has isolated.
     isolated: BTreeSet<usize>,
-    /// Members that the test has passed to [`Cluster::partition`].
+    /// Members that the test has cut off with [`Cluster::partition`], until it calls `heal`.
     partitioned: BTreeSet<usize>,
     tasks: Vec<Rc<TaskStatus>>,
     recording: RecordingState,
@@ -230,9 +231,10 @@ enum Event {
     Deliver(Route, Bytes),
     /// A snapshot reaches its receiver.
     Snapshot(Box<SnapshotTransfer>),
-    /// An event inside the given incarnation of a member's process.
+    /// An event inside a member's process: (member index, incarnation, event). The incarnation
+    /// tells this process apart from the member's earlier and later processes.
     Process(usize, u64, ProcessEvent),
-    /// A client request reaches a member. The second field is the call's slot.
+    /// A client request reaches a member: (member index, key in `State::calls`, request).
     Call(usize, u64, ClientRequest),
     /// A call completes, because its response arrives or its timeout or timer expires.
     Complete { slot: u64, result: CallResult },
@@ -242,13 +244,13 @@ enum Event {
     FaultEnds(u64),
 }
 
-/// The (sender, receiver, number) of a peer message.
+/// Identifies a Raft message in transit: (sender index, receiver index, unique message number).
 type Route = (usize, usize, u64);
 
 /// An event inside a member's process. It is deferred while the process is paused.
 #[derive(Debug)]
 enum ProcessEvent {
-    /// The node processes its queued inputs.
+    /// The member's Raft and store state machine (`Node`) processes its queued inputs.
     NodeStep,
     /// The member appends a batch to its WAL, or completes the batch's fsync.
     Wal,
@@ -277,7 +279,7 @@ impl Cluster {
             seed,
             now_ns: 0,
             queue: EventQueue::default(),
-            scheduled: 0,
+            sequence: 0,
             cluster: cluster_id(&ids),
             members: members.collect(),
             initial_members,
@@ -452,7 +454,7 @@ impl Cluster {
 
 impl State {
     fn schedule(&mut self, after_ns: u64, event: Event) {
-        self.scheduled += 1;
+        self.sequence += 1;
         self.queue.push(self.now_ns + after_ns, event);
     }
 
@@ -490,8 +492,8 @@ impl State {
         }
     }
 
-    /// Sends a client request to a member and starts its timeout. Returns the slot that will hold
-    /// the result.
+    /// Sends a client request to a member and starts its timeout. Returns the slot number under
+    /// which `self.calls` will hold the result.
     fn begin_call(&mut self, client: usize, member: usize, request: ClientRequest) -> u64 {
         let slot = self.open_slot();
         self.record_operation_start(client, slot, member, &request);
@@ -503,7 +505,8 @@ impl State {
         slot
     }
 
-    /// Starts a timer. Returns the slot that completes when the timer expires.
+    /// Starts a timer. Returns the slot number of an entry in `self.calls` that receives a result
+    /// when the timer expires.
     fn wake_after(&mut self, after: Duration) -> u64 {
         let slot = self.open_slot();
         let result = Ok(Outcome::TimerExpired);
@@ -517,8 +520,8 @@ impl State {
         self.call_count
     }
 
-    /// Stores a call's result and wakes the waiting task. Only the first result counts, so a
-    /// response and its timeout can both be scheduled.
+    /// Stores a call's result and wakes the waiting task. A call is completed by both its response
+    /// and its timeout, so every result after the first is ignored.
     fn complete_call(&mut self, slot: u64, result: CallResult) {
         let Some(call) = self.calls.get_mut(&slot) else {
             return;

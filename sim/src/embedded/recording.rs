@@ -1,5 +1,5 @@
-//! Records the embedded cluster's events for failure reports. Events are only stored while a run is
-//! being recorded.
+//! Records the events of a simulated cluster for failure reports. Recording is normally off, and is
+//! turned on only for a run whose report is needed.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -23,18 +23,18 @@ const LATE_DELAY_FACTOR: u32 = 2;
 #[derive(Debug, Default)]
 pub(super) struct RecordingState {
     is_enabled: bool,
-    /// Whether this cluster started the recording itself, because it was created outside of
-    /// `check`.
+    /// Whether this cluster started the recording itself. It does so if a report was requested for
+    /// a test that calls `Cluster::new` directly instead of using `embedded::check`.
     is_standalone: bool,
     /// Number of simulation events processed so far.
     pub(super) events: u64,
-    /// Number of the client that made each call, by call slot.
+    /// The number of the client that made each call, by the call's key in `State::calls`.
     call_clients: BTreeMap<u64, usize>,
     watches: usize,
     members: BTreeMap<usize, MemberProgress>,
 }
 
-/// A member's Raft and WAL progress, as last observed by the recorder.
+/// A member's most recently recorded Raft and WAL progress.
 #[derive(Debug, Default)]
 struct MemberProgress {
     position: Position,
@@ -44,8 +44,8 @@ struct MemberProgress {
 }
 
 impl RecordingState {
-    /// Creates the recording state for a new cluster. Outside of `check`, starts a recording if
-    /// `QUORATE_CASE` names this seed.
+    /// Creates the recording state for a new cluster. If the test does not use `embedded::check`
+    /// and the environment variable `QUORATE_CASE` names this seed, also starts recording.
     pub(super) fn new(seed: u64) -> Self {
         let is_standalone = !trial::is_active() && environment::wants_report(seed);
         if is_standalone {
@@ -61,8 +61,8 @@ impl RecordingState {
     }
 }
 
-/// If the test is panicking outside of `check`, prints the cluster's seed and the command that
-/// reproduces the run. Also writes the HTML report if one was requested.
+/// Reports the panic of a test that does not use `embedded::check`: prints the cluster's seed and
+/// the command that reproduces the run, and writes an HTML report if `QUORATE_CASE` asked for one.
 impl Drop for Cluster {
     fn drop(&mut self) {
         let Ok(state) = self.state.try_borrow() else {
@@ -109,7 +109,8 @@ impl State {
         }
     }
 
-    /// Records a member event, such as a restart, with an optional numeric detail.
+    /// Records a member event, such as a restart. `detail` is a related number, such as the index
+    /// of a checkpoint, or 0 if there is none.
     pub(super) fn record_member_event(&self, member: usize, kind: &'static str, detail: u64) {
         let location = EventLocation::Member(self.members[member].id);
         self.record_event(location, || EventKind::Happens(kind, detail));
@@ -124,8 +125,8 @@ impl State {
         }
     }
 
-    /// Resets the record for a new cluster. If a test creates several clusters, only the last one
-    /// is reported.
+    /// Discards the events recorded so far and registers this cluster's members. If a test creates
+    /// several clusters, the report therefore shows only the last one.
     pub(super) fn record_start(&self) {
         if !self.recording.is_enabled {
             return;
@@ -140,7 +141,7 @@ impl State {
         });
     }
 
-    /// Adds a new machine's member to the record.
+    /// Registers the display name of a newly added member, such as `m4`, for reports.
     pub(super) fn record_new_machine(&self, member_index: usize) {
         if self.recording.is_enabled {
             let id = self.members[member_index].id;
@@ -160,7 +161,8 @@ impl State {
         record::add(|record| record.histories.members.set(record.now(), id, None));
     }
 
-    /// Records that a Raft message was sent. `number` matches the send to its arrival.
+    /// Records that a Raft message was sent. `number` identifies the message, so that its arrival
+    /// can later be linked to this event.
     pub(super) fn record_sent(
         &self,
         (from, to, number): (usize, MemberId, u64),
@@ -248,8 +250,9 @@ impl State {
             leads: process.node.is_leader(),
         };
         let before = std::mem::replace(&mut progress.position, position);
-        // Recovered entries never appear as WAL writes here, but the log extends at least to the
-        // commit index.
+        // `state.last` is tracked from WAL writes, so it misses the entries that a restart
+        // recovered from disk. The Raft log reaches at least the commit index, so use that as a
+        // lower bound.
         let last = progress.state.last.max(status.committed.0);
         progress.state = MemberState {
             term: position.term,
@@ -297,8 +300,9 @@ impl State {
         record::add(|record| _ = record.begin_operation(slot, event, operation));
     }
 
-    /// Calls `update` with the record, the index of the operation in `slot` and its client, if that
-    /// operation was recorded.
+    /// Updates the recorded operation of the client call with the number `slot`. `update` receives
+    /// the run's recording, the operation's index in it, and the client that made the call. Does
+    /// nothing if the call was not recorded.
     fn with_operation(&self, slot: u64, update: impl FnOnce(&mut Record, usize, EventLocation)) {
         let Some(client) = self.recording.call_clients.get(&slot) else {
             return;
@@ -311,7 +315,7 @@ impl State {
         });
     }
 
-    /// Records that a request reached a member and was assigned `ticket`.
+    /// Records that a request reached a member, which assigned it the request ID `ticket`.
     pub(super) fn record_request_arrival(&self, member_index: usize, slot: u64, ticket: u64) {
         self.with_operation(slot, |record, operation, origin| {
             let member = EventLocation::Member(self.members[member_index].id);

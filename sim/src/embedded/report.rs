@@ -1,5 +1,5 @@
-//! Failure reports for embedded tests: a terminal summary, a longer `report.txt` and an HTML
-//! report.
+//! Failure reports for tests that run a simulated cluster: a terminal summary, a longer
+//! `report.txt` and an HTML report.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io, thread};
@@ -12,9 +12,10 @@ use crate::page::{self, FaultRole, Findings, HtmlReport};
 use crate::record::{EventIndex, EventKind, EventLocation, Record};
 use crate::run::Failure;
 
-/// Number of final client operations and faults shown on the terminal.
+/// The terminal summary lists this many of the run's last client operations and faults.
 const TERMINAL_EVENTS: usize = 16;
-/// Number of final events in `report.txt`, which also lists events inside members.
+/// `report.txt` lists this many of the run's last events. Unlike the terminal summary, it includes
+/// events inside members, such as WAL writes.
 const FILE_EVENTS: usize = 200;
 
 /// The report of a failed test.
@@ -50,7 +51,8 @@ impl Report<'_> {
         });
         let findings = Findings {
             origin: None,
-            // Before shrinking, it is unknown which faults the failure needs.
+            // `case.faults` is `None` until the shrinker has found which faults the failure needs,
+            // so list no faults before then.
             faults: match self.minimized.case.faults {
                 Some(_) => faults.collect(),
                 None => Vec::new(),
@@ -76,20 +78,23 @@ impl Report<'_> {
         Ok(file)
     }
 
-    /// Returns the five labeled lines that start the report.
+    /// Returns the five labeled lines that start the report: anomaly, evidence, faults needed,
+    /// where to look, and the command that reproduces the failure.
     fn headline(&self) -> Headline {
         let FailingRun {
             case,
             stats,
             failure,
         } = self.minimized;
-        // The panic's location has its own line, so the evidence is only the panic's message.
+        // Remove the "panicked at FILE:LINE" prefix from the evidence line, because the "Where to
+        // look" line already shows that location.
         let mut headline = Headline::new(failure, self.record, command(self.name, case));
         let prefix = format!("panicked at {} ", failure.signature());
         if let Some(rest) = headline.evidence.strip_prefix(&prefix) {
             headline.evidence = rest.to_owned();
         }
-        // Only the shrinker knows which random faults are needed. It lists them in the case.
+        // `case.faults` is set once the shrinker has removed the unnecessary random faults. The
+        // faults that this run still injected are then the ones that the failure needs.
         if case.faults.is_some() {
             let faults: Vec<_> = stats.faults.values().map(String::as_str).collect();
             headline.faults = match faults.is_empty() {
@@ -120,8 +125,8 @@ impl Report<'_> {
             let event = &self.record.events[event_index];
             match event.what {
                 EventKind::FaultBegins(..) | EventKind::FaultEnds(_) => true,
-                // Show a request only if it never completed, because the completion line repeats
-                // it.
+                // Show the start of a request only if the request never completed. Otherwise, the
+                // line for its completion already describes it.
                 EventKind::Begins(operation) => self.record.operations[operation].ended.is_none(),
                 _ => matches!(
                     event.place,
@@ -132,7 +137,8 @@ impl Report<'_> {
         text + "\nLast client operations and faults:\n" + &recent
     }
 
-    /// Lists the values that `Cluster::draw` returned and the random faults that were injected.
+    /// Lists the test parameters that `Cluster::draw` chose and the random faults that were
+    /// injected.
     fn parameters_and_faults(&self) -> String {
         let mut text = String::new();
         let stats = &self.minimized.stats;
@@ -223,8 +229,8 @@ fn file_name(name: &str) -> String {
     letters.take(100).collect()
 }
 
-/// Returns `quorate-sim` inside the Cargo target directory that holds this binary, or else inside
-/// the current directory.
+/// Returns the directory for reports: `target/quorate-sim` if this binary is a Cargo test or
+/// example, or else `quorate-sim` in the current directory.
 fn report_directory() -> PathBuf {
     let binary = env::current_exe().unwrap_or_default();
     let built = binary
@@ -238,8 +244,8 @@ fn seconds(ns: u64) -> String {
     format!("{:.3} s", ns as f64 / 1e9)
 }
 
-/// Describes the failure of a cluster that was created outside of `check`. Such a run cannot be
-/// shrunk.
+/// Describes the failure of a test that calls `Cluster::new` directly instead of using
+/// `embedded::check`. Such a test cannot be rerun automatically, so it cannot be shrunk.
 pub(super) fn standalone_failure(
     seed: u64,
     events: u64,

@@ -1,5 +1,6 @@
-//! Test-case shrinking for embedded tests. Searches for the smallest run that fails in the same
-//! way, with fewer faults, smaller parameters and less network and disk randomness.
+//! Test-case shrinking for `embedded::check`. Given a failing run, searches for the smallest run
+//! that fails in the same way, with fewer faults, smaller test parameters and less network and disk
+//! randomness.
 
 use std::collections::BTreeSet;
 
@@ -7,11 +8,12 @@ use super::case::{Case, FIXABLE_SOURCES};
 use super::trial::TrialStats;
 use crate::run::Failure;
 
-/// A candidate run is abandoned once it has this many times the events of the run that it was
-/// derived from.
+/// The shrinker aborts a candidate run once it has processed this many times as many events as the
+/// failing run that it tries to simplify.
 const EVENT_LIMIT_FACTOR: u64 = 4;
 
-/// Number of other seeds to try in search of a run that fails sooner.
+/// Number of other seeds that the shrinker tries, in search of one that fails in the same way after
+/// fewer events.
 const ALTERNATIVE_SEEDS: u64 = 100;
 
 /// A failing run of a test.
@@ -26,7 +28,7 @@ pub(super) struct FailingRun {
 pub(super) struct Shrinker<'s> {
     /// Runs a case for at most the given number of events. Returns `None` if the run does not fail.
     pub(super) run: &'s dyn Fn(&Case, u64) -> Option<FailingRun>,
-    /// Returns whether the shrinking budget is used up.
+    /// Returns whether the shrinker has reached its limit on events or runs, and must stop.
     pub(super) is_exhausted: &'s dyn Fn() -> bool,
     /// Called with each smaller failing run that is found.
     pub(super) on_progress: &'s dyn Fn(&FailingRun),
@@ -108,8 +110,9 @@ impl Shrinker<'_> {
             return;
         }
         for name in parameters.keys() {
-            // Binary search for the smallest failing value: `failed` is known to fail, `passed` is
-            // known not to, and the values between them are untested.
+            // Binary search for the smallest value of this parameter at which the test still fails.
+            // The test fails at `failed` and does not fail at `passed`. Values in between are
+            // untested.
             let Some(&(mut failed, min)) = failing.stats.parameters.get(name) else {
                 continue;
             };
@@ -145,8 +148,9 @@ impl Shrinker<'_> {
             while start < remaining.len() {
                 let end = (start + size).min(remaining.len());
                 let fewer = [&remaining[..start], &remaining[end..]].concat();
-                let is_less = !fewer.is_empty() && fewer.len() < remaining.len();
-                if is_less && self.try_case(failing, with(failing, fewer.into_iter().collect())) {
+                let is_smaller = !fewer.is_empty() && fewer.len() < remaining.len();
+                if is_smaller && self.try_case(failing, with(failing, fewer.into_iter().collect()))
+                {
                     remaining = injected(failing);
                 } else {
                     start = end;
@@ -228,6 +232,10 @@ mod tests {
             on_progress: &|_| {},
         };
         let faults = shrinker.shrink(first).case.faults.unwrap();
-        assert_eq!(faults.len(), 20, "no fault is removed without a budget");
+        assert_eq!(
+            faults.len(),
+            20,
+            "a shrinker that may not run any case removes no fault"
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Simulated snapshot transfer between members. The receiver stores the snapshot file next to its
-//! own checkpoint before its node is notified.
+//! Simulated snapshot transfer between members. The receiver first writes the snapshot to its disk,
+//! next to its own checkpoint file, and only then passes it to its Raft state machine.
 
 use bytes::Bytes;
 use quorate_core::boundary::Input;
@@ -44,9 +44,9 @@ impl State {
         let done = self.members[to].is_up() && !is_cut;
         if done {
             let index = message.snapshot.as_ref().map_or(0, |it| it.metadata.index);
-            self.scheduled += 1;
+            self.sequence += 1;
             let mut disk = self.members[to].disk.clone();
-            let arrival = SnapshotFileWriter::begin(disk.clone(), Index(index), self.scheduled);
+            let arrival = SnapshotFileWriter::begin(disk.clone(), Index(index), self.sequence);
             let mut arrival = arrival.expect(WRITES_SUCCEED);
             arrival.write(&transfer.file).expect(WRITES_SUCCEED);
             let arrived = arrival.finish().expect(WRITES_SUCCEED);

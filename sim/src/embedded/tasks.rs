@@ -25,7 +25,8 @@ struct Task {
     status: Rc<TaskStatus>,
 }
 
-/// Task state that the executor shares with fault injection and recording.
+/// The state of a task that is also visible outside the executor, to the code that injects faults
+/// and the code that records events for reports.
 #[derive(Default)]
 pub(super) struct TaskStatus {
     /// Whether the test has paused the task.
@@ -34,8 +35,8 @@ pub(super) struct TaskStatus {
     pub(super) is_stalled: Cell<bool>,
     pub(super) is_polled: Cell<bool>,
     pub(super) is_finished: Cell<bool>,
-    /// Number of the client that the task used last. Reports show the task's pauses under that
-    /// client.
+    /// Number of the `Client` through which the task last sent a request. Reports show the task's
+    /// pauses on that client's timeline.
     pub(super) client: Cell<Option<usize>>,
 }
 

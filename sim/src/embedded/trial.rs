@@ -1,5 +1,6 @@
-//! Thread-local state of a trial, which is one run of a test under `check`. It applies the case's
-//! overrides and collects the faults and parameters that the run used.
+//! Thread-local state of a trial, which is one run of a test under `embedded::check`. A trial
+//! applies the shrinker's overrides (disabled faults, smaller test parameters), and collects the
+//! faults and parameters that the run actually used.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,8 +11,8 @@ use crate::budget;
 use crate::decisions::with_random_sources;
 use crate::run::{Panic, with_panic_capture};
 
-/// Size of the fault ID range of each cluster, so that IDs stay unique when a test creates several
-/// clusters.
+/// Number of fault IDs reserved for each cluster, so that IDs stay unique when a test creates
+/// several clusters.
 const FAULT_IDS_PER_CLUSTER: u64 = 100_000;
 
 thread_local! {
@@ -33,7 +34,8 @@ struct Trial {
 pub(super) struct TrialStats {
     /// Descriptions of the injected random faults, by fault ID.
     pub(super) faults: BTreeMap<u64, String>,
-    /// The results of `Cluster::draw` by name, as (value, minimum of its range).
+    /// The test parameters that `Cluster::draw` returned, by name, as (value, minimum of its
+    /// range).
     pub(super) parameters: BTreeMap<String, (u64, u64)>,
     pub(super) events: u64,
     /// Virtual time of the most recent event.
@@ -57,12 +59,12 @@ pub(super) fn run(
     let result = with_random_sources(case.random_sources, || with_panic_capture(is_quiet, test));
     let trial = TRIAL
         .replace(before)
-        .expect("the trial is still installed after the test");
+        .expect("`TRIAL` stays set while the test runs");
     budget::on_run(trial.stats.events);
     (result, trial.stats)
 }
 
-/// Returns whether this thread is running a trial.
+/// Returns whether this thread is running a test under `embedded::check`.
 pub(super) fn is_active() -> bool {
     TRIAL.with_borrow(Option::is_some)
 }
@@ -92,7 +94,8 @@ pub(super) fn on_event(now_ns: u64) {
     }
 }
 
-/// Returns whether the current case enables the random fault with this ID.
+/// Returns whether the random fault with this ID may be injected, which is true unless the shrinker
+/// has disabled it for this run.
 pub(super) fn allows(fault: u64) -> bool {
     TRIAL.with_borrow(|trial| {
         let faults = trial.as_ref().and_then(|trial| trial.case.faults.as_ref());
@@ -109,8 +112,9 @@ pub(super) fn on_fault(number: u64, description: String) {
     });
 }
 
-/// Returns the value of a test parameter, and records it. The case's override, clamped to the
-/// range, takes precedence over `value`, which comes from the seed.
+/// Returns the value of a test parameter, and records it. The result is `value`, which comes from
+/// the seed, unless the current test case overrides this parameter. An override is clamped to
+/// `min..=max`.
 pub(super) fn on_draw(name: &str, (min, max): (u64, u64), value: u64) -> u64 {
     TRIAL.with_borrow_mut(|trial| {
         let Some(trial) = trial else { return value };

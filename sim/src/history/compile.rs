@@ -1,5 +1,5 @@
-//! Preprocesses a history for the search: interns keys and values, sorts completed operations by
-//! revision, and partitions the keys into independent groups.
+//! Preprocesses a history for the linearizability search: interns keys and values, sorts completed
+//! operations by revision, and partitions the keys into groups that can be checked independently.
 //!
 //! This module also finds the errors that need no search: responses that do not match their
 //! requests, two writes at one revision, and revisions that contradict real-time order.
@@ -24,23 +24,26 @@ pub(super) struct Compiled {
     pub(super) indeterminate: Vec<Indeterminate>,
     /// The revisions of the completed writes.
     pub(super) write_revisions: BTreeSet<i64>,
-    /// The observed effects of writes that have no response.
+    /// The key versions that other operations saw, and that only a write without a response can
+    /// have created.
     pub(super) observed: ObservedWrites,
-    /// Sorted, inclusive ranges of revisions that belong to a completed or observed write, and so
-    /// are unavailable to an unobserved write.
+    /// The revisions that are known to be taken, as sorted, inclusive ranges. Each belongs to a
+    /// completed write, or was seen as a mod revision by some operation. A write whose effect no
+    /// operation saw cannot have one of them.
     blocked: Vec<(i64, i64)>,
-    /// The group number of each key, indexed by key ID.
+    /// For each key ID, the number of the group in which the key is checked. No operation spans two
+    /// groups.
     pub(super) group_of: Vec<u32>,
     pub(super) groups: usize,
 }
 
-/// The versions that responses revealed at revisions that no completed write has. Only
-/// indeterminate writes can explain them.
+/// The key versions that operations saw, but whose mod revision belongs to no completed write. They
+/// must come from writes that received no response.
 #[derive(Debug, Default)]
 pub(super) struct ObservedWrites {
-    /// The observed value, keyed by (key, mod revision).
+    /// The ID of the value that a read returned, keyed by (key ID, mod revision).
     pub(super) value_at: HashMap<(u32, i64), u32>,
-    /// The observed mod revisions, keyed by (key, value).
+    /// The mod revisions with which reads returned a value, keyed by (key ID, value ID).
     pub(super) revisions_of: HashMap<(u32, u32), Vec<i64>>,
     revisions: BTreeSet<i64>,
 }
@@ -72,7 +75,7 @@ pub(super) enum Action {
 #[derive(Debug)]
 pub(super) struct Completed {
     pub(super) request: CompiledRequest,
-    pub(super) began_ns: u64,
+    pub(super) start_ns: u64,
     pub(super) ended_ns: u64,
     pub(super) revision: i64,
     pub(super) succeeded: bool,
@@ -84,7 +87,7 @@ pub(super) struct Completed {
 #[derive(Clone, Debug)]
 pub(super) enum ActionResult {
     Put,
-    /// The (key, value, mod revision) of each pair that a read returned.
+    /// The (key ID, value ID, mod revision) of each key-value pair that a read returned.
     Got(Vec<(u32, u32, i64)>),
     Deleted(i64),
 }
@@ -93,12 +96,12 @@ pub(super) enum ActionResult {
 #[derive(Debug)]
 pub(super) struct Indeterminate {
     pub(super) request: CompiledRequest,
-    pub(super) began_ns: u64,
-    /// The highest revision returned before the operation started. The write can only have a higher
-    /// revision.
+    pub(super) start_ns: u64,
+    /// The highest revision that any operation had returned before this write started. If the write
+    /// took effect, its revision is higher.
     pub(super) floor: i64,
-    /// The equivalence class. Operations of one kind are interchangeable, because they differ only
-    /// in values that were never read or compared.
+    /// The ID of the write's equivalence class. Writes in the same class are interchangeable in the
+    /// search, because they differ only in values that no operation read or compared.
     pub(super) kind: u32,
     /// Whether the operation touches a single key, and none of the values that it writes was ever
     /// read or compared.
@@ -133,7 +136,7 @@ impl Completed {
         actions.iter().zip(&self.results)
     }
 
-    /// Returns the (key, value, mod revision) of each pair that the operation read.
+    /// Returns the (key ID, value ID, mod revision) of each key-value pair that the operation read.
     fn pairs_read(&self) -> impl Iterator<Item = &(u32, u32, i64)> {
         self.results.iter().flat_map(|result| match result {
             ActionResult::Got(found) => &found[..],
@@ -150,7 +153,7 @@ impl Action {
         }
     }
 
-    /// Returns the value that a put writes, [`ABSENT`] for a delete, and `None` for a read.
+    /// Returns the value ID that a put writes, [`ABSENT`] for a delete, and `None` for a read.
     pub(super) fn written_value(&self) -> Option<u32> {
         match self {
             Self::Put { value, .. } => Some(*value),
@@ -176,7 +179,7 @@ impl Compiled {
                 }
                 indeterminate.push(Indeterminate {
                     request,
-                    began_ns: source.began_ns,
+                    start_ns: source.began_ns,
                     floor: 0,
                     kind: 0,
                     is_unobserved: false,
@@ -203,7 +206,7 @@ impl Compiled {
             let results = results.ok_or_else(|| malformed("a result does not match its step"))?;
             completed.push(Completed {
                 request,
-                began_ns: source.began_ns,
+                start_ns: source.began_ns,
                 ended_ns: response.ended_ns,
                 revision: response.revision,
                 succeeded: response.succeeded,
@@ -211,7 +214,7 @@ impl Compiled {
                 results,
             });
         }
-        completed.sort_by_key(|it: &Completed| (it.revision, !it.writes, it.began_ns));
+        completed.sort_by_key(|it: &Completed| (it.revision, !it.writes, it.start_ns));
         let write_revisions = collect_write_revisions(&completed)?;
         let observed = ObservedWrites::of(&completed, &write_revisions);
         set_kinds(&completed, &mut indeterminate, &observed);
@@ -231,14 +234,14 @@ impl Compiled {
         Ok(compiled)
     }
 
-    /// Checks real-time order: an operation must not return a lower revision than one that finished
-    /// before it started. A write must return a higher revision.
+    /// Checks real-time order. If operation A finished before operation B started, B's revision
+    /// must be at least A's, and strictly higher if B is a write.
     pub(super) fn check_real_time(&self) -> Result<(), HistoryError> {
         let mut by_start: Vec<_> = self.completed.iter().collect();
-        by_start.sort_by_key(|it| it.began_ns);
+        by_start.sort_by_key(|it| it.start_ns);
         let mut finished = FinishedCursor::of(&self.completed);
         for it in by_start {
-            let Some(earlier) = finished.before(it.began_ns) else {
+            let Some(earlier) = finished.before(it.start_ns) else {
                 continue;
             };
             let before = earlier.revision;
@@ -258,7 +261,8 @@ impl Compiled {
         Ok(())
     }
 
-    /// Returns the first revision after `revision` that belongs to no completed or observed write.
+    /// Returns the first revision after `revision` that is not known to be taken: no completed
+    /// write has it, and no operation saw it as a mod revision.
     pub(super) fn next_free_revision(&self, revision: i64) -> i64 {
         let next = revision + 1;
         let run = self.blocked.partition_point(|(_, last)| *last < next);
@@ -269,10 +273,10 @@ impl Compiled {
     }
 
     fn set_floors(&mut self) {
-        self.indeterminate.sort_by_key(|it| it.began_ns);
+        self.indeterminate.sort_by_key(|it| it.start_ns);
         let mut finished = FinishedCursor::of(&self.completed);
         for it in &mut self.indeterminate {
-            it.floor = finished.before(it.began_ns).map_or(0, |it| it.revision);
+            it.floor = finished.before(it.start_ns).map_or(0, |it| it.revision);
         }
     }
 
@@ -282,8 +286,9 @@ impl Compiled {
         let mut sets = UnionFind::new(self.keys.len());
         let completed = self.completed.iter().map(|it| &it.request);
         let indeterminate = self.indeterminate.iter().map(|it| &it.request);
-        // A difference array: its prefix sum at a key counts the ranges that cover both that key
-        // and the next.
+        // All keys in a range must share a group. To avoid visiting each range key by key, `joins`
+        // is a difference array: the sum of `joins[..=k]` is the number of ranges that contain both
+        // key `k` and key `k + 1`.
         let mut joins = vec![0_i64; self.keys.len() + 1];
         for request in completed.chain(indeterminate) {
             let ranges = request.key_ranges().filter(|keys| !keys.is_empty());
@@ -361,8 +366,8 @@ impl ObservedWrites {
     }
 }
 
-/// Assigns each indeterminate write its equivalence class, and marks the writes whose values were
-/// never observed.
+/// Sets `kind` and `is_unobserved` for each write that received no response. Two writes get the
+/// same `kind` if they differ only in values that no operation read or compared.
 fn set_kinds(
     completed: &[Completed],
     indeterminate: &mut [Indeterminate],
@@ -434,10 +439,10 @@ impl<'a> FinishedCursor<'a> {
         }
     }
 
-    /// Returns the operation with the highest revision among those that finished before `began_ns`.
+    /// Returns the operation with the highest revision among those that finished before `start_ns`.
     /// Successive calls must pass nondecreasing times.
-    fn before(&mut self, began_ns: u64) -> Option<&'a Completed> {
-        while let Some(it) = self.by_end.next_if(|it| it.ended_ns < began_ns) {
+    fn before(&mut self, start_ns: u64) -> Option<&'a Completed> {
+        while let Some(it) = self.by_end.next_if(|it| it.ended_ns < start_ns) {
             if self.highest.is_none_or(|old| it.revision > old.revision) {
                 self.highest = Some(it);
             }

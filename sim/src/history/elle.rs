@@ -3,11 +3,11 @@
 //!
 //! Elle supports only reads and writes of unique values, so other operations are translated:
 //!
-//! - A delete writes a unique value that is never read.
-//! - A read of an absent key returns `nil` if no delete can have preceded it, and is omitted
-//!   otherwise.
-//! - A successful mod revision comparison reads the value at that revision, if the history reveals
-//!   it.
+//! - A delete becomes a write of a unique value that is never read.
+//! - A read of an absent key becomes a read of `nil` if no delete can have preceded it, and is
+//!   omitted otherwise.
+//! - A successful mod revision comparison becomes a read of the value at that revision, if the
+//!   history reveals that value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,8 @@ use serde_json::Value;
 
 use super::{CompareCondition, History, Keys, Operation, OperationResponse, Step, StepResult};
 
-/// The amount added to a client's process ID after each operation without a response, because such
-/// an operation ends the process in Elle.
+/// The amount added to a client's Elle process ID after each operation without a response. Elle
+/// treats a process as crashed after such an operation, so the client must continue under a new ID.
 const PROCESS_ID_STRIDE: u64 = 100_000;
 
 /// Formats a history as an EDN vector of Elle operations.
@@ -29,7 +29,8 @@ pub fn write_elle(history: &History) -> String {
             continue;
         }
         events.push((operation.began_ns, 0, number, ":invoke", invoked.clone()));
-        // An operation without a response may take effect at any time until the end of the history.
+        // An operation without a response may take effect at any later time, so it completes last,
+        // with Elle's type for an unknown outcome, `:info`.
         events.push(match &operation.answer {
             None => (u64::MAX, 1, number, ":info", invoked),
             Some(response) => {
@@ -42,7 +43,7 @@ pub fn write_elle(history: &History) -> String {
         });
     }
     // On equal timestamps, sort invocations first, so that the operations count as concurrent.
-    events.sort_by_key(|(at_ns, order, number, ..)| (*at_ns, *order, *number));
+    events.sort_by_key(|(at_ns, tiebreak, number, ..)| (*at_ns, *tiebreak, *number));
     let processes = processes(history);
     let last = events.iter().map(|event| event.0);
     let last = last.filter(|at_ns| *at_ns < u64::MAX).max().unwrap_or(0);
@@ -60,11 +61,11 @@ pub fn write_elle(history: &History) -> String {
 
 /// Returns the Elle process ID of each operation.
 fn processes(history: &History) -> Vec<u64> {
-    let mut order: Vec<_> = (0..history.0.len()).collect();
-    order.sort_by_key(|number| history.0[*number].began_ns);
+    let mut by_start: Vec<_> = (0..history.0.len()).collect();
+    by_start.sort_by_key(|number| history.0[*number].began_ns);
     let mut indeterminate_count: BTreeMap<u64, u64> = BTreeMap::new();
-    let mut processes = vec![0; order.len()];
-    for number in order {
+    let mut processes = vec![0; by_start.len()];
+    for number in by_start {
         let operation = &history.0[number];
         let indeterminate_count = indeterminate_count.entry(operation.client).or_default();
         processes[number] = operation.client + *indeterminate_count * PROCESS_ID_STRIDE;
@@ -129,8 +130,9 @@ impl<'a> KeyIndex<'a> {
         self.keys.iter().copied().filter(is_in)
     }
 
-    /// Returns an operation's reads and writes as Elle micro-operations: those of the invocation if
-    /// `response` is `None`, and those of the completion otherwise.
+    /// Returns an operation's reads and writes as Elle micro-operations, such as `[:r "k" nil]`.
+    /// Elle lists each operation twice: pass `None` as `response` for its invocation, and the
+    /// response for its completion.
     fn micro_operations(
         &self,
         number: usize,
@@ -172,7 +174,7 @@ impl<'a> KeyIndex<'a> {
                         let value = kvs.iter().find(|kv| kv.key == key);
                         let deleted = self.first_delete_ns.get(key);
                         let ended_ns = response.map_or(0, |response| response.ended_ns);
-                        if value.is_some() || deleted.is_none_or(|began_ns| *began_ns > ended_ns) {
+                        if value.is_some() || deleted.is_none_or(|start_ns| *start_ns > ended_ns) {
                             micro_ops.push(read(key, value.map(|kv| &*kv.value)));
                         }
                     }

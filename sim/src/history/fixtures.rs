@@ -1,4 +1,4 @@
-//! Completed operations for tests. Each takes 5 ns.
+//! Builders of completed operations for tests. Each operation ends 5 ns after it starts.
 
 use super::{KeyValue, Operation, StepResult};
 
@@ -12,18 +12,18 @@ pub(crate) fn got(kvs: &[(&str, &str, i64)]) -> StepResult {
     StepResult::Got(kvs.collect())
 }
 
-pub(crate) fn put(began_ns: u64, key: &str, value: &str, revision: i64) -> Operation {
-    let put = Operation::put(0, began_ns, key, value);
-    put.with_response(began_ns + 5, revision, vec![StepResult::Put])
+pub(crate) fn put(start_ns: u64, key: &str, value: &str, revision: i64) -> Operation {
+    let put = Operation::put(0, start_ns, key, value);
+    put.with_response(start_ns + 5, revision, vec![StepResult::Put])
 }
 
 /// Returns a read at `revision` that found `key` with this `(value, mod revision)`.
-pub(crate) fn read(began_ns: u64, key: &str, found: (&str, i64), revision: i64) -> Operation {
+pub(crate) fn read(start_ns: u64, key: &str, found: (&str, i64), revision: i64) -> Operation {
     let results = vec![got(&[(key, found.0, found.1)])];
-    Operation::get(1, began_ns, key).with_response(began_ns + 5, revision, results)
+    Operation::get(1, start_ns, key).with_response(start_ns + 5, revision, results)
 }
 
 /// Returns a read at `revision` that did not find `key`.
-pub(crate) fn read_absent(began_ns: u64, key: &str, revision: i64) -> Operation {
-    Operation::get(1, began_ns, key).with_response(began_ns + 5, revision, vec![got(&[])])
+pub(crate) fn read_absent(start_ns: u64, key: &str, revision: i64) -> Operation {
+    Operation::get(1, start_ns, key).with_response(start_ns + 5, revision, vec![got(&[])])
 }

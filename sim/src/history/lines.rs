@@ -193,14 +193,14 @@ fn parse_operation(mut fields: Fields<'_>) -> Result<Operation, String> {
         None => 0,
         Some(value) => value.as_u64().ok_or("\"client\" must be a number")?,
     };
-    let began_ns = fields.time("began_ns")?;
+    let start_ns = fields.time("began_ns")?;
     let plain = parse_step(&mut fields)?;
     let txn = fields.take("txn");
     let request = match (plain, txn) {
-        (Some(step), None) => Operation::of(client, began_ns, step),
+        (Some(step), None) => Operation::of(client, start_ns, step),
         (None, Some(txn)) => Operation {
             client,
-            began_ns,
+            began_ns: start_ns,
             ..parse_txn(txn)?
         },
         _ => return Err("the line must have one of put, get, delete and txn".to_owned()),

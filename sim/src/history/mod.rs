@@ -1,16 +1,17 @@
 //! Black-box linearizability checker for client histories of a key-value store. It needs neither
-//! the server's log nor the simulator.
+//! the server's Raft log nor the simulator.
 //!
 //! Each operation has a start time and, if it received a response, an end time, all on one clock.
 //! Like an etcd header, each response carries a revision: the one that a write created, or the one
 //! that a read was served from. An operation without a response is *indeterminate*: it may have
 //! taken effect at any time after it started, or never.
 //!
-//! ```text
-//!   JSON lines ─► History ─► Compiled: interned keys and values, in independent key groups
-//!                               ├ one pass: revision order against real-time order
-//!                               └ per group: a search over the indeterminate writes
-//! ```
+//! The check has three stages:
+//!
+//! - Keys and values are replaced by integer IDs, and the keys are split into groups that no
+//!   operation spans.
+//! - One pass over the completed operations checks that their revisions respect real-time order.
+//! - For each key group, a search decides which indeterminate writes took effect.
 //!
 //! Revisions fix the order of the completed operations, so only the indeterminate writes need a
 //! search. It uses Wing and Gong's algorithm with Lowe's memoization, keeping each reachable state
@@ -35,7 +36,8 @@ pub use porcupine::write_porcupine;
 
 use compile::Compiled;
 
-/// The default limit on search steps, which takes about one second to reach.
+/// The default limit on the steps of the linearizability search. Reaching it takes about one
+/// second.
 pub const STEPS_MAX: u64 = 20_000_000;
 
 /// The operations that clients invoked, with the responses that they received.
@@ -46,7 +48,7 @@ pub struct History(pub Vec<Operation>);
 /// and no comparisons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The ID of the client that sent the request. It does not affect the verdict.
+    /// The ID of the client that sent the request. The linearizability check ignores it.
     pub client: u64,
     /// The time at which the client sent the request.
     pub began_ns: u64,
@@ -78,7 +80,7 @@ pub enum CompareCondition {
     Value(String),
 }
 
-/// One step of an operation.
+/// A put, get or delete within an operation, like a `RequestOp` in an etcd transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Writes a key.
@@ -146,15 +148,16 @@ pub struct CheckStats {
     pub writes: usize,
     /// The number of completed operations that changed nothing.
     pub reads: usize,
-    /// The number of indeterminate writes, which received no response.
+    /// The number of writes that received no response, and so may or may not have taken effect.
     pub unknown: usize,
-    /// The number of indeterminate writes that the checker assumed to have taken effect.
+    /// The number of writes without a response that must be assumed to have taken effect to explain
+    /// the history.
     pub unknown_seen: usize,
-    /// The number of independent key groups, each of which was checked separately.
+    /// The number of key groups that were checked separately. No operation spans two groups.
     pub groups: usize,
     /// The number of search steps taken.
     pub steps: u64,
-    /// The peak number of candidate states during the search.
+    /// The largest number of possible store states that the search tracked at once.
     pub states_max: usize,
 }
 
@@ -178,7 +181,7 @@ pub enum HistoryError {
         /// A description of the problem.
         reason: String,
     },
-    /// The search reached its limit without a verdict.
+    /// The search reached a limit before it could decide whether the history is linearizable.
     GaveUp {
         /// The zero-based index of the operation at which the search stopped.
         operation: usize,
@@ -227,26 +230,26 @@ impl History {
 
 impl Operation {
     /// Creates an operation that puts one key.
-    pub fn put(client: u64, began_ns: u64, key: &str, value: &str) -> Self {
+    pub fn put(client: u64, start_ns: u64, key: &str, value: &str) -> Self {
         let (key, value) = (key.to_owned(), value.to_owned());
-        Self::of(client, began_ns, Step::Put { key, value })
+        Self::of(client, start_ns, Step::Put { key, value })
     }
 
     /// Creates an operation that reads one key.
-    pub fn get(client: u64, began_ns: u64, key: &str) -> Self {
-        Self::of(client, began_ns, Step::Get(Keys::one(key)))
+    pub fn get(client: u64, start_ns: u64, key: &str) -> Self {
+        Self::of(client, start_ns, Step::Get(Keys::one(key)))
     }
 
     /// Creates an operation that deletes one key.
-    pub fn delete(client: u64, began_ns: u64, key: &str) -> Self {
-        Self::of(client, began_ns, Step::Delete(Keys::one(key)))
+    pub fn delete(client: u64, start_ns: u64, key: &str) -> Self {
+        Self::of(client, start_ns, Step::Delete(Keys::one(key)))
     }
 
     /// Creates an operation with a single step, no comparisons and no response.
-    pub fn of(client: u64, began_ns: u64, step: Step) -> Self {
+    pub fn of(client: u64, start_ns: u64, step: Step) -> Self {
         Self {
             client,
-            began_ns,
+            began_ns: start_ns,
             compares: Vec::new(),
             success: vec![step],
             failure: Vec::new(),

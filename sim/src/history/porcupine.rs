@@ -2,9 +2,9 @@
 //! operations.
 //!
 //! Each [`Operation`](super::Operation) becomes a transaction with the same fields as in the JSON
-//! Lines format. `Metadata` holds its key group, so that groups can be checked separately. An
-//! operation without a response has no `Output` and returns after all others. The matching
-//! Porcupine model is in `sim/porcupine`.
+//! Lines format. Its `Metadata` field holds the number of its key group. No operation spans two
+//! groups, so Porcupine can check each group separately. An operation without a response has no
+//! `Output` and returns after all others. The matching Porcupine model is in `sim/porcupine`.
 
 use serde_json::{Value, json};
 
@@ -23,7 +23,8 @@ pub fn write_porcupine(history: &History) -> Result<String, HistoryError> {
     let after_all = times.max().unwrap_or(0) + 1;
     let completed = compiled.completed.iter().map(|it| &it.request);
     let indeterminate = compiled.indeterminate.iter().map(|it| &it.request);
-    // Reads without a response are in neither list, so they are omitted.
+    // Reads without a response are in neither `completed` nor `indeterminate`, so they are not
+    // exported.
     let mut request: Vec<_> = completed.chain(indeterminate).collect();
     request.sort_by_key(|request| request.operation);
     let operations = request.into_iter().filter_map(|request| {

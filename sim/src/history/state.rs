@@ -1,11 +1,11 @@
-//! A candidate state of one key group in the linearizability search, with an incremental Zobrist
-//! hash for deduplication.
+//! One possible state of a group of keys during the linearizability search. Each state has an
+//! incremental Zobrist hash, which the search uses to drop duplicates.
 
 use std::collections::BTreeSet;
 
 use super::compile::{ABSENT, Condition};
 
-/// The state of one key, and the observations that constrain its past.
+/// The state of one key, and what earlier responses have revealed about it.
 #[derive(Clone, Debug)]
 pub(super) struct KeyState {
     /// The value ID, or [`ABSENT`] if the key does not exist.
@@ -14,23 +14,25 @@ pub(super) struct KeyState {
     pub(super) mod_revision: i64,
     /// The revision of the key's last put or delete.
     pub(super) changed: i64,
-    /// The last revision at which a response revealed the key's exact state. No write can be
-    /// assumed at or before it.
+    /// The last revision at which a response revealed the key's exact state. The search cannot
+    /// insert a write without a response at or before this revision, because that would contradict
+    /// what was seen.
     pub(super) observed: i64,
-    /// The comparisons evaluated on the key since it was last observed or written: (revision,
-    /// condition, whether it held).
+    /// The transaction comparisons that were evaluated on the key since it was last read or
+    /// written, as (revision, condition, whether it held).
     pub(super) comparisons: Vec<(i64, Condition, bool)>,
 }
 
-/// A state of the key group that explains all responses so far.
+/// One possible state of a group of keys, which is consistent with all responses processed so far.
 #[derive(Clone, Debug)]
 pub(super) struct State {
     pub(super) keys: Vec<KeyState>,
-    /// A bit set of the indeterminate writes that are assumed to have taken effect.
-    /// `assumed_revisions` holds their revisions.
+    /// A bit set that marks which of the writes without a response are assumed to have taken
+    /// effect. `assumed_revisions` holds the revisions given to those writes.
     pub(super) used: Vec<u64>,
     pub(super) assumed_revisions: BTreeSet<i64>,
-    /// A Zobrist hash of the keys and assumed writes, so that changing a key costs only two XORs.
+    /// A Zobrist hash of `keys` and of the writes in `used`. Updating it for a changed key costs
+    /// only two XORs.
     pub(super) hash: u128,
 }
 
@@ -61,14 +63,15 @@ impl State {
         self.hash ^= mix(u64::MAX, u64::from(write_id), revision as u64);
     }
 
-    /// Applies a completed write to the key at `index`.
+    /// Applies a write that received a response to the key at `index`.
     pub(super) fn set(&mut self, index: usize, value: u32, revision: i64) {
         self.write(index, value, revision);
         self.keys[index].comparisons.clear();
     }
 
-    /// Applies an assumed write to the key at `index`. Returns `false` if it contradicts a
-    /// comparison at or after `revision`.
+    /// Applies a write that received no response to the key at `index`, assuming that it took
+    /// effect at `revision`. Returns `false` if this would change the outcome of a comparison that
+    /// was evaluated at or after `revision`.
     pub(super) fn set_assumed(&mut self, index: usize, value: u32, revision: i64) -> bool {
         self.write(index, value, revision);
         let key = &self.keys[index];

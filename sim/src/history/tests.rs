@@ -3,30 +3,30 @@
 use super::fixtures::*;
 use super::*;
 
-fn swap(began_ns: u64, key: &str, expected: i64, value: &str) -> Operation {
+fn swap(start_ns: u64, key: &str, expected: i64, value: &str) -> Operation {
     Operation {
         compares: vec![Compare {
             key: key.to_owned(),
             is: CompareCondition::ModRevision(expected),
         }],
         failure: vec![Step::Get(Keys::one(key))],
-        ..Operation::put(0, began_ns, key, value)
+        ..Operation::put(0, start_ns, key, value)
     }
 }
 
-/// Returns a compare-and-swap of key `k` whose comparison failed. With `found`, its failure branch
-/// reads the key and finds that value and mod revision.
+/// Returns a compare-and-swap of key `k` whose comparison failed. If `found` is set, the failure
+/// branch reads the key and returns that `(value, mod revision)`.
 fn failed_swap(
-    began_ns: u64,
+    start_ns: u64,
     expected: i64,
     value: &str,
     found: Option<(&str, i64)>,
     revision: i64,
 ) -> Operation {
-    let mut swap = swap(began_ns, "k", expected, value);
+    let mut swap = swap(start_ns, "k", expected, value);
     let results = Vec::from_iter(found.map(|(value, at)| got(&[("k", value, at)])));
     swap.failure.truncate(results.len());
-    swap = swap.with_response(began_ns + 5, revision, results);
+    swap = swap.with_response(start_ns + 5, revision, results);
     swap.answer.as_mut().unwrap().succeeded = false;
     swap
 }
@@ -75,7 +75,9 @@ fn assumes_put_when_swap_started_too_late() {
     let stats = check(&[
         Operation::put(0, 10, "k", "lost"),
         put(20, "other", "a", 3),
-        // This swap's comparison would hold, but no free revision is left for it.
+        // The delete below found `k`, so one of the two writes without a response took effect. It
+        // cannot be this compare-and-swap, which started after revision 3 was returned and so
+        // cannot precede revision 4. It must be the first put, at revision 2.
         swap(30, "k", 0, "late"),
         Operation::delete(0, 40, "k").with_response(45, 4, vec![StepResult::Deleted(1)]),
     ]);
@@ -142,7 +144,8 @@ fn detects_real_time_order_violation() {
     assert_eq!(violation(&reordered).0, 1);
     let one_revision = [put(0, "k", "a", 2), put(1, "j", "b", 2)];
     violation(&one_revision);
-    // A write that started after a read had returned revision 3 cannot have revision 2 or 3.
+    // The first read returns revision 3 before the put of `k` starts, so that put must have a
+    // higher revision. The last read contradicts this by finding `k` with mod revision 3.
     let early = [
         put(0, "j", "x", 4),
         read_absent(0, "j", 3),
@@ -169,8 +172,9 @@ fn detects_wrong_compare_and_swap_outcome() {
 
 #[test]
 fn indeterminate_write_may_depend_on_another() {
-    // The swap depends on a put that was never read, so the search must assume both writes
-    // together.
+    // Neither the put of `b` nor the compare-and-swap has a response. The read finds `c`, so the
+    // swap succeeded, which requires the put to have taken effect at revision 3. The checker must
+    // assume both writes.
     let chain = [
         put(0, "k", "a", 2),
         Operation::put(0, 10, "k", "b"),
@@ -178,7 +182,8 @@ fn indeterminate_write_may_depend_on_another() {
         read(20, "k", ("c", 4), 4),
     ];
     assert_eq!(check(&chain).unwrap().unknown_seen, 2);
-    // The put also needs a free revision, but here another write has revision 3.
+    // The same history is not linearizable if a put of `j` has revision 3, because the put of `b`
+    // then cannot have the mod revision that the swap expects.
     let no_free_revision = [
         put(0, "k", "a", 2),
         put(0, "j", "x", 3),
@@ -202,8 +207,9 @@ fn failed_comparison_reveals_indeterminate_write() {
     check(&history).unwrap();
     history[4] = read(30, "k", ("a", 2), 3);
     assert_eq!(violation(&history).0, 4);
-    // A later read can reveal a write that preceded a comparison that failed for an unrelated
-    // reason.
+    // The compare-and-swap expects mod revision 7, so it fails whether or not the put of `b` took
+    // effect. The later read shows that the put did, at revision 3, and the checker must still be
+    // able to order it before the swap.
     let later = [
         put(0, "k", "a", 2),
         Operation::put(0, 1, "k", "b"),
@@ -230,13 +236,13 @@ fn indeterminate_delete_takes_effect_at_most_once() {
 
 #[test]
 fn range_reads_are_atomic() {
-    let range = |began_ns, found: &[(&str, &str, i64)], revision| {
+    let range = |start_ns, found: &[(&str, &str, i64)], revision| {
         let keys = Keys {
             key: "a".to_owned(),
             range_end: Some("c".to_owned()),
         };
-        let operation = Operation::of(0, began_ns, Step::Get(keys));
-        operation.with_response(began_ns + 5, revision, vec![got(found)])
+        let operation = Operation::of(0, start_ns, Step::Get(keys));
+        operation.with_response(start_ns + 5, revision, vec![got(found)])
     };
     let both = [
         put(0, "a", "1", 2),

@@ -1,10 +1,10 @@
 //! Reference model of etcd's store, leases, alarms and auth, which gives the expected state after
-//! each log entry.
+//! each Raft entry.
 //!
 //! The model follows etcd's documented behavior as simply as possible, and shares no code with the
-//! core's store. It keeps every version of every key forever, and reads scan them. The checkers use
-//! it as an oracle for the result of each entry, for any range at any revision, and for watch
-//! events.
+//! real store in `quorate_core`. It keeps every version of every key forever, and reads scan them.
+//! The checkers use it as an oracle for the result of each entry, for any range at any revision,
+//! and for watch events.
 
 mod alarm;
 mod auth;
@@ -43,9 +43,9 @@ pub struct Change {
 
 impl std::fmt::Display for Change {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let what = if self.deleted { "deletion" } else { "put" };
+        let kind = if self.deleted { "deletion" } else { "put" };
         let (key, revision) = (self.kv.key.escape_ascii(), self.kv.mod_revision);
-        write!(f, "the {what} of key \"{key}\" at revision {revision}")
+        write!(f, "the {kind} of key \"{key}\" at revision {revision}")
     }
 }
 
@@ -64,7 +64,7 @@ pub struct Model {
     revision_offsets: Vec<usize>,
     /// The keys attached to each live lease.
     leases: BTreeMap<i64, BTreeSet<Bytes>>,
-    /// The auth state after each entry that changed it, keyed by log index.
+    /// The auth state after each Raft entry that changed it, keyed by the entry's index.
     auth: BTreeMap<u64, Auth>,
     /// The active alarms, as (member ID, alarm type).
     alarms: BTreeSet<(u64, i32)>,
@@ -107,8 +107,8 @@ impl Model {
         &self.changes[start.unwrap_or(self.changes.len())..]
     }
 
-    /// Applies an entry, and returns its request ID and result. Returns `None` for conf changes and
-    /// empty entries.
+    /// Applies a committed Raft entry, and returns its request ID and result. Returns `None` for
+    /// conf changes and empty entries.
     pub fn apply(&mut self, entry: &Entry) -> Option<(u64, Applied)> {
         if entry.kind() != Ok(EntryType::EntryNormal) || entry.payload().is_empty() {
             return None;
@@ -158,7 +158,8 @@ impl Model {
     }
 
     fn apply_request(&mut self, index: u64, request: &pb::InternalRaftRequest) -> Applied {
-        // Alarms are checked before permissions. They never block administrative requests.
+        // Check alarms before permissions. Alarms block only key-value and lease writes, never
+        // administrative requests.
         self.check_alarms(request)?;
         self.auth().check(request, &self.leases)?;
         if let Some(applied) = self.apply_auth(index, request) {
@@ -173,9 +174,9 @@ impl Model {
             return Ok(Response::DeleteRange(response));
         }
         if let Some(txn) = &request.txn {
-            let path = self.plan_txn(txn);
-            self.check_plan(&path)?;
-            let mut response = self.write(|write| write.txn(&path));
+            let plan = self.plan_txn(txn);
+            self.check_plan(&plan)?;
+            let mut response = self.write(|write| write.txn(&plan));
             response.header = Some(header(self.revision));
             return Ok(Response::Txn(response));
         }

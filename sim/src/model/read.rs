@@ -30,8 +30,9 @@ impl Model {
     /// Returns the changes that a store at `revision` retains after a finished compaction to
     /// `compacted`, as (main revision, sub revision, change).
     ///
-    /// At or below `compacted`, only the newest change of each key is retained. If that change is a
-    /// deletion, it is retained only if it is exactly at the compact revision.
+    /// All changes above `compacted` are retained. At or below `compacted`, only the newest change
+    /// of each key is retained. If that change is a deletion, it is retained only if it is exactly
+    /// at the compact revision.
     pub fn kept(&self, revision: i64, compacted: i64) -> impl Iterator<Item = (i64, i64, &Change)> {
         let is_below = move |change: &&Change| change.kv.mod_revision <= compacted;
         let newest = self.keys.iter().filter_map(move |(key, versions)| {
@@ -42,15 +43,17 @@ impl Model {
         let newest: BTreeMap<_, _> = newest.collect();
         let all = (1..=revision).flat_map(|main| {
             let changes = self.changes_from(main).iter();
-            let own = changes.take_while(move |change| change.kv.mod_revision == main);
-            (0..).zip(own).map(move |(sub, change)| (main, sub, change))
+            let same_revision = changes.take_while(move |change| change.kv.mod_revision == main);
+            (0..)
+                .zip(same_revision)
+                .map(move |(sub, change)| (main, sub, change))
         });
         all.filter(move |(main, sub, change)| {
             let key = &change.kv.key;
             let is_last = || {
                 let later = self.changes_from(*main).iter().skip(*sub as usize + 1);
-                let mut own = later.take_while(|other| other.kv.mod_revision == *main);
-                own.all(|other| other.kv.key != key)
+                let mut same_revision = later.take_while(|other| other.kv.mod_revision == *main);
+                same_revision.all(|other| other.kv.key != key)
             };
             *main > compacted || newest.get(key) == Some(main) && is_last()
         })
@@ -90,8 +93,8 @@ impl Model {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                // etcd 3.7 serves keys-only ranges from its index, which has no lease IDs, unless
-                // it sorts by value.
+                // etcd 3.7 serves a keys-only range from its in-memory key index, which has no
+                // lease IDs, so it reports lease 0. The exception is a range sorted by value.
                 if request.sort_target() != SortTarget::Value {
                     kv.lease = 0;
                 }
@@ -152,7 +155,7 @@ impl Model {
 
     /// Evaluates a transaction comparison at `revision`. A comparison on a range must hold for
     /// every key in it. If no key exists, a value comparison always fails, and other comparisons
-    /// use zero.
+    /// treat the version, revision or lease as zero.
     fn holds_at(&self, compare: &pb::Compare, revision: i64) -> bool {
         let kvs = self.range_at(&compare.key, &compare.range_end, revision);
         if kvs.is_empty() {
@@ -175,7 +178,7 @@ fn is_within_revision_bounds(request: &pb::RangeRequest, kv: &KeyValue) -> bool 
 
 /// Sorts `kvs`, which must be in key order, by the request's sort target and order.
 fn sort(request: &pb::RangeRequest, kvs: &mut [KeyValue]) {
-    let order = |one: &KeyValue, other: &KeyValue| match request.sort_target() {
+    let compare = |one: &KeyValue, other: &KeyValue| match request.sort_target() {
         SortTarget::Key => one.key.cmp(&other.key),
         SortTarget::Version => one.version.cmp(&other.version),
         SortTarget::Create => one.create_revision.cmp(&other.create_revision),
@@ -184,8 +187,8 @@ fn sort(request: &pb::RangeRequest, kvs: &mut [KeyValue]) {
     };
     match request.sort_order() {
         // A sort target without a sort order means ascending.
-        SortOrder::None | SortOrder::Ascend => kvs.sort_by(order),
-        SortOrder::Descend => kvs.sort_by(|one, other| order(other, one)),
+        SortOrder::None | SortOrder::Ascend => kvs.sort_by(compare),
+        SortOrder::Descend => kvs.sort_by(|one, other| compare(other, one)),
     }
 }
 

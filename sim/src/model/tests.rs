@@ -12,7 +12,7 @@ fn apply(model: &mut Model, request: pb::InternalRaftRequest) -> Applied {
     model.apply_request(1, &request)
 }
 
-/// Returns the number of keys from `a` to `z` at `revision`.
+/// Returns the number of keys in the range `a..z` at `revision`.
 fn count_at(model: &Model, revision: i64) -> Result<i64, RequestError> {
     let mut request = range("a", "z").range.unwrap();
     request.revision = revision;

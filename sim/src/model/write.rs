@@ -180,8 +180,8 @@ impl WriteTxn<'_> {
             });
         }
         pb::TxnResponse {
-            // As in etcd, a nested transaction has an empty header. The caller sets the outermost
-            // one.
+            // As in etcd, the header of a nested transaction has no revision. For the outermost
+            // transaction, the caller replaces this header.
             header: Some(header(0)),
             succeeded: plan.succeeded,
             responses,
@@ -194,7 +194,8 @@ impl WriteTxn<'_> {
         response.expect("the range was validated before the first write")
     }
 
-    /// Returns the transaction's new revision, starting it on the first change.
+    /// Returns the revision that this transaction creates. The first call also marks the
+    /// transaction as having changed the store.
     fn begin_revision(&mut self) -> i64 {
         if !self.changed {
             self.changed = true;

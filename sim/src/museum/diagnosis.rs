@@ -1,5 +1,6 @@
-//! Measures the accuracy of cause analysis against an injected bug, whose required faults and
-//! trigger event are known.
+//! Measures the accuracy of cause analysis by running it on a failure from an injected bug. For
+//! such a bug, the correct result is known: the faults that it requires, and the event at which it
+//! triggered.
 
 use std::time::{Duration, Instant};
 
@@ -13,17 +14,19 @@ use crate::shrink::{Failing, Shrinker, run_case};
 /// The cause analysis of a failure from an injected bug, together with the ground truth.
 #[derive(Debug)]
 pub struct Diagnosis {
-    /// The number of faults and the number of events before shrinking.
+    /// The size of the run before it was minimized: (number of faults, number of events).
     pub before: (usize, u64),
     /// The minimized run.
     pub small: Failing,
     /// The cause that the analysis reports for the minimized run.
     pub cause: Cause,
-    /// The event at which the bug actually triggered and caused the failure.
+    /// The number of the event at which the injected bug actually triggered and caused the failure.
     pub struck: Option<u64>,
-    /// The event count of the reference scenario for this bug, if it has one.
+    /// The event count of a small scenario that was written specifically to expose this bug, if
+    /// there is one. The minimized run is compared with it.
     pub written: Option<u64>,
-    /// The durations of shrinking, of finding the required faults, and of the rest of the analysis.
+    /// The wall-clock durations of three phases: minimizing the run, finding the faults that the
+    /// failure requires, and the rest of the analysis.
     pub took: [Duration; 3],
 }
 
@@ -72,25 +75,28 @@ impl BugTarget {
     }
 }
 
-/// Returns the event at which the active bug caused the failure. A binary search finds the fewest
-/// times that the bug must trigger for the run to fail; the last of those triggers is the cause.
+/// Returns the number of the event at which the injected bug caused the failure. The buggy code may
+/// run (trigger) many times, mostly without harm. A binary search finds the smallest N for which
+/// the run still fails if the bug is disabled after N triggers. The Nth trigger is the cause.
 fn trigger_event(failing: &Failing) -> Option<u64> {
     let fails = |triggers_max: usize| {
         let run = || run_case(&failing.case, u64::MAX);
         let (trial, triggers) = with_trigger_limit(triggers_max, run);
         (trial.fails_like(&failing.failure), triggers)
     };
-    let (_, all) = fails(usize::MAX);
-    // Invariant: the run passes with a limit of `passing` triggers, and fails with `failing_limit`.
-    let (mut passing, mut failing_limit) = (0, all.len());
-    while passing + 1 < failing_limit {
-        let middle = passing + (failing_limit - passing) / 2;
+    let (_, trigger_events) = fails(usize::MAX);
+    // Invariant: the run passes if the bug may trigger `passing_limit` times, and fails if it may
+    // trigger `failing_limit` times.
+    let (mut passing_limit, mut failing_limit) = (0, trigger_events.len());
+    while passing_limit + 1 < failing_limit {
+        let middle = passing_limit + (failing_limit - passing_limit) / 2;
         match fails(middle).0 {
             true => failing_limit = middle,
-            false => passing = middle,
+            false => passing_limit = middle,
         }
     }
-    all.get(failing_limit.checked_sub(1)?)
+    trigger_events
+        .get(failing_limit.checked_sub(1)?)
         .map(|event| event + 1)
 }
 
@@ -102,8 +108,8 @@ impl Diagnosis {
 
     /// Returns whether the analysis reported exactly the faults that the bug is known to require.
     pub fn has_expected_faults(&self, bug_info: &BugInfo) -> bool {
-        let (property, occasion) = (&self.small.failure.checker, self.cause.origin.occasion);
-        match_requirements(&self.cause.needed(), bug_info.bug, property, occasion)
+        let (property, step_kind) = (&self.small.failure.checker, self.cause.origin.occasion);
+        match_requirements(&self.cause.needed(), bug_info.bug, property, step_kind)
     }
 
     /// Returns the event that the analysis reports as the origin of the failure.
@@ -111,7 +117,8 @@ impl Diagnosis {
         self.cause.origin.event
     }
 
-    /// Returns the number of events between the reported origin and the bug's actual trigger.
+    /// Returns the number of events between the event that the analysis blames and the event at
+    /// which the bug actually triggered, if the latter is known.
     pub fn distance(&self) -> Option<u64> {
         Some(self.reported_event().abs_diff(self.struck?))
     }

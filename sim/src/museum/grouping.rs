@@ -9,9 +9,9 @@ use crate::cause::{Group, Origin, group};
 /// Failures of several injected bugs, grouped by their diagnosed cause.
 #[derive(Debug)]
 pub struct Grouping {
-    /// The groups. Each failure in a group is an index into `bugs`.
+    /// The groups. Each group identifies its failures by their indexes in `bugs`.
     pub groups: Vec<Group>,
-    /// The injected bug that caused each failure.
+    /// For each failure, the injected bug that caused it.
     pub bugs: Vec<&'static BugInfo>,
 }
 
@@ -57,9 +57,10 @@ impl Grouping {
         counts
     }
 
-    /// Returns the number of correctly grouped failures. A failure is correct if its bug is the
-    /// most frequent one in its group, and no other group dominated by that bug has more of its
-    /// failures.
+    /// Returns the number of correctly grouped failures. Each group is attributed to the bug that
+    /// caused most of its failures. If several groups are attributed to one bug, only the group
+    /// with the most failures of that bug counts. A failure is grouped correctly if it is in the
+    /// group that counts for its bug.
     pub fn correct_count(&self) -> usize {
         let mut assigned = Vec::new();
         let mut groups: Vec<_> = (0..self.groups.len())

@@ -1,9 +1,9 @@
-//! Bug injection (the "museum"): enables known bugs one at a time, to measure how quickly the
-//! simulator finds them.
+//! Bug injection: enables known bugs in the core one at a time, to measure how quickly the
+//! simulator finds them. The collection of these bugs is called the museum.
 //!
-//! Each bug is searched for either in random runs or in one scenario. Several searches start at
-//! different seeds, and each continues until a run fails or its seed limit is reached. The failing
-//! seed must pass once the bug is disabled.
+//! The simulator looks for each bug either in random runs or in one scenario. Several searches
+//! start at different seeds, and each search tries consecutive seeds until a run fails or a limit
+//! is reached. The failure counts only if the same seed passes once the bug is disabled.
 
 mod diagnosis;
 mod grouping;

@@ -33,7 +33,8 @@ const LAG: FaultKinds = &[
 /// Faults that change the cluster's membership.
 const MEMBERSHIP_CHANGE: FaultKinds = &["lost-disk", "replace-member"];
 
-/// One required fault, which any kind in any of the lists satisfies.
+/// One fault that a bug requires. A fault satisfies the requirement if its kind appears in any of
+/// the inner lists.
 type Requirement = &'static [FaultKinds];
 
 /// A fault that loses unsynced writes: a power loss or a failed fsync.
@@ -43,17 +44,18 @@ const PAUSE: Requirement = &[&["pause", "suspend"]];
 /// A fault that makes a member miss entries, or makes the others elect a new leader.
 const ABSENCE: Requirement = &[LAG, RESTART, MEMBERSHIP_CHANGE];
 
-/// Returns the faults that `bug` requires to violate `property`. The list is empty if the bug needs
-/// no fault.
-fn requirements(bug: Bug, property: &str, occasion: StepKind) -> &'static [Requirement] {
+/// Returns the faults that `bug` requires to violate `property`. `step_kind` is the kind of
+/// simulation step in which the failure originated. The list is empty if the bug needs no fault.
+fn requirements(bug: Bug, property: &str, step_kind: StepKind) -> &'static [Requirement] {
     match bug {
-        // After the failed fsync, a restart reads data from the page cache that never reached the
-        // disk.
+        // This violation takes two faults: the failed fsync, which leaves data only in the page
+        // cache, and a second fault that then loses that data.
         Bug::FailedSyncRepeated if property == "durable.recovered" => {
             &[&[&["failed-sync"]], UNSYNCED_LOSS]
         }
-        // No restart is needed here, because the checker restores each checkpoint itself.
-        Bug::RevisionFromRows if occasion == StepKind::Image => &[],
+        // This bug usually shows after a restart. If it shows while a checkpoint is written, no
+        // fault is needed, because the simulator loads each new checkpoint to verify it.
+        Bug::RevisionFromRows if step_kind == StepKind::Image => &[],
         Bug::EarlierTermsCommitted
         | Bug::SnapshotsShareFile
         | Bug::CheckpointDuringInstall
@@ -80,14 +82,15 @@ fn requirements(bug: Bug, property: &str, occasion: StepKind) -> &'static [Requi
     }
 }
 
-/// Returns whether the faults in `kinds` match the requirements of `bug` one to one.
+/// Returns whether the faults in `kinds` are exactly those that `bug` requires: each fault
+/// satisfies a different requirement, and no requirement is left over.
 pub(super) fn match_requirements(
     kinds: &[&str],
     bug: Bug,
     property: &str,
-    occasion: StepKind,
+    step_kind: StepKind,
 ) -> bool {
-    let mut missing = requirements(bug, property, occasion).to_vec();
+    let mut missing = requirements(bug, property, step_kind).to_vec();
     let is_expected = |kind: &&str| {
         let is_satisfied =
             |requirement: &Requirement| requirement.iter().any(|kinds| kinds.contains(kind));

@@ -9,10 +9,12 @@ use crate::parallel::parallel_for_each;
 use crate::run::{SeedReport, run_at_most};
 use crate::scenario::{self, Scenario, ScenarioError};
 
-/// The distance between the first seeds of independent searches for the same bug.
+/// The distance between the first seeds of independent searches for the same bug. Each search tries
+/// consecutive seeds from its first seed on.
 pub const SEARCH_SEED_STRIDE: u64 = 1_000_000;
 
-/// The scenario to search for each bug that random runs rarely trigger.
+/// The bugs that random runs rarely trigger, each with the name of the scenario that is run instead
+/// to expose it.
 const SCENARIOS: &[(Bug, &str)] = &[
     (Bug::SingleVoterCommitsUnsynced, "single-member-power-loss"),
     (Bug::ReadContextUsedAgain, "reads-over-long-ways"),
@@ -44,7 +46,7 @@ const SCENARIOS: &[(Bug, &str)] = &[
 /// A bug to inject, and the kind of run in which to search for it.
 #[derive(Debug)]
 pub struct BugTarget {
-    /// The bug's catalog entry.
+    /// The description of the bug, from `quorate_core::museum::CATALOG`.
     pub exhibit: &'static BugInfo,
     /// The scenario to run, or `None` for random runs.
     pub scenario: Option<Scenario>,
@@ -53,7 +55,8 @@ pub struct BugTarget {
 /// The limits of a search for injected bugs.
 #[derive(Clone, Copy, Debug)]
 pub struct Search {
-    /// The number of independent searches per bug. Each starts at a different seed.
+    /// The number of independent searches per bug. Each search tries a different range of seeds
+    /// until a run fails.
     pub trails: u64,
     /// The maximum number of seeds in one search.
     pub seeds_max: u64,
@@ -88,8 +91,8 @@ pub struct Detection {
 }
 
 impl BugTarget {
-    /// Creates the target for a bug. If the bug needs a scenario, loads it from `scenarios/` in the
-    /// working directory.
+    /// Prepares the search for a bug. If the bug needs a scenario, loads the scenario from
+    /// `scenarios/` in the working directory.
     pub fn new(bug_info: &'static BugInfo) -> Result<Self, ScenarioError> {
         let found = SCENARIOS.iter().find(|(bug, _)| *bug == bug_info.bug);
         let scenario = found.map(|(_, name)| scenario::find(name)).transpose()?;

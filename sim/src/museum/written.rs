@@ -1,5 +1,5 @@
-//! Reference scenarios, written directly for individual bugs without the shrinker. Their sizes are
-//! the baseline for judging minimized runs.
+//! Small scenarios that were each written to expose one injected bug. Comparing their event counts
+//! with those of automatically minimized runs shows how well the shrinker works.
 
 use quorate_core::museum::BugInfo;
 
@@ -14,8 +14,9 @@ const CASES: &[(&str, &str)] = &[
     ("B34", include_str!("written/B34.toml")),
 ];
 
-/// Returns the number of events after which the bug's reference scenario fails, or `None` if the
-/// bug has no such scenario or it passes. The caller must have injected the bug.
+/// Runs the scenario that was written for this bug, and returns the number of events until it
+/// fails. Returns `None` if the bug has no such scenario or the run passes. The caller must have
+/// injected the bug.
 pub(super) fn events(bug_info: &BugInfo) -> Option<u64> {
     let (file, text) = CASES.iter().find(|(id, _)| *id == bug_info.id)?;
     let scenario = Scenario::parse(file, text).expect("the reference scenario is valid");

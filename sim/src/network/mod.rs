@@ -12,10 +12,12 @@
 //! Each [`LinkFault`] is tagged with the planned fault that caused it, so faults can overlap and
 //! end independently.
 //!
-//! ```text
-//!   send ─► loss? ─► lane full? ─► bandwidth ─► delay ─► in flight ─► cut or reset? ─► arrive
-//!                       │ rejected           with `hold`, a cut link buffers until it heals
-//! ```
+//! A message passes through these stages in order:
+//!
+//! - It may be dropped at random, or rejected because its lane is full.
+//! - It waits for bandwidth, and then travels for the link's latency.
+//! - It is dropped if the link was cut or the connection was reset in the meantime. With
+//!   [`NetworkOptions::hold`], a cut link instead buffers the message until the link heals.
 
 #[cfg(test)]
 mod tests;
@@ -44,14 +46,15 @@ pub struct NetworkOptions {
     pub loss_ppm: u32,
     /// The probability that a message is duplicated, in parts per million.
     pub repeat_ppm: u32,
-    /// The probability that a message may overtake earlier messages in its lane, in parts per
-    /// million.
+    /// The probability that a message may overtake earlier messages in the same send queue, in
+    /// parts per million.
     pub overtake_ppm: u32,
     /// Whether a cut link buffers messages until it heals, instead of dropping them.
     pub hold: bool,
     /// The bandwidth of each link in bytes per second, or 0 for no limit.
     pub bandwidth: u64,
-    /// The maximum number of messages in flight per lane. Further messages are rejected.
+    /// The maximum number of messages in flight per send queue. Further messages are rejected. Each
+    /// link has one queue for `MsgApp` and one for all other messages.
     pub queue_max: u32,
 }
 
@@ -83,10 +86,11 @@ pub struct Delivery {
     pub number: u64,
     /// The simulation time at which the message was sent.
     pub sent_ns: u64,
-    /// The link's connection number when the message was sent. The message is dropped if the
-    /// connection has been reset since then.
+    /// The value of the link's connection reset counter when the message was sent. The message is
+    /// dropped if the connection has been reset since then.
     connection: u32,
-    /// The lane whose capacity the message uses, or `None` for a duplicate, which uses no capacity.
+    /// The send queue in which the message takes up space: 1 for `MsgApp` and 0 for all other
+    /// messages. It is `None` for a duplicate, which takes up no space.
     lane: Option<u8>,
 }
 
@@ -108,8 +112,8 @@ pub struct Sent {
     pub first: Option<Delivery>,
     /// A second delivery, if the network duplicated the message.
     pub again: Option<Delivery>,
-    /// Whether the message was rejected because its lane was full. Unlike a loss, the sender can
-    /// observe this.
+    /// Whether the message was rejected because its send queue was full. Unlike a loss, a rejection
+    /// is visible to the sender.
     pub is_refused: bool,
 }
 
@@ -118,17 +122,17 @@ pub struct Sent {
 pub struct NetworkCounts {
     /// Messages passed to [`Network::send`].
     pub sent: u64,
-    /// Messages dropped by the baseline random loss.
+    /// Messages dropped at random, at the rate [`NetworkOptions::loss_ppm`].
     pub lost: u64,
     /// Messages dropped by a partition.
     pub cut: u64,
     /// Messages that were duplicated.
     pub repeated: u64,
-    /// Messages delivered before an earlier message in the same lane.
+    /// Messages delivered before an earlier message in the same send queue.
     pub overtaken: u64,
     /// Messages buffered by a cut link, for delivery after it heals.
     pub held: u64,
-    /// Messages rejected because their lane was full.
+    /// Messages rejected because their send queue was full.
     pub refused: u64,
     /// Messages dropped by a connection reset.
     pub reset: u64,
@@ -141,7 +145,7 @@ pub struct NetworkCounts {
 }
 
 impl NetworkCounts {
-    /// Returns the counters of network faults, by their keys in a run's outcome.
+    /// Returns each fault counter with its name in the run's statistics.
     pub(crate) fn kinds(&self) -> [(&'static str, u64); 10] {
         [
             ("message lost", self.lost),
@@ -170,16 +174,18 @@ pub struct Network {
 #[derive(Debug)]
 struct Link {
     stream: Stream,
-    /// The active faults, each with the index of the planned fault that caused it.
+    /// The link's active faults, each with the index in the run's fault plan of the fault that
+    /// caused it.
     faults: Vec<(usize, LinkFault)>,
     /// This field and the next three cache the combined effect of `faults`.
     is_cut: bool,
     delay_factor: u64,
     loss_ppm: u32,
     bandwidth: u64,
-    /// The arrival time of the last message in each lane.
+    /// The arrival time of the last message in each send queue. Queue 1 carries `MsgApp`, and queue
+    /// 0 all other messages.
     last_arrival_ns: [u64; 2],
-    /// The number of messages in flight in each lane.
+    /// The number of messages in flight in each send queue.
     in_flight: [u32; 2],
     /// The time at which the link finishes transmitting all queued messages.
     busy_until_ns: u64,
@@ -207,8 +213,8 @@ impl Network {
         self.counts
     }
 
-    /// Turns off the baseline loss, duplication, reordering, bandwidth limit and queue limit. Link
-    /// faults stay active.
+    /// Turns off the loss, duplication, reordering, bandwidth limit and queue limit that
+    /// [`NetworkOptions`] sets for all links. Faults added with [`Self::add_fault`] stay active.
     pub fn make_reliable(&mut self) {
         self.options.loss_ppm = 0;
         self.options.repeat_ppm = 0;

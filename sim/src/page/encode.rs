@@ -1,5 +1,5 @@
-//! Encodes a recorded run as compact JSON for the HTML report, using positional rows and interned
-//! strings.
+//! Encodes a recorded run as compact JSON for the HTML report. To save space, each item is an array
+//! (a row) instead of an object, and refers to strings by their index in a shared table.
 //!
 //! `web/src/data.ts` decodes this format and documents each column.
 
@@ -12,10 +12,10 @@ use crate::cause::fault_label;
 use crate::record::summary::{KeyRange, truncate};
 use crate::record::{DeliveryStatus, EventIndex, EventKind, EventLocation, Record};
 
-/// Maximum number of characters kept from each trace line.
+/// Maximum number of characters that a report keeps from each line of the simulator's text trace.
 const LINE_MAX: usize = 300;
-/// Maximum total size of the trace lines in a report. Lines nearest the end of the run have
-/// priority.
+/// Maximum number of bytes of the simulator's text trace that a report includes. If the trace is
+/// longer, the lines nearest the end of the run are kept.
 const TRACE_BYTES_MAX: usize = 1_000_000;
 
 /// Fault kinds that stay in effect until they are ended. All other kinds are instantaneous.
@@ -76,8 +76,8 @@ impl Lanes {
     }
 }
 
-/// Encodes the `selected` events, which must be sorted, with their related messages, operations,
-/// entries and state.
+/// Encodes the `selected` events, together with the Raft messages, client operations, Raft entries
+/// and member states that they refer to. `selected` must be sorted.
 pub(super) fn encode_run(record: &Record, selected: &[EventIndex]) -> Value {
     let lanes = Lanes::new(record, selected);
     let mut texts = StringTable::default();
@@ -256,7 +256,7 @@ fn entries(record: &Record, selected: &[EventIndex], texts: &mut StringTable) ->
 }
 
 /// Encodes the intervals of faults, downtime, pauses and leadership as (lane, kind, start, end,
-/// label), with times in microseconds.
+/// label). A lane is a row of the report's timeline, and times are in microseconds.
 fn spans(record: &Record, lanes: &Lanes) -> Vec<Value> {
     let end_us = record.events.last().map_or(0, |event| event.at_ns / 1000);
     let mut spans = Vec::new();
@@ -353,7 +353,8 @@ fn status_spans(record: &Record, member: MemberId, end_us: u64) -> Vec<StatusSpa
     spans
 }
 
-/// Encodes each change of a member's state as (position in `selected`, lane, state).
+/// Encodes each change of a member's state as a row of three columns: the position in `selected` of
+/// the first event that shows the change, the member's timeline lane, and the new state.
 fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value> {
     let mut rows = Vec::new();
     let lane =
@@ -383,7 +384,8 @@ fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value>
                     it.compacted,
                 ])
             });
-            // Of several changes between two selected events, only the last is visible.
+            // The report can only show the state at selected events. If the state changed several
+            // times since the previous selected event, keep only the last change.
             if last == Some(position) {
                 rows.pop();
             }
@@ -394,8 +396,9 @@ fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value>
     rows
 }
 
-/// Encodes each change of a key on a member as (position in `selected`, lane, key, value, mod
-/// revision). A deletion omits the last two columns.
+/// Encodes each change of a stored key as a row of five columns: the position in `selected` of the
+/// first event that shows the change, the member's timeline lane, the key, the value and the mod
+/// revision. A deletion omits the last two columns.
 fn content(
     record: &Record,
     selected: &[EventIndex],
@@ -426,7 +429,8 @@ fn content(
     rows
 }
 
-/// Returns the trace lines of the selected events by event number, truncated to the size limits.
+/// Returns the lines of the simulator's text trace that belong to the selected events, by event
+/// number. `LINE_MAX` limits each line, and `TRACE_BYTES_MAX` their total size.
 fn lines(record: &Record, selected: &[EventIndex]) -> BTreeMap<u64, String> {
     let mut remaining = TRACE_BYTES_MAX;
     let mut lines = BTreeMap::new();

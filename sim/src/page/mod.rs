@@ -34,7 +34,8 @@ pub struct HtmlReport<'a> {
     pub title: &'a str,
     /// The command that reproduces the run.
     pub command: &'a str,
-    /// A description of the concrete schedule that the seed chose from the scenario.
+    /// Text that describes the run's schedule: the parameters and faults that were chosen from its
+    /// seed.
     pub schedule: &'a str,
     /// The recorded run.
     pub record: &'a Record,
@@ -47,7 +48,8 @@ pub struct HtmlReport<'a> {
 /// Analysis results obtained by rerunning a failure.
 #[derive(Clone, Debug, Default)]
 pub struct Findings<'a> {
-    /// The event that introduced the damage, if it precedes the detected failure.
+    /// The event at which a member's state first became incorrect, if that happened before the
+    /// failure was detected.
     pub origin: Option<&'a Origin>,
     /// The run's faults, each with whether the failure depends on it.
     pub faults: Vec<Fault>,
@@ -84,8 +86,8 @@ pub struct PassingRun<'a> {
     pub change: String,
     /// The record of the passing run.
     pub record: &'a Record,
-    /// Where the runs first diverge, apart from the change itself: (event index in the failing run,
-    /// event index in the passing run).
+    /// The first event at which the failing and the passing run diverge, not counting the
+    /// difference that `change` describes, as (index in the failing run, index in the passing run).
     pub differs: Option<(usize, usize)>,
     /// A description of the first state that differs between the two runs.
     pub first_difference: String,
@@ -96,7 +98,8 @@ pub fn html(report: &HtmlReport<'_>) -> String {
     render(report, default_headline(report).as_ref())
 }
 
-/// Builds the headline of a failed run from the report's own findings.
+/// Builds the five-line summary that starts the report of a failed run, from `report.findings`.
+/// Returns `None` if the run passed.
 fn default_headline(report: &HtmlReport<'_>) -> Option<Headline> {
     let mut headline = Headline::new(report.failure?, report.record, report.command);
     let Findings { origin, faults, .. } = &report.findings;
@@ -198,7 +201,8 @@ pub fn write(path: &Path, report: &HtmlReport<'_>) -> io::Result<()> {
     replace_file(path, &html(report))
 }
 
-/// Like [`write()`], but starts the report of a failed run with the given headline.
+/// Like [`write()`], but uses `headline` as the failure summary at the top of the report, instead
+/// of deriving the summary from `report`.
 pub fn write_with_headline(
     path: &Path,
     report: &HtmlReport<'_>,

@@ -7,7 +7,8 @@ use quorate_proto::raftpb::MessageType;
 /// Maximum number of events in a report.
 const EVENTS_MAX: usize = 10_000;
 
-/// Number of events shown from the passing comparison run, centered on the first difference.
+/// A report can show a similar passing run next to the failing run. This is the number of events
+/// shown from the passing run, centered on the event at which the two runs diverge.
 const COMPARISON_EVENTS: usize = 1_000;
 
 /// Returns the indexes of up to `COMPARISON_EVENTS` consecutive events centered on the given event.

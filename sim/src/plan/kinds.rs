@@ -8,8 +8,8 @@ use super::{Alteration, Direction, Kind, MILLISECOND, RotTarget, SECOND, Shape};
 use crate::random::Stream;
 use crate::units::{Number, Unit};
 
-/// The name of the silent data corruption fault. It is injected only in runs that end by checking
-/// that the corruption is detected.
+/// The name of the silent data corruption fault. A run that injects this fault ends by checking
+/// that the cluster detects the corruption.
 pub const ALTERED: &str = "altered-data";
 
 /// The name of the quorum loss fault, which tests disaster recovery on copies of the disks. Only
@@ -22,7 +22,8 @@ pub fn is_recovery_test(name: &str) -> bool {
     name == LOST_QUORUM || name.starts_with("recover.")
 }
 
-/// The upper bound on the number of disk operations before a random crash point.
+/// The upper bound on the number of disk operations that a random [`Kind::Fuse`] fault lets
+/// complete before it cuts power.
 const CRASH_POINT_OPERATIONS_MAX: u64 = 30;
 
 /// The specification of one fault kind.
@@ -57,7 +58,7 @@ pub(crate) struct Parameter {
     pub(crate) get: fn(&Kind) -> Option<i64>,
 }
 
-/// The non-numeric keys that a scenario can set for a fault kind.
+/// The non-numeric settings that a scenario file can give for a fault kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExtraKeys {
     None,
@@ -73,9 +74,11 @@ pub(crate) enum FaultDuration {
     Instant,
     /// The affected machines restart on their own, each after a random delay.
     Outage,
-    /// The fault lasts until its `until` trigger, by default the end of the fault injection phase.
+    /// The fault lasts until its `until` trigger fires. By default, that is when the run stops
+    /// injecting faults.
     Interval,
-    /// Like `Interval`, but a scenario can also give the duration as `restart_after`.
+    /// Like `Interval`, for a fault that stops a member. A scenario file can also give the duration
+    /// with the `restart_after` setting.
     Downtime,
 }
 
@@ -97,9 +100,10 @@ pub(super) struct SampleContext<'a> {
     pub(super) length_ns: u64,
 }
 
-/// The values that a scenario gives for a fault, with ranges already resolved to single values.
+/// The settings that a scenario file gives for a fault. Where the file gives a range, one value has
+/// already been chosen from it.
 pub(crate) trait ScenarioValues {
-    /// Returns the value of the numeric parameter `key`.
+    /// Returns the value of the numeric setting named `key`.
     fn number(&self, key: &str) -> i64;
     fn shape(&self) -> Shape;
     fn direction(&self) -> Direction;
@@ -136,8 +140,8 @@ const fn row(
     }
 }
 
-/// Specifies a fault kind without parameters. After the name and the variant, the arguments are the
-/// kind's duration, frequency and `needs_process`.
+/// Builds the [`KindSpec`] of a fault kind without parameters. The arguments are the kind's name,
+/// its [`Kind`] variant, its duration, its frequency and `needs_process`.
 macro_rules! plain {
     ($name:expr, $kind:ident, $duration:ident, $frequency:ident, $needs_process:literal) => {
         KindSpec {
@@ -154,9 +158,12 @@ macro_rules! plain {
     };
 }
 
-/// Specifies a fault kind with one numeric parameter. After the name and the variant, the arguments
-/// are the parameter's key, unit and default, then the kind's duration, frequency and
-/// `needs_process`, and finally the parameter's random generator.
+/// Builds the [`KindSpec`] of a fault kind with one numeric parameter. The arguments are:
+///
+/// - The kind's name and its [`Kind`] variant.
+/// - The parameter's name in scenario files, its unit and its default.
+/// - The kind's duration, its frequency and `needs_process`.
+/// - An expression that samples the parameter in random runs.
 macro_rules! numbered {
     (
         $name:literal, $kind:ident($type:ty), $key:literal, $unit:expr, $default:expr,
@@ -186,7 +193,8 @@ macro_rules! numbered {
     };
 }
 
-/// The number of members on the target's side of a partition.
+/// The `size` setting of a partition: the number of members on the same side as the fault's target,
+/// including the target.
 const SIZE: Parameter = Parameter {
     key: "size",
     unit: Unit::Count(1, 4),

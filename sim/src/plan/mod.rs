@@ -29,8 +29,8 @@ pub struct Fault {
     pub target: Target,
     /// The trigger that starts the fault.
     pub from: Trigger,
-    /// The trigger that ends the fault, with times relative to its start. Instantaneous faults
-    /// ignore it.
+    /// The trigger that ends the fault. Its times are relative to the start of the fault.
+    /// Instantaneous faults ignore this field.
     pub until: Trigger,
 }
 
@@ -59,9 +59,10 @@ pub enum Target {
     Follower,
     /// The member with this 1-based number.
     Member(u64),
-    /// The target of the fault at this index in the plan.
+    /// The same member as the fault at this index in the run's list of faults.
     SameAs(usize),
-    /// A random member other than the target of the fault at this index in the plan.
+    /// A random member other than the one hit by the fault at this index in the run's list of
+    /// faults.
     NotSameAs(usize),
 }
 
@@ -76,8 +77,8 @@ pub enum Kind {
     PowerLossAll,
     /// Restarts the members one at a time, with a pause between restarts.
     RollingRestart,
-    /// Sets a crash point: after this many more disk operations, power is lost in the middle of the
-    /// next one.
+    /// Cuts power in the middle of a disk operation, after this many more operations have
+    /// completed.
     Fuse(u64),
     /// Makes the next fsync fail.
     FailedSync,
@@ -89,7 +90,8 @@ pub enum Kind {
     StalledDisk,
     /// Flips bits in one durable sector (bit rot).
     Rot(RotTarget),
-    /// Silently corrupts one key in the member's checkpoint. The file's checksums stay valid.
+    /// Silently corrupts one key in the member's checkpoint (its `db` file). The file's checksums
+    /// stay valid.
     Alter(Alteration),
     /// Tests disaster recovery after a permanent loss of quorum. It works on copies of the disks,
     /// so the run is unaffected.
@@ -162,13 +164,14 @@ impl Alteration {
 /// The topology of a network partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// Isolates the target from all other members.
+    /// Isolates the fault's target member from all other members.
     Isolate,
     /// Separates a group of this size, which includes the target, from the other members.
     Split(u64),
     /// Splits the members into two random groups.
     Halves,
-    /// Splits the other members into two groups that can both still reach the target.
+    /// Splits the members other than the target into two groups that cannot reach each other. Both
+    /// groups can still reach the target.
     Bridge,
     /// Isolates every member from all others.
     Shatter,
@@ -179,9 +182,9 @@ pub enum Shape {
 pub enum Direction {
     /// Blocks both directions.
     Both,
-    /// Blocks messages from the target's side to the other members.
+    /// Blocks only the messages that leave the side of the partition that holds the fault's target.
     Out,
-    /// Blocks messages from the other members to the target's side.
+    /// Blocks only the messages that enter the side of the partition that holds the fault's target.
     In,
 }
 
@@ -194,7 +197,8 @@ pub struct Predicate {
     pub comparisons: Vec<Comparison>,
 }
 
-/// A comparison of two terms. It is false if either value is unavailable.
+/// A comparison of two operands. It is false if either value is unavailable, for example because a
+/// member is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Comparison {
     /// The left operand.
@@ -227,7 +231,7 @@ pub enum Relation {
     More,
 }
 
-/// The cluster, member or fault whose state a [`Term`] reads.
+/// The cluster, member or fault whose state an operand ([`Term`]) reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// The cluster as a whole, as defined by the committed Raft log.
@@ -236,11 +240,12 @@ pub enum Subject {
     Leader,
     /// The member with this 1-based number.
     Member(u64),
-    /// The target of the fault at this index in the plan.
+    /// The fault at this index in the run's list of faults, or the member that it hit, depending on
+    /// the [`Field`].
     TargetOf(usize),
 }
 
-/// A state variable that a [`Term`] can read.
+/// A state variable that a fault's start or end condition can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants are standard Raft and MVCC terms")]
 pub enum Field {
@@ -284,7 +289,7 @@ pub struct Swarm {
 const LEADER_PPM: u32 = 350_000;
 
 impl Swarm {
-    /// Samples a fault mix, in which each kind is disabled with a probability of 50%.
+    /// Samples a fault mix, in which each fault kind is disabled with a probability of 50%.
     pub fn sample(stream: &mut Stream, election_ns: u64) -> Self {
         let weights = KINDS.iter().map(|kind| {
             let weight = match stream.chance(500_000) {

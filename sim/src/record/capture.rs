@@ -1,4 +1,5 @@
-//! Recording helpers that the simulators share, for Raft messages, WAL writes and store contents.
+//! Converts Raft messages, WAL writes and store contents to their recorded form, for the debugger
+//! and for failure reports. All simulators share these helpers.
 
 use quorate_core::boundary;
 use quorate_core::node::Node;
@@ -13,7 +14,8 @@ use super::{
 };
 
 impl Operation {
-    /// Creates an operation that has not reached its member yet.
+    /// Creates the recorded form of a request that `client` has sent and `member` has not yet
+    /// received.
     pub(crate) fn new(client: EventLocation, member: MemberId, summary: summary::Summary) -> Self {
         Self {
             by: client,
@@ -47,7 +49,8 @@ impl WatchDelivery {
 }
 
 impl Record {
-    /// Records that a Raft message was sent. `number` identifies the message on its link.
+    /// Records that a Raft message was sent. `number` must be unique for this sender and receiver.
+    /// `lost` is the reason that the message was dropped, if it was.
     pub(crate) fn record_sent(
         &mut self,
         (from, to, number): (MemberId, MemberId, u64),
@@ -77,7 +80,8 @@ impl Record {
         self.add_message(number, recorded);
     }
 
-    /// Records that a member queued a WAL write, and summarizes any entries not seen before.
+    /// Records that a member queued a WAL write. Also stores a description of each Raft entry in
+    /// it, unless an earlier write already contained that entry.
     pub(crate) fn record_write(&mut self, write: &boundary::Write, event: Event) {
         let recorded = Write {
             number: write.number.0,
@@ -96,7 +100,8 @@ impl Record {
         }
     }
 
-    /// Records a member's current keys and leases in their histories.
+    /// Records a member's current keys and leases, so that they can later be looked up as of any
+    /// event.
     pub(crate) fn record_content(&mut self, member: MemberId, node: &Node) {
         let now = self.now();
         let all_keys = RangeRequest {

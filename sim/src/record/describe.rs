@@ -93,7 +93,8 @@ impl Record {
             EventKind::Begins(index) => {
                 let operation = operation(index);
                 match operation.member {
-                    // When a run is observed from outside, the member is unknown until it responds.
+                    // The member ID is 0 if the simulator only sees the cluster from outside, and
+                    // no response has revealed which member received the request.
                     MemberId(0) => format!("sends a request: {}", operation.text),
                     member => format!(
                         "sends a request to {}: {}",
@@ -162,7 +163,8 @@ impl Record {
         }
     }
 
-    /// Replaces the member ID in the text of a membership entry with the member's name.
+    /// If `text` describes a Raft entry that changes membership, such as `add voter ID`, replaces
+    /// the hexadecimal member ID with the member's name.
     fn with_names(&self, text: &str) -> String {
         let mut words: Vec<_> = text.split(' ').collect();
         if let ["add" | "remove" | "update" | "publish", _, id, ..] = &mut words[..]

@@ -11,8 +11,8 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::EventIndex;
 
-/// The successive values of one item, each with the event that set it. `None` means that the item
-/// did not exist.
+/// The successive values of one item, such as a key or a lease, each with the event that set it.
+/// `None` means that the item did not exist.
 #[derive(Clone, Debug)]
 pub struct History<T>(Vec<(EventIndex, Option<T>)>);
 
@@ -20,7 +20,7 @@ pub struct History<T>(Vec<(EventIndex, Option<T>)>);
 #[derive(Clone, Debug)]
 pub struct Table<K, T>(BTreeMap<K, History<T>>);
 
-/// All versioned state of a run.
+/// The state of the cluster, its members, keys, leases and watchers at every event of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Histories {
     /// Cluster-wide state according to the committed Raft log. Only `committed`, `revision`,
@@ -32,7 +32,7 @@ pub struct Histories {
     pub keys: Table<(MemberId, Vec<u8>), KeyValue>,
     /// Each member's leases, by (member, lease ID).
     pub leases: Table<(MemberId, i64), Lease>,
-    /// Each watcher's connection and watches, by watcher number.
+    /// The connection and watches of each watch client, by the client's number.
     pub watchers: Table<usize, WatcherState>,
 }
 
@@ -80,7 +80,7 @@ pub struct Lease {
     pub remaining_ttl: i64,
 }
 
-/// The state of a connected watcher.
+/// The state of a watch client while it is connected to a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatcherState {
     /// The member that the watcher is connected to.

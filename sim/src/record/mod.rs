@@ -1,20 +1,18 @@
-//! Structured event log of a simulated run, used by the debugger and by failure reports.
+//! Structured recording of the events of a simulated run, used by the debugger and by failure
+//! reports.
 //!
 //! Only runs started through [`record`] are recorded; other runs pay one comparison per event.
-//! Recording consumes no randomness and affects no decision, so it does not change the trace. The
-//! record is stored outside the run, so it survives a panic.
+//! Recording consumes no randomness and affects no decision, so it does not change the run. The
+//! recording is stored in a thread-local variable, so it survives a panic in the run.
 //!
 //! Events are stored in chronological order. An [`EventIndex`] is an index into [`Record::events`].
-//! Each event also carries the `number` of its line in the text trace, so that the two can be read
-//! side by side.
+//! Each event also carries the `number` of its line in the simulator's text trace, so that the
+//! recording and the trace can be read side by side.
 //!
-//! A write can be followed through the record, because its ticket is the request ID in its Raft
-//! entry:
-//!
-//! ```text
-//!   operation ─► arrival ─► entry ─► messages ─► WAL writes ─► commit, apply ─► response
-//!       └─ ticket = request ID ┘
-//! ```
+//! A client's write can be followed from request to response. The member that receives it assigns a
+//! request ID ([`Operation::ticket`]), which is also stored in the write's Raft entry
+//! ([`Entry::id`]). The entry's index and term then identify the Raft messages and WAL writes that
+//! carry it, and the events at which it is committed and applied.
 
 mod capture;
 mod describe;
@@ -37,14 +35,14 @@ use history::Histories;
 use summary::KeyRange;
 
 thread_local! {
-    /// The record of the run on this thread, or `None` if recording is off.
+    /// The events recorded so far for the run on this thread, or `None` if recording is off.
     static RECORD: RefCell<Option<Record>> = const { RefCell::new(None) };
 }
 
 /// An index into [`Record::events`].
 pub type EventIndex = usize;
 
-/// The structured event log of one run.
+/// The recording of one simulated run: its events, messages, operations and state changes.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
     /// Each member's ID and display name, in the order in which the members were added.
@@ -63,11 +61,13 @@ pub struct Record {
     pub histories: Histories,
     /// Latency in nanoseconds above which a message counts as late.
     pub late_ns: u64,
-    /// The client history of the `register` workload, for black-box linearizability checkers.
+    /// The requests and responses of the `register` workload, whose clients read and write keys
+    /// that no other workload uses. They are the input for black-box linearizability checkers.
     pub registers: History,
     /// The run's random choices. Empty unless the run was wrapped in `decisions::record`.
     pub draws: Vec<RandomChoice>,
-    /// The lines of the text trace. The line at index `n` belongs to event number `n + 1`.
+    /// The simulator's text trace, which has one line per event number. The line at index `n`
+    /// belongs to event number `n + 1`.
     lines: Vec<Box<str>>,
     /// Index into `messages` by (sender, receiver, message number). The next two maps index
     /// `operations` by (client, call number) and by ticket.
@@ -79,7 +79,8 @@ pub struct Record {
 /// One recorded event.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// Number of the line in the text trace that this event belongs to.
+    /// Number of the line in the simulator's text trace that describes this event. Several events
+    /// can share a line.
     pub number: u64,
     /// Virtual time of the event, in nanoseconds.
     pub at_ns: u64,
@@ -89,16 +90,16 @@ pub struct Event {
     pub what: EventKind,
 }
 
-/// One value that the run took from a random stream.
+/// One value that the run took from one of its seeded random number streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RandomChoice {
     /// The last event recorded before this choice.
     pub after: EventIndex,
     /// The stream's `random::Purpose`, as a number.
     pub purpose: u64,
-    /// The member, client or link that owns the stream.
+    /// Identifies the member, client or network link that the random number stream belongs to.
     pub node: u64,
-    /// One-based position of this choice in its stream.
+    /// One-based position of this value in its random number stream.
     pub counter: u64,
     /// The raw random value.
     pub value: u64,
@@ -113,9 +114,9 @@ pub enum EventLocation {
     Client(usize),
     /// A client that watches keys.
     Watcher(usize),
-    /// The checker's own client, which probes the cluster at the end of the run.
+    /// The client that the simulator itself uses to check the cluster at the end of the run.
     Judge,
-    /// The simulated operator, which frees space and clears alarms.
+    /// The simulated cluster administrator, who frees space and clears alarms.
     Operator,
     /// The cluster as a whole.
     Everywhere,
@@ -137,22 +138,25 @@ pub enum EventKind {
     Moves(Position),
     /// A client starts the operation at this index in [`Record::operations`].
     Begins(usize),
-    /// The request of the operation at this index reaches a member.
+    /// A member receives the request of the operation at this index in [`Record::operations`].
     Asked(usize),
-    /// A member responds to the operation at this index.
+    /// A member responds to the operation at this index in [`Record::operations`].
     Answers(usize),
-    /// The client receives the response to the operation at this index, or times out.
+    /// A client receives the response to the operation at this index in [`Record::operations`], or
+    /// times out.
     Ends(usize),
     /// A watcher receives a watch response.
     Told(WatchDelivery),
-    /// A fault starts. The fields are its index in the fault plan and the name of its kind.
+    /// A fault starts. The fields are the fault's number, which is unique within the run, and the
+    /// name of its kind.
     FaultBegins(usize, &'static str),
-    /// The fault with this index in the fault plan ends.
+    /// A fault ends. The field is the fault's number, as in [`EventKind::FaultBegins`].
     FaultEnds(usize),
-    /// A property is violated. The fields are the property ID and the evidence.
+    /// A correctness property is violated. The fields are the property's ID, such as `durable.ack`,
+    /// and a description of the violation.
     Breaks(String, String),
-    /// Any other event, such as a restart. The fields are its key in the text trace and a numeric
-    /// detail.
+    /// Any other event, such as a restart. The fields are the event's name in the simulator's text
+    /// trace and a related number, such as the index of a checkpoint.
     Happens(&'static str, u64),
     /// A note that the code under test added with `Client::note`.
     Remarks(String),
@@ -171,7 +175,8 @@ pub struct Write {
     pub must_sync: bool,
 }
 
-/// A sequence of Raft entries, run-length encoded as one (first index, last index, term) per term.
+/// The indexes and terms of a sequence of Raft entries. Consecutive entries of the same term are
+/// stored as one (first index, last index, term) tuple.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entries(Vec<(u64, u64, u64)>);
 
@@ -191,7 +196,7 @@ pub struct Position {
 /// A summary of a watch response that a watcher received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchDelivery {
-    /// Number of the receiving watcher.
+    /// The number that identifies the watch client that received the response.
     pub watcher: usize,
     /// Revisions of the response's first and last events, or `None` if it has no events.
     pub revisions: Option<(i64, i64)>,
@@ -284,14 +289,14 @@ pub struct Operation {
     pub said: Option<String>,
 }
 
-/// Calls `run`, and returns its result together with a record of the simulation that it ran on this
-/// thread.
+/// Calls `run` with recording enabled on this thread. Returns the result of `run`, and the
+/// recording of the simulation that it executed.
 pub fn record<T>(run: impl FnOnce() -> T) -> (T, Record) {
     let before = RECORD.replace(Some(Record::default()));
     let result = run();
     let record = RECORD
         .replace(before)
-        .expect("the record is still installed after the run");
+        .expect("`RECORD` stays set while the closure runs");
     (result, record)
 }
 
@@ -300,7 +305,7 @@ pub(crate) fn begin() {
     RECORD.set(Some(Record::default()));
 }
 
-/// Stops recording on this thread and returns the record.
+/// Stops recording on this thread and returns everything that was recorded.
 pub(crate) fn end() -> Record {
     RECORD.take().unwrap_or_default()
 }
@@ -310,7 +315,8 @@ pub(crate) fn is_enabled() -> bool {
     RECORD.with_borrow(Option::is_some)
 }
 
-/// Calls the closure with this thread's record, if recording is enabled.
+/// Calls the closure with the recording in progress on this thread. Does nothing if recording is
+/// off.
 pub(crate) fn add(add: impl FnOnce(&mut Record)) {
     RECORD.with_borrow_mut(|record| {
         if let Some(record) = record {
@@ -369,7 +375,7 @@ impl fmt::Display for Entries {
 }
 
 impl Record {
-    /// Returns the line of the text trace with this one-based number.
+    /// Returns the line of the simulator's text trace that has this one-based number.
     pub fn line(&self, number: u64) -> Option<&str> {
         let position = usize::try_from(number.checked_sub(1)?).ok()?;
         self.lines.get(position).map(|line| &**line)
@@ -434,8 +440,8 @@ impl Record {
         after.saturating_sub(1)
     }
 
-    /// Returns the first event whose trace line number is at least `number`, or else the last
-    /// event.
+    /// Returns the first event whose [`Event::number`] is at least `number`. If there is no such
+    /// event, returns the last event.
     pub fn at_number(&self, number: u64) -> EventIndex {
         let before = self.events.partition_point(|event| event.number < number);
         before.min(self.events.len().saturating_sub(1))
@@ -456,7 +462,7 @@ impl Record {
         }
     }
 
-    /// Appends a line of the text trace.
+    /// Appends a line to the stored copy of the simulator's text trace.
     pub(crate) fn add_line(&mut self, line: &str) {
         self.lines.push(line.into());
     }
@@ -467,8 +473,8 @@ impl Record {
         self.events.len() - 1
     }
 
-    /// Stores a sent message and returns its index. `number` identifies the message on its link, so
-    /// that its arrival can be matched.
+    /// Stores a sent message and returns its index. `number` must be unique for this sender and
+    /// receiver, because `record_arrival` uses it to find the message again.
     pub(crate) fn add_message(&mut self, number: u64, message: Message) -> usize {
         let position = self.messages.len();
         self.message_indexes
@@ -515,7 +521,7 @@ impl Record {
         position
     }
 
-    /// Returns the index of the operation with this client and call number.
+    /// Returns the index in `operations` of the call that `client` started with this `number`.
     pub(crate) fn operation(&self, client: EventLocation, number: u64) -> Option<usize> {
         self.operation_indexes.get(&(client, number)).copied()
     }

@@ -1,17 +1,19 @@
 //! Display text for miscellaneous member events, such as restarts and checkpoints.
 //!
-//! An event's `kind` string is part of the trace hash and must not change, so this module maps it
-//! to the text that users see.
+//! The `kind` string of such an event must not change, because it feeds the hash that shows whether
+//! two runs are identical. This module therefore maps it to separate text for users.
 
 use quorate_core::types::MemberId;
 
 use crate::initial_members::name;
 use crate::labels::{fault_label, is_fault};
 
-/// Returns a description and optional details. An unknown kind is returned unchanged.
+/// Returns the display text of an event as (description, details), where the details may be empty.
+/// An unknown `kind` is used as its own description.
 pub(crate) fn note(kind: &'static str, detail: u64) -> (&'static str, String) {
     let plain = |text| (text, String::new());
-    // A simulator that does not track the detail passes 0, which is not shown.
+    // Appends `detail`, such as a log index, to the text. It is omitted if it is 0, which is what a
+    // simulator passes when it does not track that number.
     let with = |text, unit: &str| match detail {
         0 => plain(text),
         _ => (text, format!("{unit} {detail}").trim_start().to_owned()),

@@ -1,5 +1,5 @@
-//! Traces a request, Raft entry or key through a recorded run, from the client to the disks and
-//! back.
+//! Finds all events of a recorded run that involve one request, Raft entry or key. For a write,
+//! they lead from the client through replication and the WAL to the response.
 
 use std::collections::BTreeSet;
 
@@ -90,7 +90,8 @@ impl Record {
                             steps.insert(event_index);
                         }
                         Some(_) if has_entry => {
-                            // An entry from another term overwrites the traced entry.
+                            // The member overwrites the entry that we are following with an entry
+                            // from another term.
                             has_entry = false;
                             steps.insert(event_index);
                         }

@@ -1,4 +1,4 @@
-//! Simplifies the `Debug` output in checker messages for human readers.
+//! Makes failure messages easier to read, by simplifying the `Debug` output that they contain.
 
 use super::Record;
 
@@ -36,7 +36,8 @@ impl Record {
 
 fn without_unset(text: &str) -> String {
     let fields = text.split(", ").filter_map(|field| {
-        // A struct's last field is followed by closing brackets, which must be kept.
+        // The last field of a struct is followed by closing brackets. Split them off into `end`, so
+        // that they are kept even if the field is dropped.
         let name = field.trim_end_matches([' ', '}', ')', ']']);
         let (name, end) = match UNSET
             .iter()

@@ -140,8 +140,8 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> Summary {
             name.unwrap_or_default()
         )
     } else {
-        // For other requests, use the message type of the one field that is set, such as
-        // `AuthUserAdd`.
+        // For any other request, search its `Debug` output for the one field besides the header
+        // that is set, and use the name of that field's type, such as `AuthUserAddRequest`.
         let all = format!("{request:?}");
         let mut set = all.split("Some(").skip(1);
         let set = set.find(|it| !it.starts_with("RequestHeader"));

@@ -1,8 +1,10 @@
-//! Coverage requirements of a scenario (`[expect]`), evaluated over all of its seeds together.
+//! Coverage requirements of a scenario (its `[expect]` table), evaluated over all of its seeds
+//! together.
 //!
-//! Every run checks every property, and a violation fails the seed regardless of the scenario.
-//! These requirements only guard against vacuous passes: a scenario that tests watches across a
-//! compaction proves nothing if no compaction occurred.
+//! These requirements do not select which correctness properties are checked: every run checks all
+//! of them, and any violation fails the run. The requirements only guard against vacuous passes.
+//! For example, a scenario that tests watches across a compaction proves nothing if no compaction
+//! occurred.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +13,21 @@ use super::table::Table;
 use crate::check::{Facts, PROPERTIES};
 use crate::points::POINTS;
 
-/// The properties, coverage points and faults that a scenario's seeds must exercise.
+/// The coverage that a scenario requires: properties that must be checked, situations that must
+/// occur and faults that must be injected, each in at least one of its runs.
 #[derive(Clone, Debug, Default)]
 pub struct Expectations {
     /// Properties that must be checked at least once, as written in the file: property IDs, or
     /// prefixes followed by `*`.
     pub pass: Vec<String>,
-    /// Coverage points that at least one seed must reach.
+    /// Names of coverage points, which are situations such as `leader.changed`. Each must occur
+    /// with at least one seed.
     pub sometimes: Vec<&'static str>,
     /// Fault kinds that at least one seed must inject.
     pub faults: Vec<&'static str>,
 }
 
-/// The coverage that a scenario's seeds reached together.
+/// The coverage that a scenario actually reached, summed over the runs of all its seeds.
 #[derive(Clone, Copy, Debug)]
 pub struct ObservedCoverage<'a> {
     /// How many times each property was checked.

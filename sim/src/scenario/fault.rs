@@ -11,8 +11,8 @@ use crate::units::{Number, Unit};
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;
 
-/// A parsed fault whose random values are not yet sampled. It refers to earlier faults by their
-/// index in the file.
+/// A parsed `[[fault]]` table, whose ranges and `one_of` lists have not yet been resolved from a
+/// seed. References to other faults are indexes into the file's list of faults.
 #[derive(Clone, Debug)]
 pub(super) struct FaultSpec {
     pub(super) id: String,
@@ -47,7 +47,7 @@ pub(super) enum Start {
 
 #[derive(Clone, Debug)]
 pub(super) enum Until {
-    /// The fault lasts until the end of the safety phase.
+    /// The fault lasts until the workload stops and the simulator heals the cluster.
     End,
     /// The fault lasts for this duration.
     For(Number),
@@ -59,8 +59,8 @@ pub(super) enum Until {
 /// The parts of a scenario that are needed to validate a fault.
 pub(super) struct FaultContext<'a> {
     pub(super) names: Names<'a>,
-    /// Maximum length of the safety phase over all seeds. A fault must be able to start before
-    /// then.
+    /// The longest that the phase with workload and faults can last, over all seeds. A fault whose
+    /// earliest start is not within this time is rejected, because it would never occur.
     pub(super) safety_ns: i64,
 }
 
@@ -90,7 +90,8 @@ impl FaultSpec {
         };
         let node = read_node(&mut table, kind_spec, &context.names)?;
         let from = read_from(&mut table, context)?;
-        // A fault's end condition may refer to its own target, so add its ID to the known names.
+        // The `until` condition may refer to this fault itself, as in `ID.target.last > 20`, so add
+        // this fault's ID to the names that the condition can use.
         let mut faults = context.names.faults.to_vec();
         faults.push(id.clone());
         let names = Names {
@@ -134,7 +135,8 @@ impl FaultSpec {
         })
     }
 
-    /// Returns the name of the fault kind, under which injections are counted.
+    /// Returns the name of the fault's kind, such as `crash`. A run counts its injected faults
+    /// under these names.
     pub(super) fn kind_name(&self) -> &'static str {
         self.kind_spec.name
     }
@@ -256,7 +258,8 @@ fn read_node(
     Ok(node.unwrap_or(Choice(vec![Target::Any])))
 }
 
-/// Parses a conditional trigger: `{ when = "..", at_most = ".." }`.
+/// Parses a fault's start or end when it is given as a condition with an optional timeout:
+/// `{ when = "..", at_most = ".." }`.
 fn read_when(value: Value<'_>, names: &Names<'_>) -> Parsed<(Predicate, Option<Number>)> {
     let mut table = value.table("the trigger".to_owned())?;
     let condition = table.require("when", "a condition such as \"leader.last > 20\"")?;
@@ -296,7 +299,7 @@ fn read_until(
     from: &Start,
 ) -> Parsed<Until> {
     if !kind_spec.duration.is_configurable() {
-        return Ok(Until::End); // `for` and `until` stay unread, so they are rejected as unknown keys.
+        return Ok(Until::End); // This kind of fault has no duration to configure. Return without reading `for` and `until`, so that `Table::finish` rejects them as unknown settings.
     }
     let mut found = Vec::new();
     if let Some(value) = table.take("for") {

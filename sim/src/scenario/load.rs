@@ -1,7 +1,7 @@
 //! Parses the `[[load]]` tables of a scenario, which define its workload.
 
 use super::sampler::{Choice, Sampler};
-use super::slot::Slot;
+use super::slot::FieldRef;
 use super::source::{Parsed, ScenarioError};
 use super::table::{Table, Value};
 use crate::load::{Group, KEYS_MAX, Target, WatchStart, Work};
@@ -9,7 +9,8 @@ use crate::units::{Number, Unit};
 
 const SECOND: i64 = 1_000_000_000;
 
-/// A parsed group of clients whose random values are not yet sampled.
+/// A parsed `[[load]]` table, which describes one group of clients. Its ranges and `one_of` lists
+/// have not yet been resolved from a seed.
 #[derive(Clone, Debug)]
 pub(super) struct LoadSpec {
     work: Work,
@@ -18,7 +19,7 @@ pub(super) struct LoadSpec {
     value_bytes: Number,
     pace: Pace,
     target: Choice<Target>,
-    /// Values of the keys that are specific to this workload kind.
+    /// The settings that only this kind of workload has, such as `ttl` for leases, by name.
     extra: Vec<(&'static str, Number)>,
     start: Option<WatchStart>,
 }
@@ -39,7 +40,7 @@ pub(super) const TARGETS: &[(&str, Target)] = &[
 ];
 const TTL: Unit = Unit::Seconds(1, 3600);
 
-/// Returns the `[[load]]` keys that are specific to a workload kind, with their units.
+/// Returns the names and units of the `[[load]]` settings that only this kind of workload accepts.
 pub(super) fn extra_keys(work: &Work) -> &'static [(&'static str, Unit)] {
     match work {
         Work::Mixed { .. } => &[
@@ -100,12 +101,13 @@ impl LoadSpec {
         })
     }
 
-    /// Samples the client group for one seed. `name` is the prefix of its random streams.
+    /// Resolves this table into a concrete group of clients for one seed. Each setting is sampled
+    /// from its own random stream, which is called `{name}.{setting}`.
     pub(super) fn group(&self, sampler: Sampler, name: &str) -> Group {
         let sample = |key: &str, number: &Number| sampler.number(&format!("{name}.{key}"), number);
         let mut work = self.work.clone();
         for (key, number) in &self.extra {
-            extra_slot(&mut work, key).set(sample(key, number) as u64);
+            extra_field(&mut work, key).set(sample(key, number) as u64);
         }
         if let Work::Watch(watch) = &mut work {
             watch.start = self.start;
@@ -131,7 +133,8 @@ impl LoadSpec {
 fn read_pace(table: &mut Table<'_>, is_watch: bool) -> Parsed<Pace> {
     let pause = table.number("pause", Unit::Duration(1))?;
     if is_watch {
-        // Watchers accept no `rate`, because their throughput depends on the available events.
+        // A watch workload has no `rate` setting, because its throughput depends on how many events
+        // the other clients produce.
         return Ok(Pace::Pause(pause.unwrap_or(Number::Fixed(SECOND / 100))));
     }
     let rate = table.number("rate", Unit::Count(1, 100_000))?;
@@ -174,20 +177,21 @@ fn read_start(value: Value<'_>) -> Parsed<Option<WatchStart>> {
     start.map(Some)
 }
 
-/// Returns the field that one of [`extra_keys`] stands for.
-pub(super) fn extra_slot<'a>(work: &'a mut Work, key: &str) -> Slot<'a> {
+/// Returns the field of `work` that stores the setting named `key`, which must be one of the names
+/// that [`extra_keys`] returns.
+pub(super) fn extra_field<'a>(work: &'a mut Work, key: &str) -> FieldRef<'a> {
     match (work, key) {
-        (Work::Mixed { compaction_ppm, .. }, "compactions") => Slot::U32(compaction_ppm),
-        (Work::Mixed { lease_ppm, .. }, "leases") => Slot::U32(lease_ppm),
-        (Work::Mixed { lease_ttl_max, .. }, _) => Slot::U64(lease_ttl_max),
+        (Work::Mixed { compaction_ppm, .. }, "compactions") => FieldRef::U32(compaction_ppm),
+        (Work::Mixed { lease_ppm, .. }, "leases") => FieldRef::U32(lease_ppm),
+        (Work::Mixed { lease_ttl_max, .. }, _) => FieldRef::U64(lease_ttl_max),
         (Work::Lease(session) | Work::Lock(session) | Work::Election(session), key) => match key {
-            "ttl" => Slot::U64(&mut session.ttl_max),
-            "hold" => Slot::U64(&mut session.hold_ns),
-            _ => Slot::U32(&mut session.silent_ppm),
+            "ttl" => FieldRef::U64(&mut session.ttl_max),
+            "hold" => FieldRef::U64(&mut session.hold_ns),
+            _ => FieldRef::U32(&mut session.silent_ppm),
         },
-        (Work::Watch(watch), "watches") => Slot::U64(&mut watch.watches_max),
-        (Work::Watch(watch), _) => Slot::U32(&mut watch.restless_ppm),
-        (Work::Compaction { behind_max }, _) => Slot::U64(behind_max),
+        (Work::Watch(watch), "watches") => FieldRef::U64(&mut watch.watches_max),
+        (Work::Watch(watch), _) => FieldRef::U32(&mut watch.restless_ppm),
+        (Work::Compaction { behind_max }, _) => FieldRef::U64(behind_max),
         (other, _) => unreachable!("{other:?} has no {key}"),
     }
 }

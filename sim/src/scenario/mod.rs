@@ -1,14 +1,14 @@
-//! Parser for scenario files, which describe a simulated cluster, its workload, its faults and the
-//! required coverage.
+//! Parser for scenario files, which are TOML files that describe a simulated cluster, its workload,
+//! its faults and the situations that its runs must reach.
 //!
-//! A run's options are a pure function of the scenario and the seed. The seed resolves every open
-//! choice: `[first, last]`, `{ one_of = [..] }` and a fault's probability `p`. Parsing is strict:
-//! an unknown key, an invalid value or an impossible combination is an error with a file, line and
-//! column. `scenarios/README.md` describes the format.
+//! A run's options are a pure function of the scenario and the seed. The seed decides everything
+//! that the file leaves open: a range `[first, last]`, a list `{ one_of = [..] }`, and whether a
+//! fault with probability `p` occurs. Parsing is strict: an unknown setting, an invalid value or an
+//! impossible combination is an error with a file, line and column. `scenarios/README.md` describes
+//! the format.
 //!
-//! ```text
-//!   text ─► TOML with spans ─► strict tables ─► settings, load, faults ─► + seed ─► Options
-//! ```
+//! [`Scenario::parse`] validates a file once. [`Scenario::options`] then turns the result into the
+//! options of a run, once per seed.
 
 mod expect;
 mod fault;
@@ -60,13 +60,16 @@ pub struct Scenario {
     pub file: String,
     /// The file's opening comment, which describes what the scenario tests.
     pub about: String,
-    /// The reason that `cargo sim` must skip this scenario, if any.
+    /// The reason that `cargo sim`, which simulates the Raft and store state machine, must skip
+    /// this scenario, if any.
     pub skipped_in_simulation: Option<String>,
-    /// The reason that `cargo sim-shell` must skip this scenario, if any.
+    /// The reason that `cargo sim-shell`, which simulates the whole server, must skip this
+    /// scenario, if any.
     pub skipped_in_shell: Option<String>,
     /// The seed to run unless the command line specifies seeds.
     pub seed: Option<u64>,
-    /// The coverage that the scenario's seeds must reach together.
+    /// The properties that must be checked and the situations that must occur, in at least one of
+    /// the scenario's runs each.
     pub expectations: Expectations,
     random_sources: RandomSources,
     settings: Settings,
@@ -80,7 +83,8 @@ pub struct Scenario {
 pub struct ResolvedScenario {
     /// The options of the run.
     pub options: Options,
-    /// IDs of the scenario's faults that this seed omits.
+    /// IDs of the scenario's faults that do not occur with this seed, because of their probability
+    /// `p` or because they refer to another fault that does not occur.
     pub absent: Vec<String>,
 }
 
@@ -189,7 +193,8 @@ fn read_seed(value: Value<'_>) -> Parsed<u64> {
     }
 }
 
-/// Parses the `chance` list. Only the listed components behave randomly.
+/// Parses the scenario's `chance` setting, which lists the parts of the simulation that behave
+/// randomly, such as `clients` and `network`. All other parts use fixed values.
 fn read_random_sources(value: Value<'_>) -> Parsed<RandomSources> {
     let names: Vec<_> = SOURCES.iter().map(|(name, _)| (*name, *name)).collect();
     let listed = value.array("an array such as [\"clients\", \"network\"]")?;

@@ -1,4 +1,5 @@
-//! Resolves a scenario's faults into the concrete fault plan for one seed.
+//! Resolves a scenario's `[[fault]]` tables into the fault plan for one seed: the list of concrete
+//! faults that the run injects.
 
 use super::fault::{FaultSpec, ShapeSpec, Start, Until};
 use super::sampler::{Choice, Sampler};
@@ -13,10 +14,12 @@ use crate::units::{Number, Unit};
 
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;
-/// Timeout of a conditional trigger that has no `at_most`. No run lasts longer than this.
+/// Timeout for a fault that starts or ends on a `when` condition without an `at_most` limit. No run
+/// lasts this long, so the timeout never expires.
 pub(super) const FOREVER_NS: i64 = 30 * 24 * 3600 * SECOND;
 
-/// The `[swarm]` table: random faults that are added to the listed ones.
+/// The `[swarm]` table of a scenario, which adds randomly generated faults to those in its
+/// `[[fault]]` tables.
 #[derive(Clone, Debug)]
 pub(super) struct SwarmSpec {
     pub(super) kinds: Vec<&'static str>,
@@ -56,16 +59,17 @@ impl SwarmSpec {
     }
 }
 
-/// Returns the fault plan for one seed, and the IDs of the omitted faults. A fault is omitted by
-/// its probability `p`, or because it refers to an omitted fault.
+/// Returns the concrete faults to inject for one seed, and the IDs of the faults that are omitted.
+/// A fault is included with its probability `p`, but is always omitted if it refers to an omitted
+/// fault.
 pub(super) fn plan(
     faults: &[FaultSpec],
     sampler: Sampler,
     safety_ns: u64,
 ) -> (Vec<Fault>, Vec<String>) {
     let (mut plan, mut absent) = (Vec::new(), Vec::new());
-    // For each fault in the file, the plan index of its first occurrence, or `None` if it is
-    // omitted.
+    // For each `[[fault]]` table, the index in `plan` of the fault's first repetition, or `None` if
+    // this seed omits the fault.
     let mut plan_indexes = Vec::new();
     for spec in faults {
         let name = format!("fault.{}", spec.id);
@@ -83,8 +87,8 @@ pub(super) fn plan(
 }
 
 impl FaultSpec {
-    /// Appends each repetition of this fault to `plan`. Returns `None` if the fault refers to an
-    /// omitted fault.
+    /// Appends each repetition of this fault to `plan`, the list of faults to inject. Appends
+    /// nothing and returns `None` if this fault refers to another fault that this seed omits.
     fn add(
         &self,
         sampler: Sampler,
@@ -103,10 +107,10 @@ impl FaultSpec {
             };
             let previous = (round > 0).then(|| plan.len() + added.len() - 1);
             let from = self.from(sampler, &name, plan_indexes, previous, shift_ns)?;
-            // The end condition may refer to this fault itself, whose index follows those of the
-            // earlier faults.
-            let own = Some(plan.len() + added.len());
-            let with_own: Vec<_> = plan_indexes.iter().copied().chain([own]).collect();
+            // The `until` condition may refer to this fault itself, so extend `plan_indexes`, which
+            // covers only earlier faults, with the index that this repetition will have in `plan`.
+            let own_index = Some(plan.len() + added.len());
+            let with_own: Vec<_> = plan_indexes.iter().copied().chain([own_index]).collect();
             let until = self.until(sampler, &name, &with_own, &from, safety_ns)?;
             let target = match sampler.choice(&format!("{name}.node"), &self.node) {
                 Target::SameAs(fault) => Target::SameAs(plan_indexes[fault]?),
@@ -143,7 +147,8 @@ impl FaultSpec {
     ) -> Option<Trigger> {
         let name = format!("{name}.from");
         Some(match &self.from {
-            // Only the first repetition samples a start time. Later repetitions are offset from it.
+            // The first repetition of a fault starts at the sampled time. Each later repetition
+            // starts `shift_ns` after that same time.
             Start::At(at) if previous.is_none() => Trigger::At(sampler.number(&name, at) as u64),
             Start::At(at) => {
                 let first = sampler.number(&format!("fault.{}.from", self.id), at);
@@ -245,8 +250,9 @@ fn has_ended(fault: usize) -> Comparison {
     }
 }
 
-/// Converts the fault references in `predicate` from file indexes to plan indexes. Returns `None`
-/// if a referenced fault is omitted.
+/// The parser identifies a fault by its position in the scenario file. This function returns a copy
+/// of `predicate` that uses positions in the list of injected faults instead, which differ because
+/// faults can be repeated or omitted. Returns `None` if `predicate` refers to an omitted fault.
 fn remap_faults(predicate: &Predicate, plan_indexes: &[Option<usize>]) -> Option<Predicate> {
     let mut predicate = predicate.clone();
     for comparison in &mut predicate.comparisons {

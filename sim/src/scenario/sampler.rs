@@ -1,7 +1,8 @@
 //! Samples a scenario's ranges and `one_of` lists from the seed.
 //!
-//! Each value has its own random stream, named after its key (`network.loss`, `fault.cut.from`).
-//! Editing one line of a scenario therefore does not change the values sampled for the others.
+//! Each setting has its own random number stream, derived from the setting's name (such as
+//! `fault.cut.from`). Editing one setting therefore does not change the values sampled for the
+//! other settings.
 
 use crate::random::{Purpose, Stream};
 use crate::units::Number;
@@ -10,7 +11,7 @@ use crate::units::Number;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Choice<T>(pub(super) Vec<T>);
 
-/// Samples named scenario values for one seed.
+/// Chooses the values of a scenario's settings for one seed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sampler {
     seed: u64,

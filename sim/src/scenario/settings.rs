@@ -1,9 +1,10 @@
 //! Parses and writes a scenario's cluster and environment settings: `[cluster]`, `[storage]`,
-//! `[disk]`, `[network]`, `[comparisons]`, `[clocks]` and `[time]`.
+//! `[disk]`, `[network]`, `[comparisons]` (corruption checks), `[clocks]` and `[time]`.
 //!
-//! An omitted setting has a fixed, fault-free default with `base = "steady"`. With
-//! `base = "swarm"`, it has the random value that the seed would choose without a scenario. Omitted
-//! storage thresholds are random with both of these bases.
+//! The scenario's `base` decides the value of a setting that the file omits. With
+//! `base = "steady"`, it is a fixed, fault-free default. With `base = "swarm"`, it is the random
+//! value that the seed would choose without a scenario. In both cases, omitted storage thresholds
+//! are random; only `base = "plain"` fixes them too.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use quorate_core::boundary::APPEND_BYTES_MAX;
 use quorate_core::policy::Policies;
 
 use super::sampler::{Choice, Sampler};
-use super::slot::Slot;
+use super::slot::FieldRef;
 use super::source::Parsed;
 use super::table::Table;
 use crate::load::Load;
@@ -35,7 +36,8 @@ pub(super) enum Base {
     Swarm,
 }
 
-/// The settings that a scenario specifies, by key. Keys are unique across tables.
+/// The settings that a scenario file specifies, by name. A name does not include its TOML table,
+/// because no two tables have a setting of the same name.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     base: Base,
@@ -43,7 +45,7 @@ pub(super) struct Settings {
     flags: Vec<(&'static str, Choice<bool>)>,
 }
 
-/// The numeric keys of each settings table, with their units.
+/// The numeric settings of a scenario file, as (TOML table, list of (setting name, unit)).
 const NUMBERS: &[(&str, &[(&str, Unit)])] = &[
     (
         "cluster",
@@ -105,7 +107,7 @@ const NUMBERS: &[(&str, &[(&str, Unit)])] = &[
         ],
     ),
 ];
-/// The boolean keys of each settings table.
+/// The boolean settings of a scenario file, as (TOML table, list of setting names).
 const FLAGS: &[(&str, &[&str])] = &[
     ("cluster", &["pre_vote"]),
     ("storage", &["prepares_segments"]),
@@ -129,8 +131,8 @@ impl Settings {
             }
             let table_flags = FLAGS.iter().find(|(table_name, _)| table_name == title);
             for key in table_flags.map_or(&[][..], |(_, keys)| keys) {
-                if let Some(flag) = table.flag(key)? {
-                    flags.push((*key, flag));
+                if let Some(choice) = table.flag(key)? {
+                    flags.push((*key, choice));
                 }
             }
             table.finish()?;
@@ -156,7 +158,8 @@ impl Settings {
         }
     }
 
-    /// Returns an upper bound on the safety phase, during which the workload and faults run.
+    /// Returns the longest that the workload and faults can run with any seed. The scenario's
+    /// `safety` setting is the length of that phase.
     pub(super) fn max_safety_ns(&self) -> i64 {
         match (self.number("safety"), self.base) {
             (Some(number), _) => number.max(),
@@ -190,10 +193,10 @@ impl Settings {
         let mut policies = Policies::default();
         for (key, number) in &self.numbers {
             let number = sampler.number(key, number) as u64;
-            slot(&mut options, &mut policies, key).set(number);
+            number_field(&mut options, &mut policies, key).set(number);
         }
         for (key, choice) in &self.flags {
-            *flag(&mut options, key) = sampler.choice(key, choice);
+            *flag_field(&mut options, key) = sampler.choice(key, choice);
         }
         if self.number("request_timeout").is_none() {
             options.request_timeout = default_request_timeout(&options);
@@ -204,7 +207,8 @@ impl Settings {
 
 const STEADY_SAFETY_NS: u64 = 10 * SECOND;
 
-/// Applies the `steady` defaults: three members in an environment without random faults.
+/// Applies the defaults of a scenario with `base = "steady"`: three members, with a reliable
+/// network, disks and clocks.
 fn steady(options: &mut Options) {
     options.members = 3;
     options.tick = Duration::from_millis(50);
@@ -236,7 +240,8 @@ fn steady(options: &mut Options) {
     options.comparisons = ComparisonOptions::NEVER;
 }
 
-/// Returns the `plain` defaults: the `steady` settings, with storage thresholds too high to reach.
+/// Returns the defaults of a scenario with `base = "plain"`: three members in a reliable
+/// environment, with storage thresholds so high that a run never reaches them.
 pub(crate) fn plain() -> Options {
     let mut options = Options::sample_without_faults(0);
     options.load = Load::of(Vec::new());
@@ -268,16 +273,16 @@ pub(super) fn write(options: &Options, policies: &Policies) -> String {
     for (title, keys) in NUMBERS {
         let mut lines = Vec::new();
         for &(key, unit) in *keys {
-            let number = slot(&mut options, &mut policies, key).get();
-            let default = slot(&mut plain, &mut no_policies, key).get();
+            let number = number_field(&mut options, &mut policies, key).get();
+            let default = number_field(&mut plain, &mut no_policies, key).get();
             if let Some(number) = number.filter(|_| number != default) {
                 lines.push(format!("{key} = {}\n", unit.format(number as i64)));
             }
         }
         let table_flags = FLAGS.iter().filter(|(table_name, _)| table_name == title);
         for key in table_flags.flat_map(|(_, keys)| *keys) {
-            let value = *flag(&mut options, key);
-            if value != *flag(&mut plain, key) {
+            let value = *flag_field(&mut options, key);
+            if value != *flag_field(&mut plain, key) {
                 lines.push(format!("{key} = {value}\n"));
             }
         }
@@ -288,8 +293,8 @@ pub(super) fn write(options: &Options, policies: &Policies) -> String {
     text
 }
 
-/// Returns the field that a boolean settings key stands for.
-fn flag<'a>(options: &'a mut Options, key: &str) -> &'a mut bool {
+/// Returns the field of `options` that stores the boolean scenario setting named `key`.
+fn flag_field<'a>(options: &'a mut Options, key: &str) -> &'a mut bool {
     match key {
         "pre_vote" => &mut options.pre_vote,
         "prepares_segments" => &mut options.storage.prepares_segments,
@@ -301,38 +306,43 @@ fn flag<'a>(options: &'a mut Options, key: &str) -> &'a mut bool {
     }
 }
 
-/// Returns the field that a numeric settings key stands for.
-fn slot<'a>(options: &'a mut Options, policies: &'a mut Policies, key: &str) -> Slot<'a> {
+/// Returns the field of `options` or `policies` that stores the numeric scenario setting named
+/// `key`.
+fn number_field<'a>(
+    options: &'a mut Options,
+    policies: &'a mut Policies,
+    key: &str,
+) -> FieldRef<'a> {
     match key {
-        "members" => Slot::U64(&mut options.members),
-        "tick" => Slot::Time(&mut options.tick),
-        "election_ticks" => Slot::U32(&mut options.election_ticks),
-        "request_timeout" => Slot::Time(&mut options.request_timeout),
-        "promote_learners_after" => Slot::Time(&mut policies.promote_learners_after),
-        "replace_members_after" => Slot::Time(&mut policies.replace_members_after),
-        "leave_slow_disk_after" => Slot::Time(&mut policies.leave_slow_disk_after),
-        "checkpoint_bytes" => Slot::U64(&mut options.storage.checkpoint_bytes_min),
-        "log_memory_bytes" => Slot::Usize(&mut options.storage.log_bytes_in_memory_max),
-        "append_bytes" => Slot::U64(&mut options.storage.append_bytes_max),
-        "segment_bytes" => Slot::U64(&mut options.storage.segment_bytes),
-        "quota" => Slot::OptionalU64(&mut options.quota_room_bytes),
-        "turn" => Slot::U64(&mut options.storage.turn_ns),
-        "watch_response_bytes" => Slot::Usize(&mut options.load.watch_response_bytes_max),
-        "write" => Slot::U64(&mut options.disk.write_ns),
-        "sync" => Slot::U64(&mut options.disk.sync_ns),
-        "stalls" => Slot::U32(&mut options.disk.stall_ppm),
-        "torn" => Slot::U32(&mut options.disk.torn_ppm),
-        "delay" => Slot::U64(&mut options.network.delay_ns),
-        "loss" => Slot::U32(&mut options.network.loss_ppm),
-        "repeat" => Slot::U32(&mut options.network.repeat_ppm),
-        "overtake" => Slot::U32(&mut options.network.overtake_ppm),
-        "bytes_per_second" => Slot::U64(&mut options.network.bandwidth),
-        "queue" => Slot::U32(&mut options.network.queue_max),
-        "everything" => Slot::Time(&mut options.comparisons.everything),
-        "compactions" => Slot::OptionalTime(&mut options.comparisons.compactions),
-        "deviation" => Slot::U64(&mut options.clocks.rate_ppm),
-        "safety" => Slot::U64(&mut options.safety_ns),
-        "restart" => Slot::U64(&mut options.restart_ns),
-        other => unreachable!("{other} is not a settings key"),
+        "members" => FieldRef::U64(&mut options.members),
+        "tick" => FieldRef::Time(&mut options.tick),
+        "election_ticks" => FieldRef::U32(&mut options.election_ticks),
+        "request_timeout" => FieldRef::Time(&mut options.request_timeout),
+        "promote_learners_after" => FieldRef::Time(&mut policies.promote_learners_after),
+        "replace_members_after" => FieldRef::Time(&mut policies.replace_members_after),
+        "leave_slow_disk_after" => FieldRef::Time(&mut policies.leave_slow_disk_after),
+        "checkpoint_bytes" => FieldRef::U64(&mut options.storage.checkpoint_bytes_min),
+        "log_memory_bytes" => FieldRef::Usize(&mut options.storage.log_bytes_in_memory_max),
+        "append_bytes" => FieldRef::U64(&mut options.storage.append_bytes_max),
+        "segment_bytes" => FieldRef::U64(&mut options.storage.segment_bytes),
+        "quota" => FieldRef::OptionalU64(&mut options.quota_room_bytes),
+        "turn" => FieldRef::U64(&mut options.storage.turn_ns),
+        "watch_response_bytes" => FieldRef::Usize(&mut options.load.watch_response_bytes_max),
+        "write" => FieldRef::U64(&mut options.disk.write_ns),
+        "sync" => FieldRef::U64(&mut options.disk.sync_ns),
+        "stalls" => FieldRef::U32(&mut options.disk.stall_ppm),
+        "torn" => FieldRef::U32(&mut options.disk.torn_ppm),
+        "delay" => FieldRef::U64(&mut options.network.delay_ns),
+        "loss" => FieldRef::U32(&mut options.network.loss_ppm),
+        "repeat" => FieldRef::U32(&mut options.network.repeat_ppm),
+        "overtake" => FieldRef::U32(&mut options.network.overtake_ppm),
+        "bytes_per_second" => FieldRef::U64(&mut options.network.bandwidth),
+        "queue" => FieldRef::U32(&mut options.network.queue_max),
+        "everything" => FieldRef::Time(&mut options.comparisons.everything),
+        "compactions" => FieldRef::OptionalTime(&mut options.comparisons.compactions),
+        "deviation" => FieldRef::U64(&mut options.clocks.rate_ppm),
+        "safety" => FieldRef::U64(&mut options.safety_ns),
+        "restart" => FieldRef::U64(&mut options.restart_ns),
+        other => unreachable!("{other} is not a scenario setting"),
     }
 }

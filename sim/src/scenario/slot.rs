@@ -1,10 +1,11 @@
-//! Uniform access to the numeric fields that scenario keys stand for, so that one mapping from keys
-//! to fields serves both parsing and writing.
+//! A reference to a numeric field of any type. With it, a single mapping from the names of scenario
+//! settings to option fields serves both to parse and to write scenario files.
 
 use std::time::Duration;
 
-/// A numeric field. Durations are read and written in nanoseconds.
-pub(super) enum Slot<'a> {
+/// A mutable reference to the numeric field that stores a scenario setting. Durations are read and
+/// written in nanoseconds.
+pub(super) enum FieldRef<'a> {
     U32(&'a mut u32),
     U64(&'a mut u64),
     Usize(&'a mut usize),
@@ -13,7 +14,7 @@ pub(super) enum Slot<'a> {
     OptionalTime(&'a mut Option<Duration>),
 }
 
-impl Slot<'_> {
+impl FieldRef<'_> {
     /// Returns the field's value, or `None` if an optional field is unset.
     pub(super) fn get(self) -> Option<u64> {
         match self {
@@ -26,7 +27,8 @@ impl Slot<'_> {
         }
     }
 
-    /// Sets the field. The key's unit has already checked that `number` fits.
+    /// Sets the field. The casts cannot truncate, because the parser has already checked `number`
+    /// against the setting's valid range.
     pub(super) fn set(self, number: u64) {
         match self {
             Self::U32(field) => *field = number as u32,

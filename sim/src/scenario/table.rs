@@ -1,5 +1,5 @@
-//! Strict TOML reader. Callers request each key by name, any key left over is an error, and every
-//! value keeps its source span for error messages.
+//! Strict TOML reader. The caller requests each TOML key that it knows, and any other key in the
+//! file is an error. Every value keeps its position in the file for error messages.
 
 use std::ops::Range;
 
@@ -18,7 +18,7 @@ pub(super) struct Table<'s> {
     span: Range<usize>,
     /// The table's (key, key span, value) entries, in source order.
     entries: Vec<(&'s str, Range<usize>, &'s Spanned<DeValue<'s>>)>,
-    /// The keys requested so far. `finish` rejects all others.
+    /// The TOML keys that the caller has requested so far. `finish` rejects any other key.
     known_keys: Vec<&'static str>,
 }
 
@@ -104,8 +104,8 @@ impl<'s> Table<'s> {
         self.named(key, |value| value.one_of(names))
     }
 
-    /// Parses an optional key that holds a name or a `one_of` list of names, converting each with
-    /// `read`.
+    /// Parses an optional TOML key that holds a single value or a `{ one_of = [..] }` list of
+    /// values. `read` converts each value.
     pub(super) fn named<T>(
         &mut self,
         key: &'static str,

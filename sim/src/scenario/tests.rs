@@ -17,26 +17,28 @@ fn error(text: &str) -> String {
     format!("{}\n", Scenario::parse("x.toml", text).unwrap_err())
 }
 
-/// Returns the error of each scenario file, in order.
+/// Parses each text as a scenario file, and returns the concatenated error messages.
 fn errors_of_files(texts: &[&str]) -> String {
     texts.iter().map(|text| error(text)).collect()
 }
 
-/// Returns the error that each of `lines` causes at the end of a valid scenario, in order.
+/// Appends each of `lines` to its own copy of a valid scenario, and returns the concatenated error
+/// messages.
 fn errors_of_lines(lines: &[&str]) -> String {
     let error = |line| error(&format!("{VALID}{line}"));
     lines.iter().map(error).collect()
 }
 
-/// Returns the error of each trigger condition, in order. A fault with the ID `a` precedes it.
+/// Parses each condition as the start of a fault, and returns the concatenated error messages. The
+/// scenario also defines an earlier fault with the ID `a`, which the conditions can refer to.
 fn errors_of_conditions(conditions: &[&str]) -> String {
     let head = "[[fault]]\nid = \"a\"\ndo = \"pause\"\nfrom = \"1s\"\n[[fault]]\ndo = \"pause\"\n";
     let error = |it| error(&format!("{VALID}{head}from = {{ when = \"{it}\" }}\n"));
     conditions.iter().map(error).collect()
 }
 
-/// Appends `line` to a valid scenario, and checks only the start of the error. Used for messages
-/// that end with a list that grows over time.
+/// Appends `line` to a valid scenario, and checks that the error starts with `expected`. Use this
+/// for an error that lists all valid names, so that adding a name does not break the test.
 fn assert_error_prefix(line: &str, expected: &str) {
     let text = errors_of_lines(&[line]);
     assert!(text.starts_with(expected), "{text}");

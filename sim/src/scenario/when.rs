@@ -1,4 +1,8 @@
-//! Parses and formats conditions on cluster state, such as `leader.last > cut.target.last + 20`.
+//! Parses and formats conditions on cluster state, which scenarios use to start and end faults.
+//!
+//! In the grammar below, `ID` is the ID of a fault, and `ID.target` is the member that the fault
+//! hit. For example, `leader.last > cut.target.last + 20` holds once the leader's last log index is
+//! more than 20 ahead of that of the member hit by the fault `cut`.
 //!
 //! ```text
 //!   condition  = comparison { "and" comparison }
@@ -248,8 +252,9 @@ impl Parser<'_> {
 /// Parses a standalone condition, such as one typed into the debugger, for a cluster of `members`
 /// members. Returns a human-readable message on error.
 pub fn condition(text: &str, members: u64) -> Result<Predicate, String> {
-    // Quotes and newlines would end the TOML string. Valid conditions contain neither, so replace
-    // them with a character that the parser rejects.
+    // Wrap the text in a TOML string, so that the scenario parser can read it. A quote or newline
+    // would end that string. Valid conditions contain neither, so replace them with a backtick,
+    // which the parser rejects.
     let line = format!("when = '{}'", text.replace(['\'', '\n'], "`"));
     let source = Source {
         file: "the condition",

@@ -5,7 +5,7 @@
 //! that equal the `base = "plain"` defaults are omitted.
 
 use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, ShapeSpec};
-use super::load::{TARGETS, extra_keys, extra_slot};
+use super::load::{TARGETS, extra_field, extra_keys};
 use super::plan::FOREVER_NS;
 use super::{FORMAT, settings, when};
 use crate::decisions::RandomSources;
@@ -80,7 +80,7 @@ fn load(group: &Group) -> String {
     };
     add("pause", group.think_ns, pause_ns, Unit::Duration(1));
     for &(key, unit) in extra_keys(&group.work) {
-        let value = |work: &Work| extra_slot(&mut work.clone(), key).get().unwrap_or(0);
+        let value = |work: &Work| extra_field(&mut work.clone(), key).get().unwrap_or(0);
         add(key, value(&group.work), value(&default.work), unit);
     }
     if group.target != default.target {
@@ -107,8 +107,8 @@ fn watch_start(start: WatchStart) -> String {
     }
 }
 
-/// Returns a unique ID for each fault: the name of its kind, with a numeric suffix if the plan has
-/// several of that kind.
+/// Returns a unique ID for each fault in `plan`: the name of its kind, such as `crash`, or
+/// `crash-1`, `crash-2` and so on if there are several faults of that kind.
 fn ids(plan: &[Fault]) -> Vec<String> {
     let id = |(number, fault): (usize, &Fault)| {
         let kind = fault.kind.name();

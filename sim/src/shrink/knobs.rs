@@ -12,53 +12,55 @@ const MILLISECOND: u64 = 1_000_000;
 /// Identifies one numeric setting in [`Options`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Knob {
-    Tick,
+    Heartbeat,
     ElectionTicks,
     /// The network latency.
     Latency,
     Duration,
-    /// The client count of the workload group at this index. The next four variants also hold a
-    /// group index.
+    /// The number of clients in a workload group. In this variant and the next four, the field is
+    /// the group's index in `Load::groups`.
     Clients(usize),
     Keys(usize),
     ValueBytes(usize),
     ThinkTime(usize),
-    /// The time for which a client holds a lock or stays elected.
-    Hold(usize),
-    /// The start time of the fault at this index. The next two variants also hold a fault index.
-    From(usize),
-    Until(usize),
-    /// The fault's numeric parameter: a crash point's operation count or a slowdown factor.
-    Size(usize),
+    /// The time for which a client holds a lock or remains the winner of an election.
+    HoldTime(usize),
+    /// The start time of a fault. In this variant and the next two, the field is the fault's index
+    /// in `Options::plan`.
+    FaultStart(usize),
+    FaultDuration(usize),
+    /// The fault's numeric parameter: the number of disk operations before a power loss, or the
+    /// factor by which a disk or link is slowed down.
+    FaultSize(usize),
 }
 
 impl Knob {
-    /// Returns all knobs of `options`.
+    /// Returns all settings in `options` that the shrinker can adjust.
     pub(super) fn all(options: &Options) -> Vec<Self> {
         use Knob::*;
-        let mut knobs = vec![Duration, ElectionTicks, Tick, Latency];
+        let mut knobs = vec![Duration, ElectionTicks, Heartbeat, Latency];
         for group in 0..options.load.groups.len() {
-            knobs.extend([Clients, ThinkTime, Keys, ValueBytes, Hold].map(|knob| knob(group)));
+            knobs.extend([Clients, ThinkTime, Keys, ValueBytes, HoldTime].map(|knob| knob(group)));
         }
         for fault in 0..options.plan.len() {
-            knobs.extend([From(fault), Until(fault), Size(fault)]);
+            knobs.extend([FaultStart(fault), FaultDuration(fault), FaultSize(fault)]);
         }
         knobs
     }
 
-    /// Returns the knob's value, or `None` if it does not apply, as for a fault with a conditional
-    /// trigger.
+    /// Returns the value of this setting in `options`, or `None` if it has none. For example, a
+    /// fault that starts on a condition has no start time.
     pub(super) fn get(self, options: &Options) -> Option<u64> {
         let time = |trigger: &Trigger| match trigger {
             Trigger::At(at_ns) => Some(*at_ns).filter(|it| *it > 0),
             Trigger::When { .. } => None,
         };
         Some(match self {
-            Self::Tick => options.tick.as_nanos() as u64,
+            Self::Heartbeat => options.tick.as_nanos() as u64,
             Self::ElectionTicks => u64::from(options.election_ticks),
             Self::Latency => options.network.delay_ns,
             Self::Duration => options.safety_ns,
-            Self::Hold(group) => match &options.load.groups[group].work {
+            Self::HoldTime(group) => match &options.load.groups[group].work {
                 Work::Lock(session) | Work::Election(session) => session.hold_ns,
                 _ => return None,
             },
@@ -66,23 +68,24 @@ impl Knob {
             Self::Keys(group) => options.load.groups[group].keys,
             Self::ValueBytes(group) => options.load.groups[group].value_bytes_max,
             Self::ThinkTime(group) => options.load.groups[group].think_ns,
-            Self::From(fault) => return time(&options.plan[fault].from),
-            Self::Until(fault) => return time(&options.plan[fault].until),
-            Self::Size(fault) => match options.plan[fault].kind {
+            Self::FaultStart(fault) => return time(&options.plan[fault].from),
+            Self::FaultDuration(fault) => return time(&options.plan[fault].until),
+            Self::FaultSize(fault) => match options.plan[fault].kind {
                 Kind::Fuse(number) | Kind::SlowDisk(number) | Kind::SlowLinks(number) => number,
                 _ => return None,
             },
         })
     }
 
-    /// Sets the knob's value, and updates the request timeout if it depends on this knob.
+    /// Changes this setting in `options` to `number`. If that changes the election timeout, also
+    /// updates the request timeout, which is derived from it.
     pub(super) fn set(self, options: &mut Options, number: u64) {
         match self {
-            Self::Tick => options.tick = Duration::from_nanos(number),
+            Self::Heartbeat => options.tick = Duration::from_nanos(number),
             Self::ElectionTicks => options.election_ticks = number as u32,
             Self::Latency => options.network.delay_ns = number,
             Self::Duration => options.safety_ns = number,
-            Self::Hold(group) => match &mut options.load.groups[group].work {
+            Self::HoldTime(group) => match &mut options.load.groups[group].work {
                 Work::Lock(session) | Work::Election(session) => session.hold_ns = number,
                 _ => {}
             },
@@ -90,38 +93,42 @@ impl Knob {
             Self::Keys(group) => options.load.groups[group].keys = number,
             Self::ValueBytes(group) => options.load.groups[group].value_bytes_max = number,
             Self::ThinkTime(group) => options.load.groups[group].think_ns = number,
-            Self::From(fault) => options.plan[fault].from = Trigger::At(number),
-            Self::Until(fault) => options.plan[fault].until = Trigger::At(number),
-            Self::Size(fault) => match &mut options.plan[fault].kind {
+            Self::FaultStart(fault) => options.plan[fault].from = Trigger::At(number),
+            Self::FaultDuration(fault) => options.plan[fault].until = Trigger::At(number),
+            Self::FaultSize(fault) => match &mut options.plan[fault].kind {
                 Kind::Fuse(size) | Kind::SlowDisk(size) | Kind::SlowLinks(size) => *size = number,
                 _ => {}
             },
         }
-        if matches!(self, Self::Tick | Self::ElectionTicks) {
+        if matches!(self, Self::Heartbeat | Self::ElectionTicks) {
             options.request_timeout = Duration::from_secs(2) + 2 * options.election();
         }
     }
 
-    /// Returns the smallest valid value of the knob.
+    /// Returns the smallest valid value of this setting.
     pub(super) fn min(self) -> u64 {
         match self {
-            Self::Tick => 10 * MILLISECOND,
-            Self::ElectionTicks | Self::Size(_) => 2,
+            Self::Heartbeat => 10 * MILLISECOND,
+            Self::ElectionTicks | Self::FaultSize(_) => 2,
             Self::Duration => SAFETY_NS_MIN,
             Self::Clients(_) | Self::Keys(_) => 1,
             Self::ValueBytes(_) => 8,
-            Self::ThinkTime(_) | Self::Hold(_) | Self::From(_) | Self::Until(_) | Self::Latency => {
-                MILLISECOND
-            }
+            Self::ThinkTime(_)
+            | Self::HoldTime(_)
+            | Self::FaultStart(_)
+            | Self::FaultDuration(_)
+            | Self::Latency => MILLISECOND,
         }
     }
 
-    /// Returns the values to try in place of `number`, the most aggressive first.
+    /// Returns the values to try in place of the setting's current value `number`, the largest
+    /// reduction first.
     pub(super) fn candidates(self, number: u64) -> Vec<u64> {
         let min = self.min();
         let mut candidates = vec![min, number / 8, number / 4, number / 2, number / 4 * 3];
-        if matches!(self, Self::ThinkTime(_) | Self::Tick) {
-            // Longer intervals also shrink the run, because fewer events happen in the same time.
+        if matches!(self, Self::ThinkTime(_) | Self::Heartbeat) {
+            // For these intervals, a larger value can also make the run smaller, because fewer
+            // heartbeats or requests happen in the same time.
             candidates.extend([number * 10, number * 4, number * 2]);
         }
         if number <= 20 {
@@ -144,7 +151,7 @@ impl Knob {
         seen
     }
 
-    /// Rounds `number` to two significant digits, but not below the knob's minimum.
+    /// Rounds `number` to two significant digits, but not below this setting's minimum.
     pub(super) fn round(self, number: u64) -> u64 {
         round(number, 2).max(self.min())
     }

@@ -3,15 +3,16 @@
 //!
 //! The shrinker changes a run's inputs (its options and seed), never its recorded events, so every
 //! candidate is a complete run and valid by construction. Each pass in `passes.rs` proposes simpler
-//! candidates, the most aggressive first. The first candidate that fails with the same property and
-//! signature is accepted. Any change can shift the timing that the failure needs, so each candidate
-//! is tried with the current seed and a few others.
+//! candidates, the most aggressive first. The shrinker accepts the first candidate that violates
+//! the same property with a similar message (see [`Failure::is_equivalent`]). Any change can shift
+//! the timing that the failure needs, so each candidate is tried with the current seed and a few
+//! other seeds.
 //!
 //! A candidate is simpler if it has fewer events, or if its scenario file is shorter and it has
 //! only slightly more events.
 //!
 //! The result does not depend on the number or speed of threads: the first success in candidate
-//! order wins, and the budget counts simulated events instead of time.
+//! order wins, and the limit on the work counts simulated events instead of time.
 
 mod knobs;
 mod passes;
@@ -34,26 +35,32 @@ use crate::scenario;
 pub use crate::parallel::parallel_map;
 pub use passes::{normalize, without_faults};
 
-/// The budget for trying one candidate with other seeds, in events.
+/// The approximate number of events to spend on running one candidate (a simplified test case) with
+/// different seeds.
 const EVENTS_PER_CASE: u64 = 200_000;
-/// The minimum and maximum number of seeds to try per candidate.
+/// The minimum number of seeds with which each candidate is run. `SEEDS_MAX` is the maximum.
 const SEEDS_MIN: u64 = 4;
 const SEEDS_MAX: u64 = 64;
-/// The factor by which the seeds per candidate increase after a round without progress.
+/// The factor by which the number of seeds per candidate grows when a full round of shrinking
+/// passes has not made the case smaller.
 const SEEDS_GROWTH: u64 = 4;
-/// The maximum number of seeds used to estimate a case's failure rate.
+/// The maximum number of seeds that are run to estimate the fraction of seeds with which a case
+/// fails.
 const SAMPLE_SEEDS: u64 = 30;
-/// The budget for searching other seeds for a shorter failing run of the same case, in events.
+/// The number of events to spend on running a case with other seeds, in the hope that one of them
+/// fails sooner.
 const EVENTS_PER_SEARCH: u64 = 3_000_000;
-/// The number of seeds to try if a failure disappears after its case is normalized for a scenario
-/// file.
+/// The number of other seeds to try if the original seed no longer fails once its options have been
+/// adjusted to what a scenario file can express.
 const REPRODUCTION_SEEDS: u64 = 300;
-/// A fault-free candidate may have this many times the events of the original failing run.
+/// When the shrinker tries to reproduce a failure without any faults, the run may take this many
+/// times the events of the original failing run.
 const FAULT_FREE_EVENTS_FACTOR: u64 = 3;
-/// The maximum number of rounds. Each round applies all passes.
+/// The maximum number of rounds of shrinking. Each round applies every pass in `passes::PASSES`
+/// once.
 const ROUNDS_MAX: usize = 12;
 
-/// The result of running one candidate.
+/// The result of one run of a test case during shrinking.
 #[derive(Clone, Debug)]
 pub struct Trial {
     /// The number of simulated events.
@@ -83,8 +90,8 @@ pub struct Shrinker<'a> {
     pub run: &'a (dyn Fn(&Case, u64) -> Trial + Sync),
     /// The number of parallel runs. With 1, all runs use the calling thread.
     pub jobs: usize,
-    /// The budget in simulated events. Once it is spent, the shrinker returns the best case so far.
-    /// See [`budget::events_in`].
+    /// The total number of events that the shrinker may simulate. After that many, it returns the
+    /// smallest case found so far. See [`budget::events_in`].
     pub events_max: u64,
     /// Returns whether to stop early and keep the best case so far, such as after Ctrl-C.
     pub is_stopped: &'a (dyn Fn() -> bool + Sync),
@@ -105,8 +112,8 @@ pub fn run_case(case: &Case, events_max: u64) -> Trial {
 impl Trial {
     /// Returns whether the run failed in the same way as `failure`.
     pub(crate) fn fails_like(&self, failure: &Failure) -> bool {
-        let own = self.failure.as_ref();
-        own.is_some_and(|own| own.is_equivalent(failure))
+        let actual = self.failure.as_ref();
+        actual.is_some_and(|actual| actual.is_equivalent(failure))
     }
 }
 
@@ -125,9 +132,10 @@ impl Failing {
     fn matching(case: Case, trial: Trial, failure: &Failure) -> Option<Self> {
         Self::new(case, trial).filter(|it| it.failure.is_equivalent(failure))
     }
-    /// Normalizes `case` so that a scenario file can express it, and reproduces `failure` with it.
+    /// Adjusts `case` to settings that a scenario file can express (see [`normalize`]), and
+    /// reproduces `failure` with the adjusted case.
     ///
-    /// Normalization can shift the run's timing, so other seeds are tried if the original seed
+    /// The adjustment can shift the run's timing, so other seeds are tried if the original seed
     /// passes. Returns `None` if no seed reproduces the failure.
     pub fn find(mut case: Case, failure: &Failure) -> Option<Self> {
         normalize(&mut case.options);
@@ -140,9 +148,10 @@ impl Failing {
     }
 }
 
-/// Returns the length of the case as a scenario file, which measures its complexity. Enabling all
-/// random streams adds a penalty, so that it counts as more complex than an explicit list of
-/// streams.
+/// Returns the length in bytes of `case` as a scenario file, which serves as a measure of its
+/// complexity. A case with all sources of randomness enabled gets extra bytes. Otherwise, disabling
+/// one source would look like a step backward, because the file then has to list the remaining
+/// sources.
 fn text_bytes(case: &Case) -> usize {
     let penalty = match case.chance {
         RandomSources::ALL => 120,
@@ -177,8 +186,8 @@ struct Search<'s, 'a> {
 impl Search<'_, '_> {
     fn run(mut self, found: Failing) -> Failing {
         let mut best = self.try_without_faults(found);
-        // If the failure is frequent, start with few seeds per candidate. They find most
-        // reductions, and the smaller case then makes more seeds cheap.
+        // If most seeds reproduce the failure, start with few seeds per candidate. That is enough
+        // for most reductions, and trying more seeds is cheap later, when the case is smaller.
         let mut seeds_max = match self.seeds_per_candidate(&best) <= 2 * SEEDS_MIN {
             true => SEEDS_MIN,
             false => SEEDS_MAX,
@@ -204,28 +213,29 @@ impl Search<'_, '_> {
         budget::spent() >= self.budget_end || (self.shrinker.is_stopped)()
     }
 
-    /// Tries to reproduce the failure without any faults, even in a longer run.
+    /// Tries to reproduce the failure without any faults, even if that takes a longer run.
     ///
-    /// This must be the first step. Once a case is small, a fault may be the only way to reach the
-    /// failure in so few events, although the failure does not require that fault.
+    /// This must be the first step of shrinking. Once a case is small, a fault may be the only way
+    /// to reach the failure in so few events. The fault could then no longer be removed, although
+    /// the failure does not require it.
     fn try_without_faults(&mut self, found: Failing) -> Failing {
         let Some(fault_free) = passes::fault_free(&found) else {
             return found;
         };
         let events_max = found.events * FAULT_FREE_EVENTS_FACTOR + 1_000;
         let seeds = (EVENTS_PER_SEARCH / events_max).clamp(SEEDS_MIN, SAMPLE_SEEDS);
-        let failures = |case: &Case| {
-            let failures = parallel_map(self.shrinker.jobs, seeds, |seed| {
+        let failing_runs = |case: &Case| {
+            let failing_runs = parallel_map(self.shrinker.jobs, seeds, |seed| {
                 let case = case.with_seed(seed);
                 let trial = (self.shrinker.run)(&case, events_max);
                 Failing::matching(case, trial, &found.failure)
             });
-            failures.into_iter().flatten().collect::<Vec<_>>()
+            failing_runs.into_iter().flatten().collect::<Vec<_>>()
         };
-        let fault_free = failures(&fault_free);
-        // Keep the faults if removing them more than halves the failure rate, because rare failures
-        // are hard to shrink.
-        if fault_free.is_empty() || fault_free.len() * 2 < failures(&found.case).len() {
+        let fault_free = failing_runs(&fault_free);
+        // Keep the faults if fewer than half as many seeds fail without them as with them, because
+        // rare failures are hard to shrink.
+        if fault_free.is_empty() || fault_free.len() * 2 < failing_runs(&found.case).len() {
             return found;
         }
         let shortest = fault_free.into_iter().min_by_key(|it| it.events);
@@ -235,8 +245,8 @@ impl Search<'_, '_> {
         shortest
     }
 
-    /// Applies `pass` repeatedly until none of its candidates is accepted, and returns the best
-    /// case.
+    /// Calls `pass` to propose simpler variants of `best`, and adopts the first variant that still
+    /// fails in the same way. Repeats until no variant is adopted, and returns the smallest case.
     fn apply_pass(&mut self, mut best: Failing, pass: passes::Pass, seeds_max: u64) -> Failing {
         if self.should_stop() {
             return best;
@@ -248,8 +258,8 @@ impl Search<'_, '_> {
         let mut next = 0;
         loop {
             let mut candidates = pass(&best);
-            // Resume at the position of the last accepted candidate, so that the least recently
-            // tried candidates come first.
+            // The candidates before the last accepted one were just rejected. Rotate them to the
+            // end of the new list, so that the untried candidates come first.
             let first = next % candidates.len().max(1);
             candidates.rotate_left(first);
             let Some((index, smaller)) =
@@ -268,8 +278,8 @@ impl Search<'_, '_> {
         smaller
     }
 
-    /// Returns the number of seeds to try per candidate. The lower the estimated failure rate of
-    /// `best`, the more seeds are tried.
+    /// Returns the number of seeds with which to run each candidate. The smaller the fraction of
+    /// seeds with which `best` fails, the more seeds are needed.
     fn seeds_per_candidate(&self, best: &Failing) -> u64 {
         let seeds = (EVENTS_PER_CASE / best.events.max(1)).clamp(SEEDS_MIN, SAMPLE_SEEDS);
         let failed = parallel_map(self.shrinker.jobs, seeds, |seed| {
@@ -281,7 +291,8 @@ impl Search<'_, '_> {
         (3 * seeds / (failed + 1)).clamp(SEEDS_MIN, seeds_max.clamp(SEEDS_MIN, SEEDS_MAX))
     }
 
-    /// Searches many seeds of nearly the same case for a run that fails in far fewer events.
+    /// Runs `best`, and variants of it with fewer faults, with many other seeds. Adopts a run only
+    /// if it fails in far fewer events.
     fn try_other_seeds(&mut self, mut best: Failing, seeds_max: u64) -> Failing {
         let events_max = EVENTS_PER_SEARCH * seeds_max / SEEDS_MAX;
         let seeds = |events: u64| (events_max / events.max(1)).clamp(20, 400);
@@ -297,7 +308,7 @@ impl Search<'_, '_> {
     }
 
     /// Returns the index and result of the first candidate that fails in the same way as `best` and
-    /// is simpler. Each candidate is tried with the current seed, then with the seeds in
+    /// is simpler. Each candidate is run with the seed of `best`, then with the seeds in
     /// `0..seeds`.
     fn try_candidates(
         &self,
@@ -325,8 +336,9 @@ impl Search<'_, '_> {
         found.map(|(number, failing)| (number / seeds.len(), failing))
     }
 
-    /// Returns the lowest number in `0..end` for which `find` succeeds within the budget, with its
-    /// result. Evaluates numbers in parallel, and starts no higher number after a success.
+    /// Returns the lowest number in `0..end` for which `find` returns `Some`, with that value.
+    /// Gives up when the shrinker's limit on simulated events is reached. Calls `find` in parallel,
+    /// and starts no higher number after a success.
     fn find_first<T: Send>(
         &self,
         end: usize,
@@ -337,8 +349,9 @@ impl Search<'_, '_> {
         let spent = AtomicU64::new(0);
         let tried = Mutex::new(BTreeMap::new());
         let work = || loop {
-            // A sequential search would also try every lower number, so their cost already counts
-            // against the budget.
+            // `spent` counts the events of finished calls, all of which had lower numbers than the
+            // one claimed next. If they have used up the budget, a sequential search would not
+            // reach that number either.
             let should_stop =
                 spent.load(Ordering::Acquire) >= remaining || (self.shrinker.is_stopped)();
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -362,8 +375,8 @@ impl Search<'_, '_> {
                 }
             });
         }
-        // Charge the budget in order, as a sequential search would, so that the result does not
-        // depend on the number of threads.
+        // Count the events of each call in order of its number, up to the first success, as a
+        // sequential search would. The result then does not depend on the number of threads.
         let tried = tried.into_inner().expect("no worker panicked");
         for (number, (found, cost)) in tried {
             if budget::spent() >= self.budget_end {

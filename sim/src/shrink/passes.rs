@@ -9,13 +9,16 @@ use crate::options::{Case, Options};
 use crate::plan::{Direction, Fault, Kind, Shape, Subject, Target, Trigger};
 use crate::scenario::plain;
 
-/// The minimum duration of a scenario's workload and faults, in nanoseconds.
+/// The minimum of `Options::safety_ns`, which is the time for which a run's workload and faults
+/// last.
 pub(super) const SAFETY_NS_MIN: u64 = 100_000_000;
 
-/// A shrinking pass, which returns candidates derived from the current failing case.
+/// A shrinking pass: a function that returns simpler variants (candidates) of the current failing
+/// case.
 pub(super) type Pass = fn(&Failing) -> Vec<Case>;
 
-/// All passes in order of execution. Cheap passes that remove a lot come first.
+/// All shrinking passes in order of execution. The passes that are cheap and remove much of a case
+/// come first.
 pub(super) const PASSES: &[Pass] = &[
     fewer_faults,
     default_settings,
@@ -39,7 +42,7 @@ pub fn normalize(options: &mut Options) {
     options.safety_ns = options.safety_ns.max(SAFETY_NS_MIN);
     for group in &mut options.load.groups {
         if let Work::Lease(session) = &mut group.work {
-            session.hold_ns = SessionWork::DEFAULT.hold_ns; // The lease workload has no hold time.
+            session.hold_ns = SessionWork::DEFAULT.hold_ns; // The lease workload ignores this.
         }
     }
     let (members, safety_ns) = (options.members, options.safety_ns);
@@ -73,10 +76,10 @@ pub fn normalize(options: &mut Options) {
     }
 }
 
-/// Returns `plan` without the faults whose index satisfies `is_removed`.
+/// Returns the fault schedule `plan` without the faults whose index satisfies `is_removed`.
 ///
-/// A fault that shares a removed fault's target inherits that target. A fault whose trigger refers
-/// to a removed fault is removed too.
+/// Faults can refer to other faults. If fault B targets the same member as a removed fault A, B
+/// takes over A's `target`. If B's start or end condition refers to A, B is removed too.
 pub fn without_faults(plan: &[Fault], is_removed: impl Fn(usize) -> bool) -> Vec<Fault> {
     let mut kept: Vec<Fault> = Vec::new();
     // Maps each fault's old index to its new index, or to `None` if it was removed.
@@ -106,8 +109,8 @@ pub fn without_faults(plan: &[Fault], is_removed: impl Fn(usize) -> bool) -> Vec
     kept
 }
 
-/// Updates the fault indexes in a trigger's condition. Returns `false` if the condition refers to a
-/// removed fault.
+/// Renumbers the faults that the condition in `trigger` refers to, using `indexes`, which maps old
+/// to new fault indexes. Returns `false` if the condition refers to a removed fault.
 fn remap_trigger(trigger: &mut Trigger, indexes: &[Option<usize>]) -> bool {
     let Trigger::When { predicate, .. } = trigger else {
         return true;
@@ -161,8 +164,9 @@ fn fewer_faults(failing: &Failing) -> Vec<Case> {
         .collect()
 }
 
-/// Returns the unchanged case, the case without faults, and one case per kind of fault with only
-/// that kind. The caller tries these with many seeds, to find a shorter run of a rare failure.
+/// Returns the unchanged case, the case without faults, and, for each kind of fault in the case, a
+/// variant that keeps only faults of that kind. The caller runs all of them with many seeds, to
+/// find a shorter run of a rare failure.
 pub(super) fn aggressive_candidates(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
     let mut kinds: Vec<_> = plan.iter().map(|fault| fault.kind.name()).collect();
@@ -192,7 +196,8 @@ pub(super) fn fault_free(failing: &Failing) -> Option<Case> {
     })
 }
 
-/// Resets one setting in the first argument to its fault-free default in the second.
+/// A function `(options, defaults)` that resets one setting in `options` to its value in
+/// `defaults`.
 type ResetSetting = fn(&mut Options, &Options);
 
 const RESETS: &[ResetSetting] = &[
@@ -252,9 +257,9 @@ fn fewer_random_sources(failing: &Failing) -> Vec<Case> {
     let before = failing.case.chance;
     let chunks = chunks(SOURCES.len()).into_iter().filter_map(|chunk| {
         let names = SOURCES[chunk].iter().map(|(name, _)| *name);
-        let chance = names.fold(before, RandomSources::without);
-        (chance != before).then(|| Case {
-            chance,
+        let sources = names.fold(before, RandomSources::without);
+        (sources != before).then(|| Case {
+            chance: sources,
             ..failing.case.clone()
         })
     });
@@ -263,7 +268,8 @@ fn fewer_random_sources(failing: &Failing) -> Vec<Case> {
 
 fn fewer_groups(failing: &Failing) -> Vec<Case> {
     let count = failing.case.options.load.groups.len();
-    // Try keeping each group alone, then try removing chunks of groups.
+    // First try keeping only one group of clients, for each group in turn. Then try removing ranges
+    // of groups.
     let alone = (0..count).filter_map(|group| {
         candidate(failing, |options| {
             options.load.groups = vec![options.load.groups[group].clone()];
@@ -284,8 +290,8 @@ fn fewer_members(failing: &Failing) -> Vec<Case> {
     fewer.collect()
 }
 
-/// Proposes simpler workload groups: a single kind of operation instead of a mix, default settings,
-/// and any member as the target.
+/// Proposes simpler client behavior: a single kind of operation instead of a mix, default settings,
+/// and requests to any member instead of a specific one.
 fn simpler_work(failing: &Failing) -> Vec<Case> {
     let mut simpler = Vec::new();
     for (index, group) in failing.case.options.load.groups.iter().enumerate() {

@@ -15,8 +15,8 @@ const VALUE_BYTES_MAX: u64 = 4000;
 /// The minimum size of a WAL segment, in bytes.
 const SEGMENT_BYTES_MIN: u64 = 4096;
 
-/// Changes that make storage thresholds trigger after fewer events: small segments, large values
-/// and early checkpoints.
+/// Changes to the options that make WAL segments fill up and checkpoints start after fewer events:
+/// small segments, large values and a low checkpoint threshold.
 const FILL_FASTER: &[fn(&mut Options)] = &[
     |options| {
         options.storage.segment_bytes = SEGMENT_BYTES_MIN;
@@ -47,15 +47,16 @@ pub(super) fn fill_storage_sooner(failing: &Failing) -> Vec<Case> {
     cases.collect()
 }
 
-/// Proposes scaling down all fault times and the run's duration together, with and without the
-/// clients' think times. A single fault often cannot move earlier than the events that it depends
-/// on.
+/// Proposes cases in which the run's duration and all fault start times and durations are scaled
+/// down by one factor. Some of the cases also scale the clients' waits between requests. Scaling
+/// everything together helps because one fault often cannot move earlier unless the events that it
+/// depends on move too.
 pub(super) fn scale_times_down(failing: &Failing) -> Vec<Case> {
     let mut sooner = Vec::new();
     for (numerator, denominator) in [(1, 8), (1, 4), (1, 2), (3, 4)] {
         for with_clients in [false, true] {
             let is_time = |knob: &&Knob| match knob {
-                Knob::Duration | Knob::From(_) | Knob::Until(_) => true,
+                Knob::Duration | Knob::FaultStart(_) | Knob::FaultDuration(_) => true,
                 Knob::ThinkTime(_) => with_clients,
                 _ => false,
             };
@@ -97,8 +98,9 @@ pub(super) fn shift_faults_earlier(failing: &Failing) -> Vec<Case> {
     earlier.collect()
 }
 
-/// If the failure occurred after the workload ended, proposes extending the workload past that
-/// time. This avoids the events of the final phase, which queries every member.
+/// If the failure occurred after the workload ended, proposes extending the workload past the time
+/// of the failure. The failure may then occur before the run's final checks, which query every
+/// member and so add many events.
 pub(super) fn extend_workload(failing: &Failing) -> Vec<Case> {
     let end_ns = failing.simulated_ns;
     if end_ns < failing.case.options.safety_ns {
@@ -112,8 +114,9 @@ pub(super) fn extend_workload(failing: &Failing) -> Vec<Case> {
     later.collect()
 }
 
-/// Proposes replacing a group's clients with one client at the same total rate, and keeping the
-/// election timeout with fewer, longer heartbeat intervals.
+/// Proposes two kinds of simpler case. The first replaces a group's clients with one client that
+/// sends requests at the same total rate. The second lengthens the heartbeat interval but keeps
+/// about the same election timeout, so that fewer heartbeats are sent.
 pub(super) fn merge_clients_and_ticks(failing: &Failing) -> Vec<Case> {
     let mut fewer = Vec::new();
     for (index, group) in failing.case.options.load.groups.iter().enumerate() {
@@ -129,7 +132,7 @@ pub(super) fn merge_clients_and_ticks(failing: &Failing) -> Vec<Case> {
     for fewer_ticks in [2, 3, 5].into_iter().filter(|fewer| *fewer < ticks) {
         fewer.extend(candidate(failing, |options| {
             let tick_ns = options.tick.as_nanos() as u64 * u64::from(ticks / fewer_ticks);
-            options.tick = Duration::from_nanos(Knob::Tick.round(tick_ns));
+            options.tick = Duration::from_nanos(Knob::Heartbeat.round(tick_ns));
             Knob::ElectionTicks.set(options, u64::from(fewer_ticks));
         }));
     }

@@ -5,8 +5,8 @@ use crate::load::{Group, Work};
 use crate::options::Options;
 use crate::plan::{Fault, Kind, Target, Trigger};
 
-/// Returns a failing case: the random options of `seed`, plus a crash, a leadership transfer and a
-/// connection reset.
+/// Returns a case for which `fake_run` fails: the random options of `seed`, plus the crash and
+/// leadership transfer that `fake_run` requires, and a connection reset that it does not require.
 fn failing(seed: u64) -> Failing {
     let mut options = Options::sample(seed);
     options.members = 5;
@@ -63,14 +63,14 @@ fn shrink(run: Run<'_>, jobs: usize, events_max: u64, failing: Failing) -> Faili
 #[test]
 fn shrinking_keeps_only_what_the_failure_requires() {
     for seed in 0..10 {
-        let small = shrink(&fake_run, 1, u64::MAX, failing(seed));
-        let options = &small.case.options;
+        let minimized = shrink(&fake_run, 1, u64::MAX, failing(seed));
+        let options = &minimized.case.options;
         let kinds: Vec<_> = options.plan.iter().map(|fault| &fault.kind).collect();
         assert_eq!(kinds, [&Kind::Crash, &Kind::Transfer], "seed {seed}");
         assert_eq!(options.members, 3);
         let clients = options.load.groups.iter().map(|group| group.clients);
         assert_eq!(clients.sum::<u64>(), 2, "{:?}", options.load.groups);
-        assert_eq!(small.case.chance.names().count(), 0);
+        assert_eq!(minimized.case.chance.names().count(), 0);
         assert_eq!(options.network.loss_ppm, 0);
     }
 }
@@ -78,19 +78,19 @@ fn shrinking_keeps_only_what_the_failure_requires() {
 #[test]
 fn result_is_independent_of_thread_count() {
     let text = |jobs| {
-        let small = shrink(&fake_run, jobs, u64::MAX, failing(3));
-        scenario::write("x", "", &small.case)
+        let minimized = shrink(&fake_run, jobs, u64::MAX, failing(3));
+        scenario::write("x", "", &minimized.case)
     };
     assert_eq!(text(1), text(4));
 }
 
-/// Shrinks within a budget of `events_max` and returns the resulting scenario. Spins for `work`
-/// iterations per event, to imitate a slow machine.
-fn shrink_within(events_max: u64, work: u64, jobs: usize) -> String {
+/// Shrinks a fixed failing case, simulating at most `events_max` events, and returns the resulting
+/// scenario file. Busy-loops for `spins` iterations per event, to imitate a slow machine.
+fn shrink_within(events_max: u64, spins: u64, jobs: usize) -> String {
     let run = |case: &Case, events_max: u64| {
         let trial = fake_run(case, events_max);
         let spun =
-            (0..trial.events * work).fold(case.seed, |sum, it| std::hint::black_box(sum ^ it));
+            (0..trial.events * spins).fold(case.seed, |sum, it| std::hint::black_box(sum ^ it));
         std::hint::black_box(spun);
         budget::on_run(trial.events);
         trial
@@ -125,8 +125,8 @@ fn candidates_with_a_different_failure_are_rejected() {
         }
         trial
     };
-    let small = shrink(&run, 1, u64::MAX, failing(1));
-    assert_eq!(small.case.options.plan.len(), 3);
+    let minimized = shrink(&run, 1, u64::MAX, failing(1));
+    assert_eq!(minimized.case.options.plan.len(), 3);
 }
 
 #[test]
@@ -159,10 +159,11 @@ fn removing_a_fault_rewrites_targets_that_refer_to_it() {
 fn storage_thresholds_shrink_to_trigger_sooner() {
     let mut options = scenario::plain();
     options.load.groups = vec![Group::of(Work::Put)];
-    let full = |case: &Case, events_max: u64| {
+    let run = |case: &Case, events_max: u64| {
         let options = &case.options;
-        // The run fails once a WAL segment is full, so its length is proportional to the number of
-        // puts that fill one.
+        // This fake run fails once a WAL segment is full, so its event count is proportional to the
+        // number of puts that fill a segment. Smaller segments and larger values therefore shorten
+        // the run.
         let values = options.load.groups.iter().map(|it| it.value_bytes_max);
         let events = 10 * options.storage.segment_bytes / values.sum::<u64>().max(1);
         let failure = (events <= events_max).then(|| Failure {
@@ -176,8 +177,12 @@ fn storage_thresholds_shrink_to_trigger_sooner() {
         }
     };
     let case = Case::new(1, options);
-    let trial = full(&case, u64::MAX);
+    let trial = run(&case, u64::MAX);
     let before = trial.events;
-    let small = shrink(&full, 1, u64::MAX, Failing::new(case, trial).unwrap());
-    assert!(small.events * 100 < before, "{} of {before}", small.events);
+    let minimized = shrink(&run, 1, u64::MAX, Failing::new(case, trial).unwrap());
+    assert!(
+        minimized.events * 100 < before,
+        "{} of {before}",
+        minimized.events
+    );
 }

@@ -18,33 +18,36 @@ pub(crate) enum Event {
     Deliver(Delivery),
     /// A snapshot arrives.
     Snapshot(Box<SnapshotTransfer>),
-    /// An event inside a member's process. It is dropped if the given incarnation has exited.
+    /// An event inside a member's process. The number is the process's incarnation, which changes
+    /// with every exit. The event is dropped if that process has exited.
     Process(MemberId, u64, ProcessEvent),
-    /// Starts the member's process, unless another incarnation has started since.
+    /// Starts the member's process. The event is dropped if the machine's incarnation (its count of
+    /// process exits) no longer equals the given number.
     Boot(MemberId, u64),
     /// The client with this index starts its next operation.
     ClientStarts(usize),
-    /// The request of the given client and operation number arrives at a member.
+    /// A request arrives at a member. The fields are the client's index and its operation number.
     RequestArrives(usize, u64),
-    /// The request of the given client and operation number times out.
+    /// A client gives up on a request. The fields are the client's index and its operation number.
     ClientTimesOut(usize, u64),
     /// The watcher with this index connects to a member.
     WatcherConnects(usize),
-    /// The fault with this index in the plan starts.
+    /// The fault with this index in the run's list of faults starts.
     FaultBegins(usize),
     /// A multi-step fault, such as a rolling restart, takes its next step.
     FaultSteps(usize),
-    /// The fault with this index in the plan ends.
+    /// The fault with this index in the run's list of faults ends.
     FaultEnds(usize),
     /// Notifies each member of the peer links that have gone up or down.
     PollLinks,
-    /// The operator takes the next step of the member replacement with this index.
+    /// The simulated operator takes the next step of the member replacement with this index.
     Replace(usize),
-    /// The operator checks for NOSPACE alarms.
+    /// The simulated operator checks for NOSPACE alarms.
     OperatorStep,
-    /// A hash query for a corruption check advances.
+    /// A member's query for its peers' `HashKV` values takes its next step.
     HashQuery(Box<HashQueryStep>),
-    /// A corrupted disk is repaired, unless another incarnation has started since.
+    /// A member's corrupted disk is repaired. The event is dropped if the machine's incarnation
+    /// (its count of process exits) no longer equals the given number.
     Repair(MemberId, u64),
     /// The workload and the faults stop, and the cluster must start to recover.
     Heal,
@@ -65,7 +68,7 @@ pub(crate) enum ProcessEvent {
     Checkpoint,
     /// The watcher with this index reads from its watch stream.
     ReadWatchStream(usize),
-    /// A hash query for a corruption check advances.
+    /// A member's query for its peers' `HashKV` values takes its next step.
     HashQuery(Box<HashQueryStep>),
     /// A client finishes downloading a backup. The revision is the member's compact revision when
     /// the backup started.
@@ -104,7 +107,7 @@ pub enum StepKind {
     Other,
 }
 
-/// Describes the step and names the core functions that it called.
+/// Describes the step and names the `quorate_core` functions that it called.
 impl fmt::Display for StepKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -4,9 +4,8 @@
 //! or its response can be lost or delayed by a link fault, and the whole query has a timeout. Each
 //! member hashes the data that it holds when it serves the request.
 //!
-//! ```text
-//!   own hash (if needed) ─► requests ─► peers hash ─► all respond, or timeout ─► compare
-//! ```
+//! The requester first computes its own hash, if needed, and then sends a request to each peer. It
+//! compares the hashes once all peers have responded or the query has timed out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +27,7 @@ const HASH_NS: u64 = 200_000;
 /// The pending hash queries of all members.
 pub(crate) struct HashQueries {
     pending: BTreeMap<u64, HashQuery>,
-    /// The key of the latest query.
+    /// The ID of the latest query. IDs are the keys of `pending`.
     last_id: u64,
     /// Randomness for hashing times and for the delay and loss of requests and responses.
     stream: Stream,
@@ -49,7 +48,7 @@ impl HashQueries {
         self.last_id
     }
 
-    /// Adds a peer's response to a query. Returns whether it was the last one missing.
+    /// Adds a peer's response to a query. Returns `true` if this response completes the query.
     fn on_response(&mut self, query_id: u64, response: PeerHash) -> bool {
         let Some(query) = self.pending.get_mut(&query_id) else {
             return false;
@@ -75,11 +74,11 @@ impl HashQueries {
 struct HashQuery {
     requester: MemberId,
     incarnation: u64,
-    /// The node's ID for this query, or `None` for the initial check, which runs before the node
-    /// exists.
+    /// The ID that the requester's node gave this query. It is `None` for the corruption check at
+    /// startup, which runs before the node exists.
     node_query_id: Option<u64>,
     /// The requester's own hash, once computed.
-    own: Option<Result<MemberHash, RequestError>>,
+    own_hash: Option<Result<MemberHash, RequestError>>,
     /// The revision that the peers must hash, or `None` until the requester's own hash determines
     /// it.
     revision: Option<Revision>,
@@ -89,7 +88,8 @@ struct HashQuery {
     peers: Vec<PeerHash>,
 }
 
-/// One step of a hash query. The first field is the query's key in [`HashQueries`].
+/// One step of a member's query for its peers' hashes. The first field is the query's ID in
+/// [`HashQueries`].
 #[derive(Clone, Debug)]
 pub(crate) enum HashQueryStep {
     /// The requester sends the query to its peers.
@@ -109,7 +109,7 @@ impl World {
     pub(super) fn gather_hashes(
         &mut self,
         requester: MemberId,
-        number: u64,
+        node_query_id: u64,
         revision: Option<Revision>,
         peers: Vec<MemberId>,
     ) -> Result<(), Violation> {
@@ -125,8 +125,8 @@ impl World {
         let query_id = self.register_hash_query(HashQuery {
             requester,
             incarnation: self.machines[&requester].incarnation,
-            node_query_id: Some(number),
-            own: None,
+            node_query_id: Some(node_query_id),
+            own_hash: None,
             revision,
             pending: peers.into_iter().collect(),
             peers: Vec::new(),
@@ -143,16 +143,16 @@ impl World {
         startup: Box<StartupState>,
     ) {
         let view = startup.recovered.view();
-        let own = hash(&view, Revision(0)).expect("the current revision can be hashed");
-        self.trace_hash(requester, own);
+        let own_hash = hash(&view, Revision(0)).expect("the current revision can be hashed");
+        self.trace_hash(requester, own_hash);
         let others = startup.recovered.members().into_iter();
         let others = others.map(|member| member.id).filter(|id| *id != requester);
         let query_id = self.register_hash_query(HashQuery {
             requester,
             incarnation: self.machines[&requester].incarnation,
             node_query_id: None,
-            own: Some(Ok(own)),
-            revision: Some(own.hash.hash_revision),
+            own_hash: Some(Ok(own_hash)),
+            revision: Some(own_hash.hash.hash_revision),
             pending: others.collect(),
             peers: Vec::new(),
         });
@@ -174,10 +174,10 @@ impl World {
 
     fn register_hash_query(&mut self, query: HashQuery) -> u64 {
         self.count("hashes asked for");
-        let number = self.hash_queries.insert(query);
-        let timeout = Event::HashQuery(Box::new(HashQueryStep::TimeOut(number)));
+        let query_id = self.hash_queries.insert(query);
+        let timeout = Event::HashQuery(Box::new(HashQueryStep::TimeOut(query_id)));
         self.schedule_after(self.setup.request_timeout_ns(), timeout);
-        number
+        query_id
     }
 
     /// Executes one step of a hash query.
@@ -202,17 +202,20 @@ impl World {
             return Ok(());
         };
         let requester = query.requester;
-        if query.own.is_none() && query.revision.is_none() {
+        if query.own_hash.is_none() && query.revision.is_none() {
             let view = self.machines.process(requester).node.view();
-            let own = hash(&view, Revision(0));
-            if let Ok(own) = own {
-                self.trace_hash(requester, own);
-                self.checks.check_hash(requester, own)?;
+            let own_hash = hash(&view, Revision(0));
+            if let Ok(own_hash) = own_hash {
+                self.trace_hash(requester, own_hash);
+                self.checks.check_hash(requester, own_hash)?;
             }
             let query = self.hash_queries.pending.get_mut(&query_id);
             let query = query.expect("the query is pending");
-            query.revision = own.as_ref().ok().map(|own| own.hash.hash_revision);
-            query.own = Some(own);
+            query.revision = own_hash
+                .as_ref()
+                .ok()
+                .map(|own_hash| own_hash.hash.hash_revision);
+            query.own_hash = Some(own_hash);
         }
         let query = &self.hash_queries.pending[&query_id];
         if query.pending.is_empty() || query.revision.is_none() {
@@ -270,8 +273,9 @@ impl World {
             self.checks.check_hash(member, hashed)?;
         }
         let respond = Box::new(HashQueryStep::Respond(query_id, member, response));
-        // During the initial check the requester has no process yet, so the response bypasses the
-        // process's pause handling.
+        // A response normally arrives as an event of the requester's process, so that it waits
+        // while the process is paused. During the corruption check at startup there is no process
+        // yet, so the response is delivered directly.
         let incarnation = self.machines[&requester].incarnation;
         let arrival = match self.machines[&requester].process {
             Some(_) => Event::Process(requester, incarnation, ProcessEvent::HashQuery(respond)),
@@ -291,35 +295,41 @@ impl World {
         if self.machines[&requester].incarnation != query.incarnation {
             return Ok(());
         }
-        let HashQuery { own, peers, .. } = query;
+        let HashQuery {
+            own_hash, peers, ..
+        } = query;
         let Some(number) = query.node_query_id else {
-            return self.finish_initial_corruption_check(requester, own, &peers);
+            return self.finish_initial_corruption_check(requester, own_hash, &peers);
         };
-        let gathered = GatheredHashes { number, own, peers };
+        let gathered = GatheredHashes {
+            number,
+            own: own_hash,
+            peers,
+        };
         self.push_input(requester, Input::HashesGathered(gathered));
         Ok(())
     }
 
-    /// Completes the initial corruption check. The member starts if no peer's hash differs, and
-    /// otherwise exits and retries later.
+    /// Completes the corruption check at startup. If no peer's hash differs from its own, the
+    /// member starts. Otherwise it exits, and is started again later.
     fn finish_initial_corruption_check(
         &mut self,
         member: MemberId,
-        own: Option<Result<MemberHash, RequestError>>,
+        own_hash: Option<Result<MemberHash, RequestError>>,
         peers: &[PeerHash],
     ) -> Result<(), Violation> {
         let Some(startup) = self.machines[&member].startup.take() else {
             return Ok(());
         };
-        let own = own
+        let own_hash = own_hash
             .expect("the initial check computes its own hash first")
             .expect("the current revision can be hashed");
-        let findings = compare_at_start(own.hash, peers);
+        let findings = compare_at_start(own_hash.hash, peers);
         self.count("compared before the start");
         let (checks, recorder) = (&mut self.checks, &mut self.recorder);
         checks.check_corruption_findings(member, &findings, recorder)?;
         let is_damaged = findings.iter().any(|finding| finding.kind.is_corruption());
-        checks.check_initial_hash_verdict(member, (own, peers), !is_damaged, recorder)?;
+        checks.check_initial_hash_verdict(member, (own_hash, peers), !is_damaged, recorder)?;
         self.machines[&member].failed_initial_check = is_damaged;
         if is_damaged {
             self.count("start refused: other data");

@@ -32,8 +32,9 @@ pub(crate) struct StartupState {
 }
 
 impl World {
-    /// Opens the member's data directory and starts its process. Does nothing if the machine is
-    /// already running, is off, or has moved past `incarnation`.
+    /// Opens the member's data directory and starts its process. Does nothing if the process has
+    /// already started, if the machine is off, or if this request is stale because a process has
+    /// exited since `incarnation` was read.
     pub(super) fn boot(&mut self, member: MemberId, incarnation: u64) -> Result<(), Violation> {
         let machine = &self.machines[&member];
         let has_begun = machine.process.is_some() || machine.startup.is_some();
@@ -195,8 +196,8 @@ impl World {
         self.end_process(member, SimDisk::crash);
     }
 
-    /// Cuts the machine's power and schedules a restart. If the run's crash point covers all
-    /// machines, they all lose power.
+    /// Cuts the machine's power and schedules a restart. In a crash-point run that simulates a
+    /// cluster-wide outage (`takes_all`), all other machines lose power too.
     pub(super) fn lose_power(&mut self, member: MemberId) -> Result<(), Violation> {
         self.power_off(member);
         self.boot_later(member);
@@ -217,7 +218,7 @@ impl World {
     }
 
     /// Stops a member that has detected disk corruption, while running or at startup. The member
-    /// stays down until its scheduled disk repair.
+    /// stays down until the simulator repairs its disk, after a random delay.
     pub(super) fn exit_on_corruption(&mut self, member: MemberId, reason: &str) {
         self.recorder.trace(&[11, member.0], reason.as_bytes(), || {
             line(&name(member), "exits on corrupt data", reason)

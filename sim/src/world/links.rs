@@ -1,5 +1,5 @@
-//! Simulates the transport's peer connectivity reports, on which the strict reconfiguration check
-//! depends.
+//! Simulates the transport's reports of which peers are connected. The strict reconfiguration check
+//! (etcd's `--strict-reconfig-check`) depends on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,8 +19,8 @@ pub(super) const LINK_POLL_NS: u64 = 100_000_000;
 /// `HealthInterval`).
 const CONNECTED_AFTER: Duration = Duration::from_secs(5);
 
-/// A member's active peer links, each with the local time at which the member learned that it was
-/// up.
+/// The peers to which a member has a working link, each with the time on the member's clock at
+/// which it learned that the link was up.
 #[derive(Debug, Default)]
 pub(crate) struct PeerLinks {
     up: BTreeMap<MemberId, Time>,
@@ -62,7 +62,8 @@ impl PeerLinks {
     }
 }
 
-/// Returns an input for each link that has gone up or down since its member last heard of it.
+/// Returns a `PeerActivity` input, and the member to give it to, for each link that has gone up or
+/// down since that member was last notified.
 pub(super) fn link_changes(machines: &Machines, network: &Network) -> Vec<(MemberId, Input)> {
     let running = machines.members_where(|_, it| it.process.is_some() && !it.is_paused);
     let mut changes = Vec::new();

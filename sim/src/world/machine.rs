@@ -45,9 +45,10 @@ pub(crate) struct Machine {
     /// dropped.
     pub(super) incarnation: u64,
     pub(super) process: Option<Process>,
-    /// The recovered state, held here while the initial corruption check is in progress.
+    /// The state recovered from disk, held here while the member compares its hash with its peers'
+    /// hashes at startup.
     pub(super) startup: Option<Box<StartupState>>,
-    /// Whether the member failed its most recent initial corruption check.
+    /// Whether the member's most recent startup failed because its hash differed from a peer's.
     pub(super) failed_initial_check: bool,
     pub(super) is_paused: bool,
     /// Events that became due while the process was paused.
@@ -81,7 +82,8 @@ pub(crate) struct Process {
     pub(super) hub: Hub,
     /// Compresses the values in the member's store.
     pub(super) compressor: Compressor,
-    /// Converts values to file-backed values, in runs that enable offloading.
+    /// Replaces incompressible values with references into the member's files. Only some runs have
+    /// one.
     pub(super) offloader: Option<Offloader<SimDisk>>,
     /// Inputs waiting for the next node step.
     pub(super) inbox: Vec<Input>,
@@ -89,13 +91,14 @@ pub(crate) struct Process {
     pub(super) outputs: Vec<Output>,
     /// The time of the next node step, if one is scheduled.
     pub(super) next_step_ns: Option<u64>,
-    /// The times of all node steps in the event queue, including superseded steps that will do
-    /// nothing.
+    /// The times of all node steps in the event queue. A step stays queued when an earlier one
+    /// replaces it, but then does nothing.
     pub(super) queued_steps_ns: Vec<u64>,
     /// Work queued for the WAL writer.
     pub(super) wal_work: Vec<Work>,
     pub(super) wal_is_busy: bool,
-    /// The number of WAL copy requests in the writer's current batch.
+    /// The number of `Work::Copy` requests, which read WAL entries for a backup, in the WAL
+    /// writer's current batch.
     pub(super) wal_copies_requested: usize,
     /// Whether a WAL segment is being preallocated.
     pub(super) is_preallocating: bool,
@@ -115,7 +118,8 @@ pub(crate) struct Process {
     pub(super) has_stepped: bool,
     /// The index of the watcher that owns each watch stream.
     pub(super) streams: BTreeMap<StreamId, usize>,
-    /// The revision of the last serializable read. Later reads must not go below it.
+    /// The store's revision at the last serializable read on this member. Later reads must not see
+    /// an older revision.
     pub(super) last_read_revision: i64,
     /// The applied index before the current node step.
     pub(super) applied_before: u64,
@@ -133,7 +137,8 @@ pub(crate) struct Process {
 pub(crate) struct SizeBeforeStep {
     pub(super) bytes: u64,
     compacted: Revision,
-    /// Whether a compaction or snapshot may have removed rows since the size was measured.
+    /// Whether the database may have shrunk since `bytes` was measured, because of a compaction or
+    /// an installed snapshot.
     pub(super) may_have_shrunk: bool,
 }
 
@@ -142,7 +147,8 @@ pub(crate) struct SizeBeforeStep {
 pub(crate) struct Promotion {
     pub(super) ticket: Ticket,
     pub(super) learner: MemberId,
-    /// The index that the member must apply before it decides on the promotion.
+    /// The member's commit index when the request arrived. The member decides on the promotion once
+    /// it has applied this index.
     pub(super) after: Index,
 }
 
@@ -157,7 +163,7 @@ pub(crate) struct PendingRequest {
     pub(super) commit_at_arrival: u64,
     /// The user that sent the request.
     pub(super) identity: Identity,
-    /// The highest term that had a leader when the request arrived.
+    /// The highest term in which any member had become leader when the request arrived.
     pub(super) latest_leader_term: u64,
     /// The member's term when the request arrived, if the member was leader at that time.
     pub(super) own_leader_term: Option<u64>,
@@ -176,7 +182,8 @@ impl PendingRequest {
     pub(super) fn has_timeout(&self) -> bool {
         match &self.call {
             Call::Checkpoint | Call::Backup | Call::Transfer | Call::ChangeMembers(_) => false,
-            // After it is applied, a physical compaction waits for its rows to be deleted.
+            // A physical compaction has no time limit: after it is applied, its response waits
+            // until the old revisions have been deleted.
             Call::Propose(request) => !request.compaction.is_some_and(|it| it.physical),
             _ => true,
         }
@@ -228,18 +235,19 @@ impl Machines {
         found.map(|(member, _)| *member)
     }
 
-    /// Returns whether `member` is running and has no pending probe request.
+    /// Returns whether `member` is running and has responded to all of the simulator's own requests
+    /// (probes).
     pub(super) fn can_be_probed(&self, member: MemberId) -> bool {
         let process = self[&member].process.as_ref();
-        let is_probe = |open: &PendingRequest| open.client == PROBE;
+        let is_probe = |pending: &PendingRequest| pending.client == PROBE;
         process.is_some_and(|process| !process.pending.values().any(is_probe))
     }
 }
 
 impl Machine {
     pub(super) fn new(seed: u64, number: u64, options: &Options) -> Self {
-        // Vary the disk's stream by crash point, so that different unsynced data survives in each
-        // run.
+        // Crash-point runs all share one seed. Mix the crash point into the disk's random stream,
+        // so that different unsynced data survives in each run.
         let point = options.crash_point.map_or(0, |point| point.operation + 1);
         let stream = Stream::new(seed, Purpose::Disk, number + (point << 8));
         let faults = DiskFaults {
@@ -323,12 +331,12 @@ impl Machine {
         snapshot_file: &Bytes,
     ) -> Result<(String, Content), DiskError> {
         self.snapshots_received += 1;
-        let mut arrival =
+        let mut writer =
             SnapshotFileWriter::begin(self.disk.clone(), index, self.snapshots_received)?;
         for part in snapshot_file.chunks(4096) {
-            arrival.write(part)?;
+            writer.write(part)?;
         }
-        arrival.finish()
+        writer.finish()
     }
 
     /// Returns the first Raft index of each of the member's WAL segments, in order.
@@ -344,8 +352,8 @@ impl Machine {
 }
 
 impl Process {
-    /// Passes the inbox to the node and flushes it. Returns the node's outputs, and the learner
-    /// promotions that it has now decided.
+    /// Passes the inbox to the node and flushes the node. Returns the node's outputs, and the
+    /// requests to promote a learner on which the node has now applied enough entries to decide.
     pub(super) fn step(&mut self, now: Time) -> (Vec<Output>, Vec<Promotion>) {
         self.applied_before = self.node.applied().0;
         self.was_leader = self.node.is_leader();
@@ -369,13 +377,16 @@ impl Process {
         (outputs, decided.collect())
     }
 
-    /// Notes the state in which the node handles a request, which the checkers need later.
+    /// Saves what the checkers later need to know about the moment at which the node handles a
+    /// request: the time, whether a membership change must be rejected, and the commit index for a
+    /// promotion.
     fn on_request(&mut self, ticket: Ticket, request: &Request, now: Time) {
         let (links, node) = (&self.links, &self.node);
-        if let Some(open) = self.pending.get_mut(&ticket) {
-            open.handled_at = now;
+        if let Some(pending) = self.pending.get_mut(&ticket) {
+            pending.handled_at = now;
             if let Request::ChangeMembers(change) = request {
-                open.expected_rejection = links.expected_rejection(self.member, change, node, now);
+                pending.expected_rejection =
+                    links.expected_rejection(self.member, change, node, now);
             }
         }
         if let Request::ChangeMembers(MembersChange::Promote(learner)) = *request {
@@ -397,7 +408,8 @@ impl Process {
         };
     }
 
-    /// Records whether the node step that produced `outputs` may have removed rows.
+    /// Records whether the node step that produced `outputs` may have shrunk the database, through
+    /// a compaction or an installed snapshot.
     pub(super) fn track_shrinking(&mut self, outputs: &[Output]) {
         let view = self.node.view();
         let is_install =

@@ -4,11 +4,9 @@
 //! without threads or async code. Each step pops one event and queues the events that result from
 //! it, so the queue order (by time, then by insertion) determines everything.
 //!
-//! ```text
-//!   queue ──► event ──► inbox ──► Node ──► outputs ──► network, WAL writer, checkpoints,
-//!     ▲                                                clients, watches
-//!     └──────────────────── later events ◄─────────────────┘
-//! ```
+//! For example, the arrival of a message adds an input to a member's inbox. A later event passes
+//! the inbox to the member's `Node`. The node's outputs go to the simulated network, WAL writer,
+//! checkpoint writer, clients and watches, and each of those leads to further events.
 //!
 //! All state belongs to the components that `World`'s fields name. A component never sees `World`
 //! or the queue; the event handlers (the `impl World` blocks) pass data between components and
@@ -99,8 +97,9 @@ pub struct Outcome {
 impl World {
     /// Creates the run for `seed` and `options`, without processing any event.
     pub fn new(seed: u64, options: Options, verbose: bool) -> Self {
-        // This is sampled first, apart from the rest of `Setup`, because the debugger numbers a
-        // run's random choices in order.
+        // This setting belongs to `Setup`, but is sampled before everything else. The simulator's
+        // debugger numbers a run's random choices in the order in which they are made, so moving
+        // this line would renumber them.
         let lease_checkpoints = Stream::new(seed, Purpose::Options, 2).chance(500_000);
         let members = initial_members(options.members);
         let machine = |number| Machine::new(seed, number, &options);
@@ -155,8 +154,8 @@ impl World {
             decisions::on_event(self.events());
             match self.step() {
                 Ok(true) => {}
-                // After injected data corruption, the client history is not expected to be
-                // linearizable.
+                // The run is over. Check that the clients' history is linearizable, unless injected
+                // data corruption has made wrong results legitimate.
                 Ok(false) if self.checks.corruption.any_altered() => return None,
                 Ok(false) => return self.checks.check_client_history().err(),
                 Err(violation) => return Some(violation),
@@ -169,7 +168,8 @@ impl World {
     pub(crate) fn finish(mut self, violation: Option<Violation>) -> Outcome {
         let coverage = &mut self.checks.coverage;
         coverage.add_fault_counts(&self.network, &self.machines);
-        // A failed run stops before the history check, so save the history for the report here.
+        // A failed run stops before the linearizability check, which normally saves the clients'
+        // operation history for the report, so save it here.
         let unchecked = self.checks.history.take();
         if !unchecked.0.is_empty() {
             record::add(|record| record.registers = unchecked);
@@ -195,13 +195,14 @@ impl World {
         next.map_or(StepKind::Other, |event| event.step_kind(&self.machines))
     }
 
-    /// Returns the members that are part of the cluster.
+    /// Returns the current members: those whose machines have joined the cluster and are not
+    /// permanently gone.
     pub(crate) fn members(&self) -> Vec<MemberId> {
         self.machines.members()
     }
 
-    /// Checks a member's WAL, checkpoint and in-memory state, without changing the run. The disk
-    /// comes first, because damage there explains damage in memory.
+    /// Checks a member's WAL, checkpoint and in-memory state, without changing the run. The files
+    /// are checked first, because an error in them may be the cause of an error in memory.
     pub(crate) fn inspect(&mut self, member: MemberId) -> Result<(), Violation> {
         let machine = &self.machines[&member];
         self.checks.inspect_wal(member, &machine.disk)?;
@@ -308,7 +309,7 @@ impl World {
         match event {
             ProcessEvent::NodeStep => self.step_node(member),
             ProcessEvent::Wal(stage) => self.run_wal_stage(member, stage),
-            ProcessEvent::PreallocateSegment(order) => self.preallocate_segment(member, &order),
+            ProcessEvent::PreallocateSegment(request) => self.preallocate_segment(member, &request),
             ProcessEvent::Checkpoint => self.write_checkpoint(member),
             ProcessEvent::ReadWatchStream(watcher) => self.read_watch_stream(member, watcher),
             ProcessEvent::HashQuery(step) => self.advance_hash_query(*step),
@@ -325,13 +326,14 @@ impl World {
         self.schedule(self.now_ns + delay_ns, event);
     }
 
-    /// Schedules `event` in the member's current process.
+    /// Schedules `event` for the member's current process. The event is dropped if that process
+    /// exits first.
     fn schedule_in_process(&mut self, at_ns: u64, member: MemberId, event: ProcessEvent) {
         let incarnation = self.machines[&member].incarnation;
         self.schedule(at_ns, Event::Process(member, incarnation, event));
     }
 
-    /// Schedules a start of the member's next process.
+    /// Schedules a start of the member's process after `delay_ns`.
     fn schedule_boot(&mut self, delay_ns: u64, member: MemberId) {
         let incarnation = self.machines[&member].incarnation;
         self.schedule_after(delay_ns, Event::Boot(member, incarnation));

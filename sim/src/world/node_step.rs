@@ -49,7 +49,8 @@ impl World {
         let process = self.machines.process_mut(member);
         if process.next_step_ns.is_none_or(|planned| at_ns < planned) {
             process.next_step_ns = Some(at_ns);
-            // Every step before a tick schedules that same tick, so avoid queuing duplicates.
+            // Each node step schedules a step at the next timer deadline, which is often the same
+            // time as before. Queue only one event for that time.
             if !process.queued_steps_ns.contains(&at_ns) {
                 process.queued_steps_ns.push(at_ns);
                 self.schedule_in_process(at_ns, member, ProcessEvent::NodeStep);
@@ -66,7 +67,7 @@ impl World {
         }
         process.queued_steps_ns.retain(|queued| *queued > now_ns);
         if process.next_step_ns.take_if(|at| *at <= now_ns).is_none() {
-            return Ok(()); // An earlier step has superseded this one.
+            return Ok(()); // This event is stale: a step that was scheduled for an earlier time has replaced it.
         }
         let (mut outputs, promotions) = process.step(now);
         let decisions: Vec<_> = process.node.take_decisions().collect();
@@ -95,7 +96,8 @@ impl World {
         self.checks.audit(machine, &mut self.recorder)
     }
 
-    /// Shows a step to the checkers and the recorder, before any of its outputs is executed.
+    /// Runs the checks on a node step and adds the step to the trace, before any of its outputs is
+    /// executed.
     fn observe_step(
         &mut self,
         member: MemberId,
@@ -245,7 +247,8 @@ impl World {
         }
     }
 
-    /// Schedules a node step for the next timer deadline of the node or its watch hub.
+    /// Schedules a node step for the earlier of two timer deadlines: that of the node, and that of
+    /// the member's watch server (`hub`).
     fn schedule_deadline_step(&mut self, member: MemberId) {
         let machine = &self.machines[&member];
         let process = machine.process();

@@ -27,11 +27,13 @@ use crate::random::{Purpose, Stream};
 
 /// The typical interval between the operator's retries.
 const RETRY_NS: u64 = 150_000_000;
-/// The probability, per operator step, that a removed member is shut down, in parts per million.
+/// The probability that the operator shuts down a removed member, in parts per million. It applies
+/// at each step of a member replacement.
 const SWITCHED_OFF_PPM: u32 = 100_000;
 /// The typical interval between the operator's alarm checks.
 const POLL_NS: u64 = 150_000_000;
-/// The free space that every member must have before the operator disarms the alarm.
+/// The space that every member must have left under its quota before the operator disarms the
+/// NOSPACE alarm.
 const MIN_FREE_BYTES: u64 = 4_000;
 
 /// The state of the simulated operator.
@@ -65,8 +67,10 @@ impl Operator {
 
     /// Returns whether a cluster with this many initial members can tolerate another replacement.
     ///
-    /// The total number is capped. The remaining members may still use the configuration from
-    /// before the last change, so a second lost disk out of three could leave one voter of two.
+    /// The previous replacement must have finished, and a run may replace only a minority of the
+    /// members in total. The reason is that a lagging member may still use the configuration from
+    /// before the last change. In a three-member cluster, a second lost disk could then leave only
+    /// one of that configuration's two voters.
     fn may_replace(&self, members: u64) -> bool {
         self.replacements_done() && (self.replacements.len() as u64) < (members - 1) / 2
     }
@@ -84,8 +88,9 @@ impl Operator {
         index
     }
 
-    /// Returns a request that frees space: a compaction, or a deletion of all shared workload keys.
-    /// Locks, elections and registers use other prefixes.
+    /// Returns a request that frees space: a compaction, or a deletion of all keys that start with
+    /// `key-`. The keys of the lock, election and linearizability workloads have other prefixes,
+    /// and are kept.
     fn free_space(&mut self, revision: i64) -> Call {
         if !self.stream.chance(500_000) {
             return compact(revision, false);
@@ -145,9 +150,10 @@ impl World {
                 self.switch_off(old);
             }
         }
-        // Skip the steps that the leader's automatic policies perform. With the strict
-        // reconfiguration check, a learner cannot join while one of three voters is down, so the
-        // operator must remove that voter first.
+        // The operator leaves a removal or a promotion to the leader if the leader's automatic
+        // policies would perform it. Automatic removal requires the new learner to join first. The
+        // strict reconfiguration check forbids that while one of three voters is down, so in that
+        // case the operator removes the voter.
         let policies = self.setup.policies;
         let can_join_first = !self.setup.strict_reconfig_check || self.checks.voter_count() > 3;
         let leader_removes = can_join_first
@@ -179,8 +185,8 @@ impl World {
         Ok(())
     }
 
-    /// Requests new peer URLs for `member`. Some requests reuse the first initial member's URL, to
-    /// exercise the rejection of duplicates.
+    /// Requests new peer URLs for `member`. One in four requests uses the URL of member `m1`, to
+    /// exercise the rejection of duplicate URLs.
     pub(super) fn change_urls(&mut self, member: MemberId) -> Result<(), Violation> {
         let number = self.now_ns / 1_000 % 1_000_000;
         let duplicate_url = self.setup.initial_members[0].peer_urls[0].clone();
@@ -225,12 +231,13 @@ impl World {
     ) -> Result<(), Violation> {
         let running = self.machines.running();
         let target = match change {
-            // Only the leader knows the learner's progress.
+            // Send a promotion to the leader, because only the leader knows whether the learner has
+            // caught up.
             MembersChange::Promote(_) => self.leader(),
             _ if running.is_empty() => None,
             _ => Some(*self.operator.replacements[index].stream.pick(&running)),
         };
-        let is_change = |open: &PendingRequest| matches!(open.call, Call::ChangeMembers(_));
+        let is_change = |pending: &PendingRequest| matches!(pending.call, Call::ChangeMembers(_));
         let Some(member) = target.filter(|member| running.contains(member)) else {
             return Ok(());
         };

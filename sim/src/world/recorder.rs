@@ -1,5 +1,7 @@
-//! Writes simulation events to the trace and, if the run is being recorded, to the record that
-//! reports and the debugger read. Nothing here affects the run.
+//! Writes simulation events to two destinations. The *trace* is a sequence of events that is hashed
+//! to verify determinism, and can be printed. The *record* ([`Record`]) is a structured history
+//! that reports and the debugger read, and exists only if recording is enabled. Nothing here
+//! affects the run.
 
 use prost::Message as _;
 use quorate_core::boundary::{Response, Write};
@@ -28,7 +30,8 @@ use crate::trace::{Trace, TraceHash, line};
 /// alone stays below that.
 const LATE_DELAY_FACTOR: u64 = 10;
 
-/// The writer of a run's trace and record.
+/// Writes a run's events to its trace, which is always hashed, and to the [`Record`] that reports
+/// read, if recording is enabled.
 pub(crate) struct Recorder {
     trace: Trace,
     /// The timestamp for new events.
@@ -36,7 +39,8 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Starts the trace, and records the initial members and the threshold for late messages.
+    /// Starts the trace. If recording is enabled, also stores the initial members and the latency
+    /// above which reports call a message late.
     pub(super) fn new(setup: &Setup, verbose: bool) -> Self {
         record::add(|record| {
             let members = setup.initial_members.iter();
@@ -64,19 +68,21 @@ impl Recorder {
         self.trace.hash()
     }
 
-    /// Adds an event to the trace only. See [`Trace::event`].
+    /// Adds an event to the trace, but not to the [`Record`] that reports read. See
+    /// [`Trace::event`].
     pub(super) fn trace(&mut self, words: &[u64], bytes: &[u8], line: impl FnOnce() -> String) {
         self.trace.event(self.now_ns, words, bytes, line);
     }
 
-    /// Calls `add` with the record, if the run is being recorded.
+    /// Calls `add` with the run's [`Record`], the history that reports read. Does nothing unless
+    /// recording is enabled.
     fn record(&self, add: impl FnOnce(&mut Record)) {
         if self.trace.is_recorded() {
             record::add(add);
         }
     }
 
-    /// Adds an event to the record only.
+    /// Adds an event to the [`Record`] that reports read, but not to the trace.
     pub(super) fn event(&self, location: EventLocation, kind: impl FnOnce() -> EventKind) {
         self.record(|record| {
             record.push(self.new_event(location, kind()));
@@ -92,7 +98,8 @@ impl Recorder {
         }
     }
 
-    /// Traces and records an event of the whole cluster. `tag` identifies it in the trace hash.
+    /// Traces and records an event of the whole cluster. `tag` is the number that stands for this
+    /// type of event in the trace hash.
     pub(super) fn cluster_event(&mut self, tag: u64, description: &str, kind: &'static str) {
         self.trace(&[tag], &[], || line("all", description, ""));
         self.event(EventLocation::Everywhere, || EventKind::Happens(kind, 0));
@@ -161,8 +168,8 @@ impl Recorder {
         });
     }
 
-    /// Records a sent message. `before` holds the network counters from before the send, which
-    /// reveal whether it was dropped.
+    /// Records a sent message. `before` holds the network's counters from before the send.
+    /// Comparing them with the current counters shows whether the message was dropped.
     pub(super) fn sent(
         &self,
         (from, to): (MemberId, MemberId),
@@ -195,7 +202,8 @@ impl Recorder {
         });
     }
 
-    /// Traces a node step that ended at `position` and produced `outputs` outputs.
+    /// Traces a node step. `position` is the node's Raft state after the step, and `outputs` is the
+    /// number of outputs that the step produced.
     pub(super) fn trace_step(&mut self, member: MemberId, position: Position, outputs: usize) {
         let Position {
             term,
@@ -273,8 +281,8 @@ impl Recorder {
             };
             record.histories.cluster.set(now, (), Some(cluster));
             let is_new = record.histories.members.at(&member, now).is_none();
-            // Skip a member with bit rot: reading its values could make it exit, so recording would
-            // change the run.
+            // Record the store's contents, unless the member has bit rot. Reading a corrupted value
+            // would make the member exit, so recording would change the run.
             if (is_new || position.applied != before.applied) && !has_bit_rot {
                 record.record_content(member, &process.node);
             }
@@ -307,8 +315,9 @@ impl Recorder {
         record.begin_operation(id.number, event, operation)
     }
 
-    /// Traces and records that a request has reached a member. For probes and operator requests,
-    /// this also starts the operation.
+    /// Traces and records that a request has reached a member. Requests from the simulator itself
+    /// or from the simulated operator have no earlier start event, so this also records their
+    /// start.
     pub(super) fn request(
         &mut self,
         id: OperationId,
@@ -406,7 +415,8 @@ impl Recorder {
         });
     }
 
-    /// Traces a hash that `member` has computed. `tag` identifies its purpose in the trace hash.
+    /// Traces a `HashKV` result that `member` has computed. `tag` is the number that stands for
+    /// this type of event in the trace hash.
     pub(super) fn trace_hash(&mut self, tag: u64, member: MemberId, event: &str, hash: HashKv) {
         let words = [tag, member.0, u64::from(hash.hash)];
         self.trace(&words, &[], || line(&name(member), event, show::hash(hash)));

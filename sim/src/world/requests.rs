@@ -1,6 +1,7 @@
-//! The path of a client request: from the client to a member's node, and back as a response.
+//! Carries a simulated client's request to a member's node, and carries the response back.
 //!
-//! A client that times out does not learn the outcome of its operation. The checkers still do.
+//! A client that times out does not learn the outcome of its operation, but the checkers still
+//! verify the member's response.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -19,7 +20,8 @@ use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
 use crate::check::{Violation, contract};
 use crate::load::Work;
 
-/// The `expect` message for a probe whose submission runs no check that can fail.
+/// The `expect` message for submitting one of the simulator's own requests (a probe), where the
+/// submission runs no check that can fail.
 pub(super) const PROBES_PASS: &str = "submitting a probe cannot violate a property";
 
 impl World {
@@ -93,7 +95,7 @@ impl World {
         result: &ClientResult<'_>,
     ) -> Result<(), Violation> {
         let Some(client) = self.workload.clients.get_mut(number) else {
-            return Ok(()); // Probes and the operator have no client state.
+            return Ok(()); // Requests from the simulator itself or from the operator have no `Client` to update.
         };
         client.current = None;
         self.checks
@@ -115,7 +117,8 @@ impl World {
         self.submit_as(PROBE, member, call)
     }
 
-    /// Submits a request from the pseudo client `PROBE` or `OPERATOR` to a running member.
+    /// Submits a request to a running member on behalf of the simulator itself (`PROBE`) or the
+    /// simulated operator (`OPERATOR`).
     pub(super) fn submit_as(
         &mut self,
         client: usize,
@@ -126,13 +129,13 @@ impl World {
         self.submit(member, OperationId { client, number }, call)
     }
 
-    /// Submits a request to a running member. Local reads are served immediately; other requests go
-    /// to the node's inbox.
+    /// Submits a request to a running member. Serializable reads are served immediately; other
+    /// requests go to the node's inbox.
     fn submit(&mut self, member: MemberId, id: OperationId, call: Call) -> Result<(), Violation> {
         let (client, operation) = (id.client, id.number);
         let mut encoded = call.digest();
         self.recorder.request(id, member, &call, &encoded);
-        if call.is_local() {
+        if call.is_serializable_read() {
             return self.local_read(member, client, &call);
         }
         if client != OPERATOR && self.reject_over_quota(member, &call)? {
@@ -151,8 +154,9 @@ impl World {
         contract::check_id(facts, ledger, member, ticket.0, &process.recovered_entries)?;
         let request = match &call {
             Call::Propose(_) => {
-                // Concatenated protobuf messages merge, and the header is the last field, so
-                // appending it gives the same bytes as encoding the whole request.
+                // `encoded` already holds the request without its header. Concatenated protobuf
+                // messages merge, and the header is the last field, so appending the header gives
+                // the same bytes as encoding the whole request.
                 let header = pb::RequestHeader {
                     id: ticket.0,
                     username: identity.user.clone(),
@@ -186,7 +190,7 @@ impl World {
             }
         };
         let position = self.checks.raft.position(member);
-        let open = PendingRequest {
+        let pending = PendingRequest {
             client,
             operation,
             call,
@@ -199,13 +203,14 @@ impl World {
             size_bytes,
             expected_rejection: None,
         };
-        process.pending.insert(ticket, open);
+        process.pending.insert(ticket, pending);
         self.recorder.ticket(id, ticket);
         self.push_input(member, Input::Request { ticket, request });
         Ok(())
     }
 
-    /// Returns the identity that `member` assigns to the client's request.
+    /// Returns the authenticated user and auth revision that `member` attaches to the client's
+    /// request.
     fn identity(&self, member: MemberId, client: usize) -> Identity {
         if !self.setup.options.load.has_auth() {
             return Identity::default();
@@ -214,7 +219,7 @@ impl World {
         self.workload.identity(process, client)
     }
 
-    /// Serves a read from the member's local store, and passes the result to the client.
+    /// Serves a serializable read from the member's store, and passes the result to the client.
     fn local_read(
         &mut self,
         member: MemberId,
@@ -260,45 +265,50 @@ impl World {
         result: Reply,
     ) -> Result<(), Violation> {
         self.recorder.response(member, ticket, &result);
-        let open = self.machines.process_mut(member).pending.remove(&ticket);
-        let open = self.checks.match_response(member, ticket, open, &result)?;
+        let pending = self.machines.process_mut(member).pending.remove(&ticket);
+        let pending = self
+            .checks
+            .match_response(member, ticket, pending, &result)?;
         let is_fault_free =
             self.healing.is_injecting_faults() && self.setup.options.is_fault_free();
         let (checks, machine) = (&mut self.checks, &self.machines[&member]);
-        checks.check_response(self.now_ns, machine, &open, &result, is_fault_free)?;
+        checks.check_response(self.now_ns, machine, &pending, &result, is_fault_free)?;
         self.healing
-            .track_corruption_probe(member, &open.call, &result);
+            .track_corruption_probe(member, &pending.call, &result);
         let process = machine.process();
         let mut client_result = result
             .as_ref()
             .map_or(ClientResult::Failed, ClientResult::Response);
         let mut read_result = None;
-        match (&open.call, &result) {
+        match (&pending.call, &result) {
             (Call::Propose(request), _) => {
-                checks.check_write_result(process, ticket, &open, request, &result)?;
+                checks.check_write_result(process, ticket, &pending, request, &result)?;
                 if result.is_ok() {
                     self.healing.count_served(member, true);
                 }
             }
             (Call::Read(_) | Call::ReadTxn(_), Ok(_)) => {
-                if checks.may_read(process, &open.identity, &open.call)? {
-                    read_result = checks.linearizable_read(process, &open)?;
+                if checks.may_read(process, &pending.identity, &pending.call)? {
+                    read_result = checks.linearizable_read(process, &pending)?;
                     self.healing.count_served(member, false);
                 }
                 client_result = read_result.as_ref().into();
             }
             (Call::Leases | Call::TimeToLive(_), _) => {
-                checks.check_lease_query(self.now_ns, process, &open, &result)?
+                checks.check_lease_query(self.now_ns, process, &pending, &result)?
             }
-            (&Call::Permit(lease, writes), _) => {
-                checks.check_lease_permission(process, &open.identity, (lease, writes), &result)?
-            }
+            (&Call::Permit(lease, writes), _) => checks.check_lease_permission(
+                process,
+                &pending.identity,
+                (lease, writes),
+                &result,
+            )?,
             (_, Ok(Response::Image(job))) => self.begin_backup(member, job.clone()),
             _ => {}
         }
-        let client = self.workload.clients.get(open.client);
-        if client.is_some_and(|client| client.awaited(open.operation).is_some()) {
-            return self.finish_client_operation(open.client, &open.call, &client_result);
+        let client = self.workload.clients.get(pending.client);
+        if client.is_some_and(|client| client.awaited(pending.operation).is_some()) {
+            return self.finish_client_operation(pending.client, &pending.call, &client_result);
         }
         Ok(())
     }

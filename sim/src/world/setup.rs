@@ -61,12 +61,13 @@ impl Setup {
         self.options.request_timeout.as_nanos() as u64
     }
 
-    /// Returns the time that a healed cluster gets for each phase of its recovery.
+    /// Returns the time limit for each phase of the cluster's recovery after the faults have ended.
     pub(super) fn convergence_timeout_ns(&self) -> u64 {
         30_000_000_000 + 30 * self.election_ns() + 4 * self.request_timeout_ns()
     }
 
-    /// Returns whether the log up to `index` holds all entries that add the initial members.
+    /// Returns whether the Raft log up to `index` includes all of the bootstrap entries, of which
+    /// there is one per initial member.
     pub(super) fn is_bootstrapped_at(&self, index: u64) -> bool {
         index >= self.options.members
     }
@@ -94,8 +95,8 @@ impl Setup {
         lease::Config::new(options.tick, options.election_ticks, self.lease_checkpoints)
     }
 
-    /// Returns the state of a member without any log entries: empty if it joins an existing
-    /// cluster, otherwise the initial membership.
+    /// Returns the state of a member without any Raft log entries. A member that joins an existing
+    /// cluster starts empty, and any other member starts with the initial membership.
     pub(super) fn initial_state(&self, machine: &Machine) -> Recovered {
         if machine.joins {
             return Recovered::joining(self.lease_config());

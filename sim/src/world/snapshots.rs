@@ -1,12 +1,13 @@
-//! Simulates the two ways in which a member's data leaves it: snapshot transfers and backups.
+//! Simulates the two ways in which a member sends a full copy of its data: snapshot transfers and
+//! backups.
 //!
 //! In a transfer, a Raft snapshot message travels together with the checkpoint file. As in the
 //! server, the receiver durably stores the file next to its own checkpoint before its node sees the
 //! message. The sender then learns whether the transfer succeeded.
 //!
-//! A backup is a slow download of a pinned view of the store, which the simulator encodes at the
-//! end of the download. Despite any writes and compactions in between, it must match the committed
-//! log at its index. If the process exits first, the client receives nothing.
+//! A backup is a slow download of a point-in-time view of the store, which the simulator encodes at
+//! the end of the download. Despite any writes and compactions in between, the backup must match
+//! the committed Raft log at its index. If the process exits first, the client receives nothing.
 
 use bytes::Bytes;
 use quorate_core::boundary::Input;
@@ -23,12 +24,12 @@ use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
 
-/// One in this many snapshots first arrives without its file, and another one arrives with the
-/// wrong index.
+/// Controls two faults in snapshot transfers, each of which hits one in this many snapshots: the
+/// Raft message first arrives without its file, or its index does not match the file.
 const SNAPSHOTS_PER_ANOMALY: u64 = 12;
 /// The typical time that a client takes to download a backup.
 const DOWNLOAD_NS: u64 = 100_000_000;
-/// The maximum number of WAL bytes copied per request.
+/// The maximum number of bytes of WAL entries that are read to accompany a backup.
 const COPY_BYTES: u64 = 4_096;
 
 /// A snapshot in flight.
@@ -67,7 +68,7 @@ impl World {
             return Ok(());
         };
         self.count("snapshot sent");
-        let (index, bytes) = (index_of(&message).0, snapshot_file.len() as u64);
+        let (index, bytes) = (snapshot_index(&message).0, snapshot_file.len() as u64);
         let words = [8, from.0, to.0, index, bytes];
         self.recorder.trace(&words, &[], || {
             let details = format!("snapshot at index {index}, {bytes} bytes");
@@ -93,14 +94,15 @@ impl World {
         } = transfer;
         let (from, to) = (delivery.from, delivery.to);
         self.recorder
-            .member_event("is sent a snapshot", to, index_of(&message).0);
+            .member_event("is sent a snapshot", to, snapshot_index(&message).0);
         if self.arrive(delivery).is_none() {
             self.push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         }
         match mix(self.setup.seed ^ self.machines[&to].snapshots_received) % SNAPSHOTS_PER_ANOMALY {
-            // Inject a message without its file, or a message whose index does not match the file.
-            // The node must not install either.
+            // Inject an invalid snapshot message, which the node must not install. Case 0 delivers
+            // an extra copy of the message without its file. Case 1 changes the message's index so
+            // that it does not match the file.
             0 => {
                 let message = message.clone();
                 self.push_input(to, Input::Receive { from, message });
@@ -113,7 +115,7 @@ impl World {
             }
             _ => {}
         }
-        let stored = self.machines[&to].store_snapshot(index_of(&message), &snapshot_file);
+        let stored = self.machines[&to].store_snapshot(snapshot_index(&message), &snapshot_file);
         if self.machines[&to].disk.is_powered_off() {
             self.push_input(from, Input::SnapshotSent { to, done: false });
             return self.lose_power(to);
@@ -127,7 +129,7 @@ impl World {
         self.push_input(from, Input::SnapshotSent { to, done });
         match read {
             None => Ok(()),
-            Some(Ok(image)) => {
+            Some(Ok(loaded)) => {
                 self.count("snapshot received");
                 if self.checks.corruption.is_altered(from) {
                     self.count("snapshot of altered data");
@@ -135,12 +137,12 @@ impl World {
                 }
                 if !may_be_corrupted {
                     self.checks
-                        .check_snapshot_contents(to, image.index().0, snapshot_file)?;
+                        .check_snapshot_contents(to, loaded.index().0, snapshot_file)?;
                 }
                 let received = Input::SnapshotReceived {
                     from,
                     message,
-                    image,
+                    image: loaded,
                 };
                 self.push_input(to, received);
                 Ok(())
@@ -241,18 +243,18 @@ impl World {
     }
 }
 
-fn index_of(message: &Message) -> Index {
+fn snapshot_index(message: &Message) -> Index {
     let snapshot = message.snapshot.as_ref();
     Index(snapshot.map_or(0, |snapshot| snapshot.metadata.index))
 }
 
 /// Encodes the job's snapshot. Returns its bytes and the size that the job announced in advance.
 pub(super) fn stream_snapshot(job: &SharedJob) -> Result<(Bytes, u64), CheckpointError> {
-    let outline = job.stream_header()?;
+    let header = job.stream_header()?;
     let mut snapshot = Vec::new();
-    job.stream(&outline, |bytes| {
+    job.stream(&header, |bytes| {
         snapshot.extend_from_slice(bytes);
         Ok(())
     })?;
-    Ok((snapshot.into(), outline.bytes))
+    Ok((snapshot.into(), header.bytes))
 }

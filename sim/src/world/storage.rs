@@ -128,7 +128,7 @@ impl World {
         }
         let sync_ns = self.setup.options.disk.sync_ns;
         let process = self.machines.process_mut(member);
-        if let Some(order) = process.replica.needs_segment() {
+        if let Some(request) = process.replica.needs_segment() {
             let is_idle = !std::mem::replace(&mut process.is_preallocating, true);
             self.checks.expect("contract.output", is_idle, || {
                 format!(
@@ -138,7 +138,7 @@ impl World {
                 )
             })?;
             let done_ns = self.disk_done_ns(member, sync_ns * 4, 0);
-            self.schedule_in_process(done_ns, member, ProcessEvent::PreallocateSegment(order));
+            self.schedule_in_process(done_ns, member, ProcessEvent::PreallocateSegment(request));
         }
         Ok(())
     }
@@ -148,10 +148,10 @@ impl World {
     pub(super) fn preallocate_segment(
         &mut self,
         member: MemberId,
-        order: &SegmentRequest,
+        request: &SegmentRequest,
     ) -> Result<(), Violation> {
         let mut disk = self.machines[&member].disk.clone();
-        let made = order.make(&mut disk);
+        let made = request.make(&mut disk);
         if disk.is_powered_off() {
             return self.lose_power(member);
         }

@@ -1,4 +1,5 @@
-//! The path of a watch: connects watchers to members' watch hubs and delivers the responses.
+//! Connects simulated watch clients (watchers) to members, and delivers and checks the watch
+//! responses.
 
 use quorate_core::types::MemberId;
 use quorate_core::watch::StreamId;
@@ -47,8 +48,8 @@ impl World {
         self.schedule_after(after_ns, Event::WatcherConnects(number));
     }
 
-    /// Advances the member's watch hub after a node step, and schedules a read for each stream that
-    /// has responses ready.
+    /// Lets the member's watch server (`hub`) process new revisions and timers after a node step.
+    /// Then schedules a read for each watch stream that has responses ready.
     pub(super) fn serve_watches(&mut self, member: MemberId, advanced: bool) {
         let machine = &mut self.machines[&member];
         let now = machine.clock.read(self.now_ns);
@@ -90,8 +91,8 @@ impl World {
             let process = self.machines.process_mut(member);
             let view = process.node.view();
             let Some(response) = process.hub.next(stream, &view) else {
-                // The hub scans long histories in slices, so the stream may become ready again
-                // immediately.
+                // No response is ready now. The watch server scans a long history a little at a
+                // time, so wake the member to let that scan continue.
                 self.wake(member);
                 self.maybe_churn_watcher(member, number);
                 return Ok(());
@@ -99,7 +100,7 @@ impl World {
             self.recorder.watch_response(member, number, &response);
             watcher.events += response.events.len() as u64;
             if self.checks.corruption.any_altered() {
-                continue; // The events may come from corrupted data, so skip the checks.
+                continue; // A member's data was deliberately corrupted and the events may reflect that, so skip the checks.
             }
             let bytes_max = self.setup.options.load.watch_response_bytes_max;
             let (facts, ledger) = (&mut self.checks.facts, &self.checks.ledger);
@@ -128,8 +129,8 @@ impl World {
         Ok(())
     }
 
-    /// Randomly makes a watcher request progress or reconnect. Returns whether the watcher is no
-    /// longer connected to `member`.
+    /// With a small probability, makes a watcher send a progress request or reconnect. Returns
+    /// whether the watcher is no longer connected to `member`.
     fn maybe_churn_watcher(&mut self, member: MemberId, number: usize) -> bool {
         let watcher = &mut self.workload.watchers[number];
         let Some(stream) = watcher.stream_on(member) else {

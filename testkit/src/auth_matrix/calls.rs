@@ -1,7 +1,7 @@
-//! The rows of the authorization matrix: every RPC, with one row per case where the result depends
-//! on the keys.
+//! The requests of the authorization matrix, one per row. Every RPC has a row, and an RPC whose
+//! result depends on the keys that it accesses has several.
 //!
-//! The test users' roles cover the prefix `k/`. Only root may access `x/`.
+//! The test users' roles cover the key prefix `k/`. Only root may access `x/`.
 
 use prost::Message;
 use quorate_proto::authpb::UserAddOptions;
@@ -16,7 +16,8 @@ use crate::requests::{
     user_add, user_grant, watch,
 };
 
-/// ID of the lease that rows operate on. Each row that needs the lease grants it during setup.
+/// ID of the lease used by requests that need one. [`Row::with_lease`] grants it before the
+/// request.
 const LEASE: i64 = 700;
 /// An ID that matches no member and no lease.
 const UNKNOWN_ID: i64 = 4711;
@@ -29,7 +30,8 @@ pub(super) struct Call {
     pub(super) message: Vec<u8>,
 }
 
-/// One row of the matrix.
+/// One row of the authorization matrix: a request that is sent once as each kind of caller, with
+/// its setup and cleanup.
 #[derive(Debug)]
 pub(super) struct Row {
     pub(super) call: Call,
@@ -52,8 +54,8 @@ impl Row {
         self
     }
 
-    /// Adds setup that grants [`LEASE`] and attaches `key` to it, unless `key` is empty, and
-    /// cleanup that revokes it.
+    /// Makes the row's setup grant [`LEASE`] and its cleanup revoke it. If `key` is not empty, the
+    /// setup also attaches `key` to the lease.
     fn with_lease(self, key: &str) -> Self {
         let leased_row = self
             .before(call("Lease/LeaseGrant", lease_grant(LEASE)))
@@ -96,7 +98,7 @@ fn lease_revoke(id: i64) -> pb::LeaseRevokeRequest {
     pb::LeaseRevokeRequest { id }
 }
 
-/// Grants `role` the permission `kind` on the prefix `k/`.
+/// Builds a request that grants `role` the permission `kind` on the prefix `k/`.
 fn role_grant(role: &str, kind: Type) -> pb::AuthRoleGrantPermissionRequest {
     requests::role_grant(role, kind, "k/", "k0")
 }
@@ -126,7 +128,7 @@ pub(super) fn fixtures() -> Vec<Call> {
     calls
 }
 
-/// Returns all rows in table order.
+/// Returns all rows of the authorization matrix, in the order of `table.txt`.
 pub(super) fn rows() -> Vec<Row> {
     let groups = [
         reads,

@@ -2,12 +2,13 @@
 //! table.
 //!
 //! The matrix runs against any server, and `table.txt` holds the result for etcd 3.7.4. This module
-//! builds only requests; it has no knowledge of the authorization rules.
+//! only builds requests; it has no knowledge of the authorization rules.
 //!
-//! ```text
-//!   rows: calls (calls.rs)      columns: auth off, no token, ..., root, certificate names
-//!   cell: setup as root ─► the call ─► status code and message ─► cleanup as root
-//! ```
+//! - Each row is one request, defined in `calls.rs`.
+//! - Each column is one kind of caller: auth disabled, no token, an invalid token, a user's token
+//!   or a client certificate.
+//! - Each cell holds the status code and message that the caller received. The row's setup runs as
+//!   root before the request, and its cleanup runs as root afterward.
 
 mod calls;
 
@@ -66,10 +67,12 @@ const COLUMNS: [(&str, Caller); 10] = [
     ("CN unknown", Caller::Certificate(2)),
 ];
 
-/// The result of the matrix: each row's name, with the column name and response of each cell.
+/// The result of the authorization matrix. Each item is a row: the name of a request, and a
+/// `(caller name, response)` pair for each kind of caller.
 pub type Table = Vec<(String, Vec<(&'static str, String)>)>;
 
-/// Runs the matrix against one member and tracks that member's auth state.
+/// Sends every request of the authorization matrix to one member, and tracks whether that member
+/// has auth enabled.
 struct Runner {
     /// A plaintext connection, which has no client certificate.
     plain: Channel,
@@ -80,7 +83,8 @@ struct Runner {
     auth_enabled: bool,
 }
 
-/// Starts a single-member cluster with the server `binary`, and runs the whole matrix against it.
+/// Starts a single-member cluster with the server `binary`, sends it every request as every kind of
+/// caller, and returns the responses.
 pub async fn run(binary: &Path) -> Result<Table, String> {
     let directory = TempDir::new().map_err(|error| error.to_string())?;
     let (ca, tls_address) = (CertificateAuthority::new(), free_address());
@@ -180,7 +184,8 @@ impl Runner {
             self.auth_enabled = self.fetch_auth_enabled().await?;
         }
         for call in &row.after {
-            // Ignore errors, because cleanup fails if the call under test had no effect.
+            // Ignore errors: if the call under test was rejected, there is nothing to undo and the
+            // cleanup call fails.
             let _ = self.call_as_root(call).await;
         }
         Ok(response.unwrap_or_else(|status| format!("{:?}: {}", status.code(), status.message())))
@@ -262,8 +267,8 @@ async fn describe_response(
     })
 }
 
-/// Makes `call` and returns the first response message. Unless the response stream is endless, also
-/// waits for the final status.
+/// Makes `call` and returns the first response message. Also waits for the final gRPC status,
+/// except for `Watch`, `LeaseKeepAlive` and `Observe`, whose responses never end.
 async fn first_message(
     channel: Channel,
     call: &Call,
@@ -282,8 +287,8 @@ async fn first_message(
         };
         let path = method.parse().unwrap();
         let request = requests::with_token(&token.unwrap_or_default(), outgoing);
-        // Keep the request stream open only for bidirectional RPCs. The others wait for it to
-        // close.
+        // Keep the request stream open only for bidirectional RPCs. For any other RPC, the server
+        // waits for the request stream to close before it responds.
         let mut responses = if stays_open {
             let request = request.map(|outgoing| outgoing.chain(tokio_stream::pending()));
             grpc.streaming(request, path, RawCodec).await?.into_inner()

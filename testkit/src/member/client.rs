@@ -44,8 +44,8 @@ impl Member {
         AuthClient::new(self.channel())
     }
 
-    /// Waits until the member serves a linearizable read. If it exits or times out first, the error
-    /// includes the end of its log.
+    /// Waits until the member serves a linearizable read. If the member exits or the wait times
+    /// out, returns an error that includes the last lines that the member logged.
     pub async fn wait_until_serving(&mut self) -> Result<(), String> {
         let description = format!("waiting for {} to serve requests", self.name);
         let outcome = retry::until(&description, async || {
@@ -88,7 +88,7 @@ impl Member {
         self.get(key).await.is_some()
     }
 
-    /// Grants a lease that outlives the test.
+    /// Grants the lease `id` with a TTL of ten minutes, so that it does not expire during a test.
     pub async fn grant_lease(&self, id: i64) {
         let request = requests::lease_grant(id);
         self.lease().lease_grant(request).await.unwrap();

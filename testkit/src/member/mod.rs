@@ -33,15 +33,17 @@ pub struct Member {
     pub initial_cluster: Option<String>,
     /// The value of `--initial-cluster-state`: `new` or `existing`.
     pub initial_cluster_state: &'static str,
-    /// More arguments. They come last, so they can override the flags above.
+    /// Extra command-line arguments. They come last, so they can override the flags that the fields
+    /// above produce.
     pub args: Vec<String>,
     /// The server binary, which must accept etcd's flags.
     pub binary: PathBuf,
-    /// A command that runs the binary, such as `strace` or `ip netns exec NAME`.
+    /// An optional command prefix that runs the binary, such as `strace` or `ip netns exec NAME`.
     pub wrapper: Vec<String>,
     variables: Vec<(String, String)>,
     log: Log,
-    // Declared before the directory, so that the process is killed before its files are deleted.
+    // Declared before `temporary_directory`, so that on drop the process is killed before its files
+    // are deleted.
     process: Option<Process>,
     temporary_directory: Option<TempDir>,
 }
@@ -80,8 +82,8 @@ impl Member {
         Self::temporary(0)
     }
 
-    /// Configures the member to join the cluster of `running`. Add its peer URL to that cluster
-    /// before launching it.
+    /// Configures this member to join the existing cluster whose members are `running`. Call
+    /// [`Self::add_member`] on one of them before launching this member.
     pub fn joining(mut self, running: &[Self]) -> Self {
         self.initial_cluster = Some(initial_cluster(running.iter().chain([&self])));
         self.initial_cluster_state = "existing";
@@ -169,9 +171,9 @@ impl Member {
     pub fn try_launch_with(&mut self, args: &[String]) -> Result<(), String> {
         assert!(self.process.is_none(), "{} is already running", self.name);
         let wrapper = self.wrapper.iter().map(Path::new);
-        let words: Vec<_> = wrapper.chain([self.binary.as_path()]).collect();
-        let mut command = Command::new(words[0]);
-        command.args(&words[1..]).args(args);
+        let command_line: Vec<_> = wrapper.chain([self.binary.as_path()]).collect();
+        let mut command = Command::new(command_line[0]);
+        command.args(&command_line[1..]).args(args);
         command.envs(self.variables.iter().cloned());
         let process = Process::try_spawn(&mut command, self.log.path())?;
         self.log = process.log().clone();
@@ -208,12 +210,12 @@ impl Member {
         log
     }
 
-    /// Returns the output of the latest launch.
+    /// Returns the stdout and stderr of the most recently launched process.
     pub fn log(&self) -> &Log {
         &self.log
     }
 
-    /// Returns whether the latest launch has logged `text` so far.
+    /// Returns whether the most recently launched process has logged `text` so far.
     pub fn has_logged(&self, text: &str) -> bool {
         self.log.contains(text)
     }
@@ -236,8 +238,8 @@ impl Member {
         }
     }
 
-    /// Returns the exit status if the process has exited on its own. Does not block. Call
-    /// [`Self::kill`] before launching such a member again.
+    /// Returns the exit status if the process has exited on its own. Does not block. After such an
+    /// exit, call [`Self::kill`] to discard the old process before launching the member again.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.process.as_mut()?.exit_status()
     }

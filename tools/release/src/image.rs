@@ -1,10 +1,11 @@
-//! Writes a container image as a tar archive in the OCI image layout.
+//! Writes a container image as a tar archive in the OCI image layout. The archive contains:
 //!
-//! ```text
-//!   oci-layout
-//!   index.json ─► manifest ─► config, layer       (blobs/sha256/…, named by their digests)
-//!   manifest.json ─► config, layer                (read by `docker load` before version 25)
-//! ```
+//! - `oci-layout`, which states the layout version.
+//! - `blobs/sha256/`, which holds the filesystem layer, the image configuration and the OCI
+//!   manifest that refers to both. Each file is named after its digest.
+//! - `index.json`, which refers to the OCI manifest.
+//! - `manifest.json`, which refers to the configuration and the layer in Docker's own format.
+//!   `docker load` reads it before Docker 25.
 
 use std::io::{self, Write};
 

@@ -25,12 +25,12 @@ enum Entry {
         mode: u32,
         content: Vec<u8>,
     },
-    /// A hard link to the earlier entry at this path.
+    /// A hard link. The string is the path of its target, which comes earlier in the archive.
     HardLink(String),
 }
 
-/// The layer's entries by path, without a leading slash. Sorting puts each directory before its
-/// contents.
+/// The container's root filesystem: its files, directories and links, keyed by path without the
+/// leading slash. The map's order puts each directory before its contents.
 #[derive(Debug, Default)]
 pub(crate) struct Layer(BTreeMap<String, Entry>);
 

@@ -1,9 +1,9 @@
 //! `quorate-release` builds a release's OCI container image without a container engine, and checks
-//! its SBOMs. `ci/release.sh` runs it.
+//! the release's SBOMs (software bills of materials). `ci/release.sh` runs it.
 //!
-//! ```text
-//!   binaries ─► layer (root filesystem) ─► image (blobs, manifest, index) ─► tar archive
-//! ```
+//! To build the container image, the tool puts the binaries into a root filesystem (module
+//! `layer`), adds the OCI configuration, manifest and index (module `image`), and writes the result
+//! as a tar archive.
 #![forbid(unsafe_code)]
 
 mod binary;

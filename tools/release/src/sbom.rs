@@ -9,18 +9,19 @@ use crate::binary;
 use crate::error::Error;
 
 pub(crate) fn check(binary: &Path, sbom: &Path) -> Result<(), Error> {
-    let embedded = auditable_info::audit_info_from_file(binary, auditable_info::Limits::default());
-    let embedded = embedded.map_err(|error| Error::NoAuditData {
+    let audit_info =
+        auditable_info::audit_info_from_file(binary, auditable_info::Limits::default());
+    let audit_info = audit_info.map_err(|error| Error::NoAuditData {
         path: binary.to_owned(),
         error: error.to_string(),
     })?;
-    let parse_components = parse_components(&binary::read(sbom)?)
+    let listed = parse_components(&binary::read(sbom)?)
         .ok_or_else(|| Error::InvalidSbom(sbom.to_owned()))?;
-    let crates = embedded.packages.iter();
+    let crates = audit_info.packages.iter();
     let crates: BTreeSet<_> = crates
         .map(|it| format!("{} {}", it.name, it.version))
         .collect();
-    let missing: Vec<_> = crates.difference(&parse_components).cloned().collect();
+    let missing: Vec<_> = crates.difference(&listed).cloned().collect();
     if !missing.is_empty() {
         return Err(Error::MissingCrates {
             path: sbom.to_owned(),

@@ -34,7 +34,8 @@ fn binaries_directory() -> tempfile::TempDir {
     directory
 }
 
-/// Returns the entries of a tar archive by path. The content of a link is `-> target`.
+/// Returns the contents of a tar archive's entries, keyed by path. A link is represented by the
+/// text `-> target`.
 fn files(tar: &[u8]) -> BTreeMap<String, Vec<u8>> {
     let mut archive = tar::Archive::new(tar);
     let entries = archive.entries().unwrap();
@@ -115,7 +116,8 @@ fn container_has_the_paths_ports_and_command_of_etcd() {
     let trusted = rootfs["etc/ssl/certs/ca-certificates.crt"].split(|byte| *byte == b'\n');
     let certificates = trusted.filter(|line| *line == b"-----BEGIN CERTIFICATE-----");
     assert!(certificates.count() > 100);
-    // The sample binary is dynamically linked, so the layer must include the dynamic loader.
+    // `/bin/sh`, which the test packages in place of the release binaries, is dynamically linked,
+    // so the root filesystem must include the dynamic loader.
     assert!(rootfs.keys().any(|path| path.contains("/ld-")));
 
     let docker = parse_json(&image["manifest.json"]);

@@ -1,5 +1,5 @@
-//! `backup list`: prints each backup timeline with the range of times and revisions that it can
-//! restore.
+//! `backup list`: prints each timeline with the range of times and revisions that it can restore. A
+//! timeline is the backup of one Raft log: full snapshots and the log segments that follow them.
 
 use quorate_backup::{Moment, Summary, Timeline};
 use quorate_etcd_cli::cobra::{Arguments, Flag};
@@ -51,7 +51,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The output row for one timeline.
+/// The output row for one timeline, which is the continuous backup of one Raft log.
 struct Row<'a> {
     cluster: u64,
     name: &'a str,
@@ -64,7 +64,8 @@ struct Row<'a> {
 }
 
 impl<'a> Row<'a> {
-    /// Returns `None` for a timeline that has no snapshot or log segment left, only a head object.
+    /// Returns `None` if the timeline has no snapshot or log segment left, but only a head object,
+    /// in which a leader recorded its upload progress.
     fn new(cluster: u64, summary: &'a Summary) -> Option<Self> {
         let timeline = &summary.timeline;
         let (from, to) = (timeline.images.first(), timeline.newest()?);

@@ -1,11 +1,10 @@
 //! `backup`: lists, verifies and restores the automatic backups that members write. etcdutl has no
 //! such command.
 //!
-//! ```text
-//!   backup target ─► Inventory ─► list
-//!                      └─► Plan ─► snapshot + log replay ─┬─► restore: a new data directory
-//!                                                         └─► verify: a temporary one, reread
-//! ```
+//! A backup target is a directory or an S3 prefix. It holds full snapshots, and segments of the
+//! Raft log that follows them. `list` shows what can be restored. `restore` loads a snapshot,
+//! replays the segments on it, and writes a new data directory. `verify` does the same in a
+//! temporary directory, and reads the result back.
 
 pub(crate) mod list;
 mod rebuild;
@@ -43,7 +42,8 @@ pub(crate) const TIMELINE: Flag = Flag::text(
      newest cluster's)",
 );
 
-/// The backup target named on the command line, with an inventory of each cluster in it.
+/// The backup target (a directory or S3 prefix) named on the command line, with an inventory of
+/// each cluster's backups in it.
 struct BackupSource {
     storage: BackupTarget,
     clusters: Vec<Inventory>,
@@ -64,8 +64,8 @@ impl BackupSource {
         Ok(Self { storage, clusters })
     }
 
-    /// Returns the cluster selected by `--cluster`, which may be omitted if the target holds only
-    /// one.
+    /// Returns the cluster selected by `--cluster`. The flag may be omitted if the backup target
+    /// holds backups of only one cluster.
     fn cluster(&self, arguments: &Arguments) -> Result<&Inventory, Failure> {
         let clusters = &self.clusters;
         let ids = || {
@@ -96,8 +96,8 @@ impl BackupSource {
     }
 }
 
-/// Builds a cluster's inventory from its object listing and its heads (the leaders' progress
-/// records).
+/// Builds the inventory of a cluster's backups from the list of its objects and from its head
+/// objects, in which leaders record how far they have uploaded.
 async fn load_inventory(storage: &BackupTarget, cluster: Cluster) -> Result<Inventory, Failure> {
     let id = cluster.id;
     let heads = storage.heads(id).await.map_err(Failure::general)?;
@@ -106,14 +106,15 @@ async fn load_inventory(storage: &BackupTarget, cluster: Cluster) -> Result<Inve
     if inventory.timelines().iter().all(is_complete) {
         return Ok(inventory);
     }
-    // List again: the heads were read after the listing, so an object that seems missing may have
-    // just been uploaded.
+    // A snapshot or log segment seems to be missing, but it may have been uploaded after the
+    // objects were listed and before `heads` was read. List the objects again.
     let catalog = storage.catalog(Some(id)).await.map_err(Failure::general)?;
     let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
     Ok(cluster.map_or(inventory, |cluster| Inventory::new(cluster, &heads)))
 }
 
-/// Selects the snapshot and log segments that are needed to restore `target`.
+/// Selects the full snapshot and the Raft log segments that are needed to restore the revision or
+/// time `target`.
 fn plan(cluster: &Inventory, target: RestorePoint, arguments: &Arguments) -> Result<Plan, Failure> {
     let timeline = Some(arguments.text("timeline")).filter(|name| !name.is_empty());
     let mut plan = cluster.plan(target, timeline).map_err(Failure::general)?;

@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
 use crate::restore::DIGEST_BYTES;
 
-/// The number of log segments that are fetched concurrently.
+/// The number of Raft log segments that are fetched from the backup target concurrently.
 const CONCURRENT_READS: usize = 8;
 
 /// No learner limit applies during the replay, because the restore replaces the membership anyway.
@@ -41,8 +41,8 @@ pub(super) struct RebuiltState {
     pub(super) warnings: Vec<String>,
 }
 
-/// Rebuilds the state at `target`. A remote snapshot is downloaded to a temporary file in
-/// `scratch`.
+/// Rebuilds the cluster's state at the revision or time `target`. If the backup is remote, its
+/// snapshot is downloaded to a temporary file in the directory `scratch`.
 pub(super) async fn rebuild(
     storage: &BackupTarget,
     mut plan: Plan,
@@ -61,8 +61,8 @@ pub(super) async fn rebuild(
         Ok::<_, Failure>(Some((object, segment.map_err(Failure::general)?)))
     };
     let mut next = select(&mut plan).await?;
-    // The minimum lease TTL is recorded in the log segments. Without a segment no lease grant is
-    // replayed, so the default is fine.
+    // Replaying a lease grant needs the cluster's minimum lease TTL, which each Raft log segment
+    // records. If there is no segment, nothing is replayed and the default is fine.
     let mut lease = lease::Config::default();
     if let Some((_, segment)) = &next {
         lease.ttl_min = segment.lease_ttl_min.max(1);

@@ -45,8 +45,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let restored = block_on(async {
         let source = BackupSource::open(arguments).await?;
         let plan = plan(source.cluster(arguments)?, target, arguments)?;
-        // Create the directory only after the backup was found, so a wrong address leaves nothing
-        // behind.
+        // Create the data directory only after the backup was found, so that a mistyped backup
+        // location leaves nothing behind.
         std::fs::create_dir_all(data).map_err(Failure::general)?;
         let rebuilt = rebuild(&source.storage, plan, target, data).await?;
         print_warnings(&rebuilt.warnings);

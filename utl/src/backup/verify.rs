@@ -90,8 +90,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     })
 }
 
-/// Reports problems that did not affect this restore: damaged head objects, gaps in a timeline, and
-/// a newest timeline without a snapshot.
+/// Reports problems in the backup that did not affect this restore:
+///
+/// - A damaged head object, in which a leader records its upload progress.
+/// - A missing segment in a timeline, which is the continuous backup of one Raft log.
+/// - No full snapshot in the newest timeline.
 fn check_inventory(
     cluster: &Inventory,
     chosen: &str,
@@ -165,7 +168,8 @@ fn member_names(members: &[MemberRecord]) -> String {
     member_names.join(", ")
 }
 
-/// Returns a restore plan for a single-member cluster that is never started.
+/// Returns the settings for restoring into a dummy single-member cluster. Verification only reads
+/// the restored files, and never starts that member.
 fn placeholder_cluster() -> RestorePlan {
     let peer_urls = vec!["http://localhost:2380".to_owned()];
     let id = member_id(&peer_urls, "verify", None);

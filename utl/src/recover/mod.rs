@@ -31,7 +31,8 @@ use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
 use crate::{files, output};
 
-/// The cluster's `--max-learners` is unknown here, and a lower limit would hide members.
+/// The learner limit for replaying the WAL. The cluster's `--max-learners` is unknown here, so
+/// there is no limit: too low a value would reject learners that the cluster did add.
 const LEARNERS_MAX: usize = usize::MAX;
 
 pub(crate) const FLAGS: &[Flag] = &[
@@ -107,7 +108,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         if !is_confirmed()? {
             return Err(Failure::general("recovery canceled; nothing was changed"));
         }
-        // Members may have come back while the prompt was open.
+        // Probe again, because other members may have restarted while the command waited for
+        // confirmation.
         others = probe(&prober, &survivor, arguments)?;
         check_safety(&survivor, &others)?;
     }
@@ -145,7 +147,8 @@ fn probe(
     survivor: &Survivor,
     arguments: &Arguments,
 ) -> Result<Vec<ProbeResult>, Failure> {
-    // The directory may be a copy, so holding its lock does not prove that this member is stopped.
+    // The data directory may be a copy, so holding its lock does not prove that the member it
+    // belongs to is stopped. Check that nothing listens on that member's peer URLs.
     if let Some(url) = prober.first_open(&survivor.own().peer_urls) {
         return Err(Failure::general(format!(
             "a process is running at {url}, the peer URL of this member: stop it first; nothing \

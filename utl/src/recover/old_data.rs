@@ -13,13 +13,14 @@ use crate::files::segments;
 /// The name prefix of the archive, a subdirectory of the data directory that holds the old data.
 const DIRECTORY_PREFIX: &str = "before-recovery";
 
-/// A marker file in the archive that exists until the recovery finishes, and contains the WAL
-/// directory's path. Without it, a later run with the wrong `--wal-dir` would find no WAL and
-/// overwrite the new database with the old one.
+/// The name of a marker file in the directory that archives the old data. The file exists until the
+/// recovery finishes, and contains the WAL directory's path. Without the marker, a later run with
+/// the wrong `--wal-dir` would find no WAL, assume that the recovery was interrupted, and overwrite
+/// the new database with the old one.
 const UNFINISHED_MARKER: &str = "unfinished";
 
-/// The paths of a member's data directory, its WAL, and the archive that receives their old
-/// contents.
+/// The paths of a member's data directory, its WAL directory, and the archive directory in which
+/// `recover` keeps the old contents of both.
 #[derive(Debug)]
 pub(super) struct OldData {
     data: PathBuf,
@@ -61,8 +62,8 @@ impl OldData {
         std::fs::metadata(checkpoint).map_or(0, |checkpoint| checkpoint.len())
     }
 
-    /// Moves the old data to the archive. The data directory keeps only its checkpoint, without a
-    /// WAL.
+    /// Moves the old data to the archive directory. Afterward, the data directory still has its
+    /// `member/snap/db`, but no WAL.
     pub(super) fn preserve(&self) -> Result<(), Failure> {
         let failed = |error: io::Error| {
             Failure::general(format!(
@@ -73,7 +74,8 @@ impl OldData {
         self.move_to_archive().map_err(failed)
     }
 
-    /// Hard-links every file into the archive before removing any, so a crash loses nothing.
+    /// Hard-links every file into the archive directory before removing any original, so that a
+    /// crash loses nothing.
     fn move_to_archive(&self) -> io::Result<()> {
         let snap = self.data.join(DIRECTORY);
         let (mut snap_files, segments) = (database_files(&snap)?, segments(&self.wal)?);
@@ -89,7 +91,8 @@ impl OldData {
                     .try_for_each(|it| sync(it))
             });
         linked.inspect_err(|_| drop(self.remove()))?;
-        // Oldest first, so that an interruption never leaves a WAL that lacks its newest entries.
+        // Remove the oldest segment first, so that an interruption never leaves a WAL that lacks
+        // its newest entries.
         for segment in &segments {
             std::fs::remove_file(segment)?;
             sync(&self.wal)?;
@@ -109,7 +112,8 @@ impl OldData {
         recorded.is_ok_and(|recorded| recorded == self.wal.as_os_str().as_encoded_bytes())
     }
 
-    /// Removes the marker file, so that later runs never roll back this recovery.
+    /// Marks the recovery as finished by removing [`UNFINISHED_MARKER`], so that later runs never
+    /// roll it back.
     pub(super) fn finish(&self) -> Result<(), Failure> {
         let marker = self.archive.join(UNFINISHED_MARKER);
         let removed = std::fs::remove_file(&marker).and_then(|()| sync(&self.archive));
@@ -175,15 +179,17 @@ impl OldData {
         sync(&self.data)
     }
 
-    /// Returns the two possible locations of the old WAL segments: inside the archive or, because a
-    /// hard link cannot cross mounts, in a subdirectory of the WAL directory.
+    /// Returns the two possible locations of the archived WAL segments. The first is inside the
+    /// archive directory. The second is a subdirectory of the WAL directory, for a WAL on a
+    /// separate mount, which hard links cannot cross.
     fn archived_wal_dirs(&self) -> [PathBuf; 2] {
         let name = self.archive.file_name().unwrap_or_default();
         [self.archive.join("member/wal"), self.wal.join(name)]
     }
 }
 
-/// Returns the `db` and `.snap` files in `directory`. Any other file belongs to the operator.
+/// Returns the `db` and `.snap` files in `directory`. Other files were not written by the member,
+/// so recovery leaves them alone.
 fn database_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = directory.read_dir()?.map(|entry| Ok(entry?.path()));
     let mut files = paths.collect::<io::Result<Vec<PathBuf>>>()?;
@@ -194,7 +200,7 @@ fn database_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Durably hard-links `files` into `directory`, which is created.
+/// Creates `directory`, hard-links `files` into it, and fsyncs it and its parent.
 fn link_into(files: &[PathBuf], directory: &Path) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
     for file in files {

@@ -155,7 +155,8 @@ async fn connect(url: &str) -> io::Result<PortState> {
     if url.scheme.is_unix() {
         return match with_timeout(UnixStream::connect(url.address())).await {
             Ok(_) => Ok(PortState::Open),
-            // A relative path starts at the member's working directory, which is unknown here.
+            // A relative socket path is resolved against the member's working directory, which is
+            // unknown here. Failing to connect therefore does not prove that the member is down.
             Err(error) if !url.address().starts_with('/') => Err(error),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(PortState::Closed),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(PortState::Closed),
@@ -167,7 +168,8 @@ async fn connect(url: &str) -> io::Result<PortState> {
         match with_timeout(TcpStream::connect(address)).await {
             Ok(_) => Ok(PortState::Open),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(PortState::Closed),
-            // `localhost` resolves to `::1` even where IPv6 is off, and nothing can listen there.
+            // Treat other loopback errors as a closed port too: `localhost` resolves to `::1` even
+            // if IPv6 is disabled, in which case nothing can listen on that address.
             Err(error) if address.ip().is_loopback() && error.kind() != ErrorKind::TimedOut => {
                 Ok(PortState::Closed)
             }
@@ -194,7 +196,7 @@ fn last_entry(metrics: &str) -> Option<(Term, Index)> {
     let mut lines = metrics.lines();
     let found = lines.find_map(|line| line.strip_prefix("quorate_log_last_index{term=\""))?;
     let (term, index) = found.split_once("\"} ")?;
-    // Prometheus numbers may have an exponent.
+    // Parse as a float, because the Prometheus text format allows an exponent.
     let index = index.parse::<f64>().ok()? as u64;
     Some((Term(term.parse().ok()?), Index(index)))
 }

@@ -1,4 +1,5 @@
-//! The text that `recover` prints: the member table, refusals and next steps.
+//! The text that `recover` prints: the table of members, the reasons for refusing to recover, and
+//! the operator's next steps.
 
 use std::time::Duration;
 
@@ -24,8 +25,12 @@ const COLUMNS: [&str; 8] = [
 
 /// Renders a table with one row per member, including its Raft log position where that is known.
 pub(super) fn table(survivor: &Survivor, others: &[ProbeResult]) -> String {
-    let own = survivor.summary();
-    let log_state = ((own.last_term, own.last), own.committed, own.revision);
+    let summary = survivor.summary();
+    let log_state = (
+        (summary.last_term, summary.last),
+        summary.committed,
+        summary.revision,
+    );
     let mut rows = vec![row(
         survivor.own(),
         "this member".to_owned(),

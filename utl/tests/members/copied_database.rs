@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate_testkit::{Cluster, Member, READY, assert_contains};
 use tempfile::TempDir;
 
-use crate::recover::count;
+use crate::recover::count_keys;
 use crate::{restore_member, run_failing};
 
 /// Returns a killed member with revision 2 in its checkpoint and revision 3 only in its WAL.
@@ -32,10 +32,11 @@ async fn restore_alone(file: &Path, extra_flags: &[&str]) -> (String, i64) {
     let mut members = Cluster::temporary(1);
     let log = restore(file, &members, 0, extra_flags);
     members[0].start();
-    (log, count(&members[0]).await)
+    (log, count_keys(&members[0]).await)
 }
 
-/// Asserts that the first two members form a cluster, and that the third is not part of it.
+/// Asserts that the first two members form a cluster without the third. The third member must have
+/// started with a different ID from the one that the first member lists for it.
 pub(crate) async fn assert_only_third_is_excluded(members: &[Member]) {
     members[0].wait_for_log(READY);
     let list = members[0].member_list().await;
@@ -118,7 +119,7 @@ async fn members_restored_with_and_without_the_wal_do_not_form_one_cluster() {
     restore(&copy_without_wal(&source, &directory), &members, 2, &[]);
     members.launch();
     members[0].wait_for_log(READY);
-    assert_eq!(count(&members[0]).await, 2);
+    assert_eq!(count_keys(&members[0]).await, 2);
     assert_only_third_is_excluded(&members).await;
 }
 
@@ -128,7 +129,8 @@ async fn copies_of_different_age_do_not_form_one_cluster() {
     let older = copy_without_wal(&source, &directory);
     let mut members = Cluster::temporary(3);
     restore(&older, &members, 2, &[]);
-    // Each restart adds Raft log entries without changing the keys.
+    // Restore the first two members from checkpoints that are one restart apart. A restart adds
+    // Raft log entries but changes no keys, so these two must still form a cluster.
     for number in 0..2 {
         source.start();
         source.terminate();
@@ -151,8 +153,8 @@ async fn the_wal_is_found_if_snap_is_a_link_and_reported_if_it_is_stale() {
 
     let stale = std::fs::read(first_segment(&member)).unwrap();
     member.start();
-    // Write a key, so that the next checkpoint is certain to be newer than the end of the stale
-    // WAL.
+    // Write a key, so that the checkpoint written at shutdown is newer than every entry in `stale`,
+    // the saved copy of the WAL.
     member.put("k-newest", "v").await;
     member.terminate();
     std::fs::write(first_segment(&member), stale).unwrap();

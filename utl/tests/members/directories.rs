@@ -8,7 +8,8 @@ use crate::{run_failing, run_ok};
 
 const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
-/// Creates a directory like the root of a new file system, and returns its inode number.
+/// Creates a directory that contains only `lost+found`, like the root of a new file system, and
+/// returns its inode number.
 fn volume(path: &Path) -> u64 {
     std::fs::create_dir_all(path.join("lost+found")).unwrap();
     path.metadata().unwrap().ino()
@@ -30,7 +31,7 @@ fn restore<'a>(file: &'a str, data: &'a str, wal: &'a str) -> [&'a str; 7] {
 async fn restore_reuses_empty_volumes_for_any_path_spelling() {
     let (directory, _) = save_snapshot().await;
     // Each case lists the actual WAL directory, then the values of `--data-dir` and `--wal-dir`.
-    for (number, (real, data_flag, wal_flag)) in [
+    for (number, (actual_wal, data_flag, wal_flag)) in [
         ("wal", "data", "wal"),
         ("wal", "./data/", "wal/"),
         ("wal", "data/.", "data/../wal"),
@@ -43,7 +44,7 @@ async fn restore_reuses_empty_volumes_for_any_path_spelling() {
     .enumerate()
     {
         let root = directory.path().join(number.to_string());
-        let (data, wal) = (root.join("data"), root.join(real));
+        let (data, wal) = (root.join("data"), root.join(actual_wal));
         let inodes = [volume(&data), volume(&wal)];
         symlink(&data, root.join("link-to-data")).unwrap();
         symlink(&wal, root.join("link-to-wal")).unwrap();

@@ -35,7 +35,7 @@ fn recover(data: &Path, confirmation: &str) -> (bool, String) {
     (output.status.success(), text)
 }
 
-pub(crate) async fn count(member: &Member) -> i64 {
+pub(crate) async fn count_keys(member: &Member) -> i64 {
     member.range(requests::range("k", "l")).await.count
 }
 
@@ -47,7 +47,7 @@ async fn confirmed_recovery_creates_a_new_cluster() {
         revision = members[number % 3].put(&format!("k{number}"), "v").await;
     }
     assert_eq!(
-        count(&members[0]).await,
+        count_keys(&members[0]).await,
         50,
         "the survivor has applied every write"
     );
@@ -79,7 +79,7 @@ async fn confirmed_recovery_creates_a_new_cluster() {
 
     members[0].start();
     assert_eq!(
-        count(&members[0]).await,
+        count_keys(&members[0]).await,
         50,
         "recovery preserves every write"
     );
@@ -166,8 +166,9 @@ async fn a_member_that_returns_while_the_prompt_is_open_prevents_recovery() {
 #[tokio::test]
 async fn unreachable_member_requires_assume_down() {
     let mut member = Member::single().started();
-    // A relative socket path counts as unreachable, because it might exist in that member's working
-    // directory.
+    // Add a voter that never starts. Its peer URL is a relative Unix socket path, which might exist
+    // in another working directory, so `recover` must report the member as unreachable rather than
+    // down.
     let add = pb::MemberAddRequest {
         peer_urls: vec!["unix://absent:1".to_owned()],
         is_learner: false,
@@ -215,5 +216,5 @@ async fn an_interrupted_recovery_is_undone_by_the_next_run() {
         "{text}"
     );
     members.start();
-    assert_eq!(count(&members[0]).await, 1);
+    assert_eq!(count_keys(&members[0]).await, 1);
 }

@@ -17,7 +17,8 @@ async fn skipping_an_unsupported_entry_preserves_all_other_writes() {
         );
     }
     members.iter_mut().for_each(Member::kill);
-    // An unknown protobuf field, such as a future etcd version might write.
+    // The payload of an entry that this version cannot apply: it has an unknown protobuf field,
+    // such as a future etcd version might write.
     let unknown = Bytes::from_static(b"\xca\xbb\x04\x07unknown");
     let payloads = [unknown, wal::put_payload("after")];
     let indexes: Vec<_> = members

@@ -1,14 +1,12 @@
-//! Noisy-neighbor benchmark: measures how much one high-volume client raises the latency of other
-//! clients.
+//! Noisy-neighbor benchmark: measures how much one high-volume ("greedy") client raises the latency
+//! of other ("normal") clients.
 //!
-//! ```text
-//!   core A: the server
-//!   core B: normal clients, each sending one request per 10 ms  ──►  measured latency
-//!           the greedy client, sending a burst of 50 requests per 10 ms
-//! ```
+//! Each normal client sends one request every 10 ms, and the latency of these requests is measured.
+//! By default, the greedy client sends a burst of 50 requests every 10 ms.
 //!
-//! The clients have their own core, so they take no CPU time from the server. With two servers,
-//! rounds alternate and the idle server is paused.
+//! The server is pinned to one core and all clients to another, so the clients take no CPU time
+//! from the server. If two servers are compared, they take turns, and each is paused while the
+//! other is measured.
 
 use std::path::PathBuf;
 use std::thread;
@@ -28,10 +26,11 @@ use crate::scheduling::{pin_to_core, raise_priority, set_realtime_priority};
 use crate::server::Server;
 use crate::stats::{Latencies, median};
 
-/// The number of normal clients.
+/// The number of normal clients: low-volume clients whose latency is measured.
 const CLIENTS: u64 = 8;
 
-/// A normal client sends one request per interval, at a random offset.
+/// A normal client sends one request per interval, at a random time within the interval. The greedy
+/// client sends one burst per interval.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The number of keys in the store.
@@ -91,7 +90,8 @@ struct Round {
 
 /// Runs the benchmark and prints the results.
 pub(crate) fn run(options: &Options) -> Result<bool, String> {
-    // The server processes inherit this CPU affinity.
+    // Pin this thread to the server core before starting the servers, so that they inherit its CPU
+    // affinity.
     pin_to_core(options.server_core)?;
     let mut servers = Vec::new();
     for binary in std::iter::once(&options.server).chain(&options.beside) {
@@ -168,8 +168,8 @@ fn run_normal_client(address: &str, number: u64, end: Instant) -> Result<Latenci
     let mut random = SmallRng::seed_from_u64(number);
     let mut due = Instant::now();
     while due < end {
-        // Add jitter. In lockstep with the greedy client, this client would hit either every burst
-        // or none.
+        // Send at a random time within the interval. With a fixed schedule, this client's requests
+        // would coincide with either all of the greedy client's bursts or none of them.
         let moment = due + REQUEST_INTERVAL.mul_f64(random.random());
         thread::sleep(moment.saturating_duration_since(Instant::now()));
         works.reverse();
@@ -195,7 +195,7 @@ fn run_greedy_client(
     let method = connection.method(work.method(), &[]);
     let mut request = work.requests(CLIENTS, 1, KEYS);
     let mut events = Vec::new();
-    let (mut in_flight, mut ended) = (0, 0);
+    let (mut in_flight, mut completed) = (0, 0);
     let mut due = Instant::now();
     while due < end || in_flight > 0 {
         if due < end && Instant::now() >= due {
@@ -211,7 +211,7 @@ fn run_greedy_client(
         let done = events.filter(|event| matches!(event.kind, EventKind::End));
         let done = done.count();
         in_flight -= done;
-        ended += done as u64;
+        completed += done as u64;
     }
-    Ok(ended)
+    Ok(completed)
 }

@@ -1,4 +1,4 @@
-//! Load generator that runs the low-overhead client with one thread per connection.
+//! Load generator that uses this crate's minimal HTTP/2 client, with one thread per connection.
 //!
 //! It is also available as the `load` subcommand, which is useful for profiling a running server.
 
@@ -83,17 +83,18 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
         let latency = latencies.quantile_ms(quantile);
         println!("    p{:.1} latency: {latency:.2} ms", quantile * 100.0);
     }
-    if let Some(process) = options.process {
+    if let Some(pid) = options.process {
         println!(
             "    resident memory: {:.1} MB ({:.1} MB without mapped files)",
-            usage::resident_bytes(process) as f64 / 1e6,
-            usage::anonymous_bytes(process) as f64 / 1e6
+            usage::resident_bytes(pid) as f64 / 1e6,
+            usage::anonymous_bytes(pid) as f64 / 1e6
         );
     }
     Ok(true)
 }
 
-/// A closed-loop load. Responses are counted but not decoded.
+/// A closed-loop load generator, which keeps a fixed number of requests in flight. Responses are
+/// counted but not decoded.
 pub(super) struct Load {
     work: Workload,
     keys: u64,
@@ -119,8 +120,8 @@ impl Load {
         load.run(address, FILL_TIMEOUT).map(drop)
     }
 
-    /// Runs the load for `duration`, or until every key is written for [`Workload::Fill`]. Fails if
-    /// any request is rejected.
+    /// Runs the load for `duration`, and returns the latencies. [`Workload::Fill`] ignores
+    /// `duration` and runs until every key is written. Fails if any request is rejected.
     pub(super) fn run(&self, address: &str, duration: Duration) -> Result<Latencies, String> {
         let is_fill = self.work == Workload::Fill;
         let until = Instant::now() + if is_fill { FILL_TIMEOUT } else { duration };
@@ -136,7 +137,8 @@ impl Load {
         Ok(latencies)
     }
 
-    /// Runs connection `number`. Returns its latencies and the number of rejected requests.
+    /// Opens one connection and sends its share of the load. `number` is the connection's index.
+    /// Returns the latencies and the number of rejected requests.
     pub(super) fn run_connection(
         &self,
         address: &str,

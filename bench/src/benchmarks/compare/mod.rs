@@ -1,10 +1,12 @@
 //! The `compare` benchmark: runs the same workloads against Quorate and etcd on this machine and
 //! reports ratios.
 //!
-//! Rounds alternate between the servers, so noise on the machine affects both, and each result is
-//! the median of its rounds. The low-overhead client (`load`) shows the server's limits. The tonic
-//! client (`tonic_client`) shows what a typical application gets on the same cores, with and
-//! without TLS.
+//! Each measurement is repeated in rounds that alternate between the servers, so noise on the
+//! machine affects both. The median round is reported.
+//!
+//! There are two load generators. `load` uses a minimal HTTP/2 client that needs very little CPU,
+//! so it shows the server's limits. `tonic_client` shows what a typical application gets on the
+//! same cores, with and without TLS.
 
 pub(crate) mod greedy;
 mod handshakes;
@@ -90,20 +92,20 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let seconds = [options.fill(ours)?, options.fill(etcd)?];
     let label = format!("time to load {} keys", options.keys);
     run.rows.push(Row::cost(&label, "s", seconds));
-    run.memory("resident memory after loading");
-    run.load(Workload::LinearizableGet, 256)?;
-    run.load(Workload::SerializableGet, 256)?;
-    run.tonic(Workload::LinearizableGet).await?;
-    run.load(Workload::Range(100), 64)?;
-    run.load(Workload::Range(10_000), 4)?;
-    run.memory("resident memory after reads");
+    run.measure_memory("resident memory after loading");
+    run.measure_load(Workload::LinearizableGet, 256)?;
+    run.measure_load(Workload::SerializableGet, 256)?;
+    run.measure_tonic(Workload::LinearizableGet).await?;
+    run.measure_load(Workload::Range(100), 64)?;
+    run.measure_load(Workload::Range(10_000), 4)?;
+    run.measure_memory("resident memory after reads");
     run.restart(options.rounds)?;
     for in_flight in [1, 64, 256, 1000] {
-        run.load(Workload::Put, in_flight)?;
+        run.measure_load(Workload::Put, in_flight)?;
     }
-    run.tonic(Workload::Put).await?;
+    run.measure_tonic(Workload::Put).await?;
     let handshakes = async |_: &str, tls| handshakes::run(tls, options.duration()).await;
-    run.tasks("TLS handshakes", handshakes).await?;
+    run.measure_async("TLS handshakes", handshakes).await?;
     let name = format!("compare-{}", options.members);
     report::write_report(&options.output, &name, &run.rows)?;
     Ok(true)
@@ -121,7 +123,7 @@ impl Options {
         Ok(started.elapsed().as_secs_f64())
     }
 
-    /// Runs one round with the low-overhead client.
+    /// Runs `work` against `server` for one round, using the minimal HTTP/2 client.
     fn round(&self, server: &Server, work: Workload, in_flight: u64) -> Result<Figures, String> {
         let load = Load::new(work, self.keys, self.connections, in_flight);
         let before = server.cpu_seconds();
@@ -135,7 +137,8 @@ impl Options {
     }
 }
 
-/// A running Quorate and etcd, and their results so far. Every pair lists Quorate first.
+/// A running Quorate and etcd, and their results so far. In every two-element array, Quorate is
+/// first and etcd is second.
 struct Comparison<'a> {
     options: &'a Options,
     servers: [Server; 2],
@@ -177,8 +180,8 @@ impl<'a> Comparison<'a> {
         Ok(samples)
     }
 
-    /// Measures one workload with the low-overhead client.
-    fn load(&mut self, work: Workload, in_flight: u64) -> Result<(), String> {
+    /// Measures one workload on both servers, using the minimal HTTP/2 client.
+    fn measure_load(&mut self, work: Workload, in_flight: u64) -> Result<(), String> {
         let options = self.options;
         let round = |server: &mut Server| options.round(server, work, in_flight);
         let figures = self.alternate(options.rounds, round)?;
@@ -187,19 +190,19 @@ impl<'a> Comparison<'a> {
     }
 
     /// Measures one workload with the tonic client, with and without TLS.
-    async fn tonic(&mut self, work: Workload) -> Result<(), String> {
+    async fn measure_tonic(&mut self, work: Workload) -> Result<(), String> {
         let (keys, duration) = (self.options.keys, self.options.duration());
         let run = async |url: String| tonic_client::run(&url, work, keys, 256, duration).await;
         let label = format!("{}, 256 in flight, tonic client", work.name());
         let plaintext = async |address: &str, _| run(format!("http://{address}")).await;
-        self.tasks(&label, plaintext).await?;
+        self.measure_async(&label, plaintext).await?;
         let over_tls = async |_: &str, tls| run(format!("https://{tls}")).await;
-        self.tasks(&format!("{label}, TLS"), over_tls).await
+        self.measure_async(&format!("{label}, TLS"), over_tls).await
     }
 
-    /// Measures a workload that runs as async tasks on this thread. `load` receives a server's
-    /// plaintext and TLS address.
-    async fn tasks(
+    /// Measures an async workload, whose tasks all run on this thread. `load` runs one round
+    /// against one server, and receives that server's plaintext address and TLS address.
+    async fn measure_async(
         &mut self,
         label: &str,
         load: impl AsyncFn(&str, SocketAddr) -> Result<Latencies, String>,
@@ -218,7 +221,8 @@ impl<'a> Comparison<'a> {
             }
         }
         self.push_rows(label, &figures);
-        // If the client uses nearly a whole core, the client limits the throughput, not the server.
+        // Print the client's own CPU usage. A value near one core means that the client, not the
+        // server, limited the throughput.
         let label = format!("{label}: client CPU");
         eprintln!("{}", Row::from_rounds(label, "cores", cores, false));
         Ok(())
@@ -239,21 +243,22 @@ impl<'a> Comparison<'a> {
     }
 
     /// Measures the resident memory of each server's first member.
-    fn memory(&mut self, label: &str) {
+    fn measure_memory(&mut self, label: &str) {
         let megabytes = self.servers.each_ref().map(|server| {
-            let resident = usage::resident_bytes(server.process());
+            let resident = usage::resident_bytes(server.pid());
             eprintln!(
                 "{label}: {} uses {} MB ({} MB without mapped files)",
                 server.name,
                 resident >> 20,
-                usage::anonymous_bytes(server.process()) >> 20
+                usage::anonymous_bytes(server.pid()) >> 20
             );
             resident as f64 / 1e6
         });
         self.rows.push(Row::cost(label, "MB", megabytes));
     }
 
-    /// Kills and restarts all members, and measures the time until the first serves a read.
+    /// Kills and restarts all members of each cluster, and measures the time until its first member
+    /// serves a linearizable read.
     fn restart(&mut self, rounds: usize) -> Result<(), String> {
         let seconds = self.alternate(rounds, |server| {
             server.kill();

@@ -8,7 +8,8 @@ use plotters::prelude::*;
 use crate::benchmarks::output::{self, ChartResult};
 use crate::stats::median;
 
-/// One measurement of both servers.
+/// One row of the results table: a quantity measured on Quorate (`ours`) and on etcd. `what` is the
+/// row's label.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(super) struct Row {
     #[serde(serialize_with = "crate::benchmarks::row_keys::compare")]
@@ -16,8 +17,8 @@ pub(super) struct Row {
     unit: &'static str,
     ours: f64,
     etcd: f64,
-    /// The minimum and maximum Quorate-to-etcd ratio over pairs of consecutive rounds. `None` for a
-    /// single round.
+    /// The minimum and maximum ratio of Quorate's result to etcd's, where each Quorate round is
+    /// paired with the etcd round that followed it. `None` if there was only one round.
     spread: Option<(f64, f64)>,
     /// Whether higher values are better, as for throughput.
     more_is_better: bool,
@@ -43,7 +44,8 @@ impl Row {
         }
     }
 
-    /// Builds a row from one measurement of a cost, for which lower values are better.
+    /// Builds a row for a quantity where lower is better, such as time or memory. `values` holds
+    /// Quorate's result and then etcd's.
     pub(super) fn cost(label: &str, unit: &'static str, values: [f64; 2]) -> Self {
         Self::from_rounds(label.into(), unit, values.map(|value| vec![value]), false)
     }
@@ -98,7 +100,8 @@ fn chart(rows: &[Row], file: &Path) -> ChartResult {
     area.fill(&WHITE)?;
     let title = "Improvement over etcd (log scale; right of the line is better)";
     area.draw(&Text::new(title, (20, 16), ("sans-serif", 17)))?;
-    // The 1x line is at x = 480, and each doubling adds 70 pixels.
+    // Maps an improvement factor to an x coordinate. A factor of 1 is at x = 480, and each doubling
+    // adds 70 pixels.
     let position = |times: f64| 480 + (times.clamp(0.05, 40.0).log2() * 70.0) as i32;
     for (row, top) in rows.iter().zip((48..).step_by(26)) {
         let times = row.advantage();

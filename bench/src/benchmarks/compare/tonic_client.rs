@@ -44,17 +44,17 @@ async fn connect(url: &str) -> Result<Channel, Error> {
     let Some(address) = url.strip_prefix("https://") else {
         return Endpoint::from_shared(url.to_owned())?.connect().await;
     };
-    let owned = address.to_owned();
+    let owned_address = address.to_owned();
     let connector = tower::service_fn(move |_| {
-        let address = owned.clone();
+        let address = owned_address.clone();
         async move {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
             Ok::<_, io::Error>(TokioIo::new(handshake(stream).await?))
         }
     });
-    // The connector already performs the TLS handshake. With an `https` URL, tonic would attempt
-    // its own.
+    // Give tonic an `http` URL. The connector already performs the TLS handshake, and with an
+    // `https` URL tonic would attempt a second one.
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
     endpoint.connect_with_connector(connector).await
 }

@@ -28,7 +28,8 @@ use crate::usage;
 
 /// Options of the `upkeep` subcommand.
 #[derive(Args)]
-// The flattened options already define an argument group named `Options`.
+// Skip clap's implicit argument group for this struct. The group would be named `Options`, and
+// would clash with the group of the flattened `super::Options`.
 #[group(skip)]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -98,8 +99,8 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Discards all history. The faster server has accepted more puts by this point, and would
-/// otherwise have more data to back up.
+/// Discards all history. The preceding put benchmark ran for a fixed time, so the faster server
+/// accepted more puts, and would otherwise have more data to back up.
 async fn compact_and_defragment(server: &Server) -> Result<(), String> {
     let compact = requests::physical_compaction(server.revision()?);
     let client = server.client()?;
@@ -107,14 +108,15 @@ async fn compact_and_defragment(server: &Server) -> Result<(), String> {
     client.defragment().await.map(drop).context("defragment")
 }
 
-/// Returns two rows for an operation: its median duration, and the median peak memory of `process`.
-fn cost_rows(label: &str, process: &str, costs: &[Vec<Cost>; 2]) -> [Row; 2] {
+/// Returns two table rows for an operation: its median duration and its median peak memory.
+/// `subject` names the process whose memory was measured, such as "server".
+fn cost_rows(label: &str, subject: &str, costs: &[Vec<Cost>; 2]) -> [Row; 2] {
     let row = |label: &str, unit, figure: fn(&Cost) -> f64| {
         let [ours, etcd] = costs.each_ref().map(|it| median(it.iter().map(figure)));
         eprintln!("{label}: quorate {ours:.2} {unit}, etcd {etcd:.2} {unit}");
         Row::cost(label, unit, [ours, etcd])
     };
-    let memory = format!("{label}: peak memory of the {process}");
+    let memory = format!("{label}: peak memory of the {subject}");
     [
         row(label, "s", |cost| cost.seconds),
         row(&memory, "MB", |cost| cost.megabytes),
@@ -137,8 +139,8 @@ const BACKGROUND_WORK: [(BackgroundWork, &str); 3] = [
     (BackgroundWork::Backups, " during backups"),
 ];
 
-/// Measures puts with each kind of background work. The rounds are interleaved, because disk
-/// performance varies from minute to minute.
+/// Measures puts with each kind of background work. Each round covers all kinds on both servers, so
+/// that they are equally affected by disk performance, which varies from minute to minute.
 fn measure_puts(run: &mut Comparison<'_>) -> Result<(), String> {
     let mut figures = BACKGROUND_WORK.map(|_| [Vec::new(), Vec::new()]);
     for _ in 0..run.options.rounds {
@@ -182,9 +184,10 @@ fn puts_during(
 /// Downloads a snapshot into the backup file, and returns the duration and the server's peak
 /// memory.
 async fn save(server: &Server) -> Result<Cost, String> {
-    // Write a key first, so the server cannot reuse an existing checkpoint.
-    put_probe(server)?;
-    usage::reset_peak(server.process());
+    // Write a key first. If the store were unchanged, Quorate could send its existing checkpoint
+    // (its `db` file) instead of writing a new one.
+    put_one_key(server)?;
+    usage::reset_peak(server.pid());
     let started = Instant::now();
     let client = server.client()?;
     let mut stream = client.snapshot().await.context("snapshot")?;
@@ -198,7 +201,7 @@ async fn save(server: &Server) -> Result<Cost, String> {
     }
     file.flush().await.context(path.display())?;
     file.into_inner().sync_all().await.context(path.display())?;
-    Ok(Cost::new(started, usage::peak_bytes(server.process())))
+    Ok(Cost::new(started, usage::peak_bytes(server.pid())))
 }
 
 /// Calls the `Hash` RPC, which hashes the whole database.
@@ -208,8 +211,8 @@ async fn hash(server: &Server) -> Result<(), String> {
     hash.map(drop).context("hash")
 }
 
-/// Restores a data directory from the last backup with the tool `utl`, and returns the duration and
-/// the tool's peak memory.
+/// Restores a data directory from the last backup with `utl`, which is `quorateutl` or `etcdutl`.
+/// Returns the duration and the tool's peak memory.
 fn restore(server: &Server, utl: &Path) -> Result<Cost, String> {
     let directory = server.directory().join("restored");
     let started = Instant::now();
@@ -236,10 +239,10 @@ fn restore(server: &Server, utl: &Path) -> Result<Cost, String> {
     Ok(cost)
 }
 
-/// Adds a member with an empty data directory, measures it until it has caught up, and then removes
-/// it.
+/// Adds a member with an empty data directory, waits for it to catch up, and removes it. Returns
+/// the time that it took to catch up, and its peak memory.
 async fn join(server: &Server) -> Result<Cost, String> {
-    let revision = put_probe(server)?;
+    let revision = put_one_key(server)?;
     let (client, mut joiner) = (server.client()?, server.new_joiner()?);
     let peer_url = joiner.cluster[0].peer_url.clone();
     let add = async || client.member_add(vec![peer_url.clone()], false).await;
@@ -248,7 +251,7 @@ async fn join(server: &Server) -> Result<Cost, String> {
     let started = Instant::now();
     joiner.cluster.try_launch()?;
     joiner.wait_for_revision(revision)?;
-    let cost = Cost::new(started, usage::peak_bytes(joiner.process()));
+    let cost = Cost::new(started, usage::peak_bytes(joiner.pid()));
     retry_while_unavailable(async || client.member_remove(id).await).await?;
     Ok(cost)
 }
@@ -274,7 +277,7 @@ fn backup_file(server: &Server) -> PathBuf {
 }
 
 /// Writes a key and returns the new revision.
-fn put_probe(server: &Server) -> Result<i64, String> {
+fn put_one_key(server: &Server) -> Result<i64, String> {
     let put = requests::put("probe", "");
     let response: pb::PutResponse = server.connect()?.unary("KV/Put", &put)?;
     Ok(response.header.unwrap_or_default().revision)

@@ -55,8 +55,9 @@ impl Workload {
         }
     }
 
-    /// Returns a generator of requests for connection `number` of
-    /// `connections` and a store of `keys` keys.
+    /// Returns a function that generates the requests of one connection. `number` is that
+    /// connection's index, `connections` is the total number of connections, and `keys` is the
+    /// number of keys in the store.
     pub(super) fn requests(
         self,
         number: u64,

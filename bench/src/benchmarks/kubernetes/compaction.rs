@@ -17,10 +17,11 @@ use crate::server::Server;
 
 const POD_COUNT: usize = 1_000;
 const WRITERS: usize = 16;
-/// The number of writes before each compaction, equal to ten seconds at 1,000 updates per second.
+/// The number of writes before each compaction. This corresponds to ten seconds of a cluster that
+/// makes 1,000 updates per second.
 const WRITES_PER_COMPACTION: usize = 10_000;
-/// The minimum length of the measurement window that starts with a compaction. A longer compaction
-/// extends the window.
+/// The minimum length of the interval in which write throughput is measured. That interval runs
+/// from the start of a compaction to its end, and is extended if it is shorter than this.
 const MIN_WINDOW: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -70,7 +71,8 @@ impl Benchmark for Compaction {
     }
 }
 
-/// Waits for enough writes, then compacts all history. Returns the measurement window.
+/// Waits until `sent` reaches [`WRITES_PER_COMPACTION`], then compacts all history. Returns the
+/// interval in which to measure the compaction's effect on writes.
 fn compact_after_writes(server: &Server, sent: &AtomicUsize) -> Result<Range<Instant>, String> {
     let since = Instant::now();
     while sent.load(Ordering::Relaxed) < WRITES_PER_COMPACTION {

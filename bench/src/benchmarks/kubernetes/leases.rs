@@ -18,10 +18,11 @@ use crate::server::Server;
 
 const NODES: u64 = 5_000;
 const HEARTBEATS_PER_SECOND: u32 = 500;
-/// The number of Event objects per round. Each has its own lease.
+/// The number of Kubernetes Event objects created per round. Each is attached to its own etcd
+/// lease.
 const EVENT_COUNT: usize = 10_000;
-/// The lease TTL. It is long enough to create all Event objects, even in a cluster on a busy
-/// machine.
+/// The lease TTL. It is long enough that no lease expires before all Event objects are created,
+/// even in a multi-member cluster on a busy machine.
 const TTL_SECONDS: i64 = 10;
 /// The timeout for all leases to expire.
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,7 +67,8 @@ impl Benchmark for Leases {
     }
 }
 
-/// Grants the leases, then creates one Event object per lease, numbered from `first`.
+/// Grants [`EVENT_COUNT`] leases, then creates one Kubernetes Event object per lease. The objects
+/// are numbered from `first`.
 fn create_events(server: &Server, first: u64) -> Result<(), String> {
     let mut connection = server.connect()?;
     let grant = pb::LeaseGrantRequest {
@@ -88,8 +90,8 @@ fn create_events(server: &Server, first: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until all Event objects created after `revision` are deleted. Returns the times of the
-/// first and last deletion.
+/// Waits until lease expiry has deleted all Kubernetes Event objects created after `revision`.
+/// Returns the interval from the first deletion to the last.
 fn wait_for_expiry(server: &Server, revision: i64) -> Result<Range<Instant>, String> {
     let mut watcher = Watcher::new(server, &[EVENTS.to_owned()], revision)?;
     let started = Instant::now();

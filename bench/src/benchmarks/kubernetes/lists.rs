@@ -19,7 +19,8 @@ const POD_COUNT: usize = 30_000;
 /// The number of API servers that list concurrently.
 const API_SERVERS: usize = 3;
 
-/// The method used to list the objects.
+/// How the objects are listed: with one `RangeStream` call, or with paginated `Range` calls of this
+/// page size.
 #[derive(Clone, Copy)]
 enum ListMode {
     Stream,
@@ -52,12 +53,12 @@ impl Benchmark for Lists {
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String> {
         let mut figures = Vec::new();
         for mode in LIST_MODES {
-            let idle_bytes = usage::resident_bytes(server.process());
-            usage::reset_peak(server.process());
+            let idle_bytes = usage::resident_bytes(server.pid());
+            usage::reset_peak(server.pid());
             let times = in_parallel(0..API_SERVERS, |_| fill_cache(server, mode))?;
             let took = times.into_iter().max().unwrap_or_default();
             figures.push(took.as_secs_f64());
-            let extra_bytes = usage::peak_bytes(server.process()).saturating_sub(idle_bytes);
+            let extra_bytes = usage::peak_bytes(server.pid()).saturating_sub(idle_bytes);
             figures.push(extra_bytes as f64 / 1e6);
         }
         Ok(figures)
@@ -102,8 +103,8 @@ fn stream(server: &Server) -> Result<usize, String> {
                     count += chunk.kvs.len();
                     revision = chunk.header.unwrap_or_default().revision;
                 }
-                // Only the last chunk carries the revision, so a stream that ends without a
-                // revision has failed.
+                // Only the last chunk of a `RangeStream` response has the revision in its header.
+                // If the stream ends before that chunk, the call has failed.
                 EventKind::End if revision == 0 => {
                     return Err("RangeStream: the request was rejected".into());
                 }

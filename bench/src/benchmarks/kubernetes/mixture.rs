@@ -17,11 +17,11 @@ use crate::stats::quantile_ms;
 use RequestKind::{Create, Delete, Get, GetRevision, List, StaleGet, StaleList, Update, Watch};
 
 const CLIENTS: usize = 20;
-/// The average number of objects per client, and the limit of a list request.
+/// The average number of objects per client. It is also the `limit` of each list request.
 const OBJECTS_PER_CLIENT: usize = 10;
 
-/// A request type, whose latency is recorded separately. Each `List` is followed by a `Watch`,
-/// which is canceled once it is created.
+/// A type of request. Latencies are recorded per type. A client follows each `List` with a `Watch`,
+/// and cancels that watch as soon as the server confirms its creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum RequestKind {
     Get,
@@ -96,7 +96,8 @@ const fn p99(label: &'static str) -> Metric {
     Metric::new(label, "ms", Target::None)
 }
 
-/// Runs all clients on one connection. Each client keeps one read and one write in flight.
+/// Runs all emulated clients over one connection. Each client keeps one read and one write in
+/// flight.
 struct LoadGenerator {
     connection: Connection,
     range: Method,
@@ -157,8 +158,9 @@ impl LoadGenerator {
             self.connection.exchange(None, &mut events)?;
             let now = Instant::now();
             for event in events.drain(..) {
-                // Ignore events of finished calls: the end of a stream follows its response, and
-                // watch events can arrive after cancellation.
+                // A call leaves `in_flight` at its first response, so ignore anything that arrives
+                // later on its stream: the end of the stream, or watch events sent before the watch
+                // was canceled.
                 let Some(call) = self.in_flight.remove(&event.stream) else {
                     continue;
                 };

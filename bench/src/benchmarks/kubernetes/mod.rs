@@ -1,8 +1,8 @@
 //! The `kubernetes` benchmark: runs nine workloads against Quorate and etcd with kube-apiserver's
 //! requests, and compares Quorate's results with fixed targets.
 //!
-//! All clients run in this process on the low-overhead `http2` client. The report includes their
-//! CPU usage.
+//! All clients run in this process and use the minimal HTTP/2 client in `crate::http2`. The report
+//! includes the clients' CPU usage.
 
 mod compaction;
 mod fan_out;
@@ -109,10 +109,12 @@ struct Scale {
     round_duration: Duration,
 }
 
-/// A workload on one server. Its state carries over from one round to the next.
+/// A workload that runs against one server. The same value runs every round, so it can keep state
+/// between rounds.
 trait Benchmark: Sized {
     const NAME: &'static str;
-    /// The metrics that [`Benchmark::round`] returns, in the same order.
+    /// The metrics that this workload measures. [`Benchmark::round`] returns one value per metric,
+    /// in this order.
     const METRICS: &'static [Metric];
 
     /// Returns the wrapper command, such as `strace`, that runs the server. Empty by default.
@@ -126,8 +128,8 @@ trait Benchmark: Sized {
     fn round(&mut self, server: &Server) -> Result<Vec<f64>, String>;
 }
 
-/// Runs the workloads, prints the table and writes the report. A missed target is not an error,
-/// because disk performance varies from minute to minute.
+/// Runs the workloads, prints the table and writes the report. The run succeeds even if Quorate
+/// misses a performance target, because disk performance varies from minute to minute.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let workloads = match (options.short, &options.only[..]) {
         (true, _) => &SHORT[..],
@@ -174,7 +176,8 @@ async fn measure(options: &Options, workload: Workload, scale: Scale) -> Result<
     run_workload(options, scale)
 }
 
-/// Alternates rounds between the servers. Each server is paused while the other is measured.
+/// Runs workload `B` on Quorate and etcd in alternating rounds, and returns one row per metric.
+/// Each server is paused while the other is measured.
 fn alternate<B: Benchmark>(options: &Options, scale: Scale) -> Result<Vec<Row>, String> {
     let mut sides = Vec::new();
     let members = options.members as usize;
@@ -236,8 +239,8 @@ async fn measure_memory(options: &Options) -> Result<Vec<Row>, String> {
     ])
 }
 
-/// Returns the first 10 KB of a pod. This prefix compresses like a whole pod, and every update
-/// changes it.
+/// Returns the first 10 KB of an encoded pod object. The truncated value compresses as well as a
+/// whole pod, and it differs for each `version`.
 fn pod_10kb(pod: usize, version: u64) -> Vec<u8> {
     let mut value = OBJECTS.pod(pod as u64, version).1;
     value.truncate(10_000);

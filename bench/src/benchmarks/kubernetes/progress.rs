@@ -1,5 +1,6 @@
-//! Consistent-list-from-cache workload: a watch cache requests progress notifications until its
-//! watch reaches a target revision.
+//! Workload that emulates kube-apiserver's consistent lists from its watch cache. The cache reads
+//! the store's current revision, then requests progress notifications until its watch has reached
+//! that revision.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -15,10 +16,10 @@ use crate::stats::quantile_ms;
 
 const NODES: u64 = 5_000;
 const EVENTS_PER_SECOND: u32 = 5_000;
-/// The number of watches. Only the first receives events.
+/// The number of watches. Only the watch on the nodes' Lease objects receives events.
 const WATCHES: usize = 10;
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The time after which a list from the cache stops waiting for progress.
+/// The timeout for all watches to reach their target revisions after the round has ended.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Progress {
@@ -58,8 +59,8 @@ impl Benchmark for Progress {
     }
 }
 
-/// The latest progress revision of a watch, and the (target revision, request time) pairs that it
-/// has yet to reach.
+/// The progress of one watch. `progress` is the revision of its latest progress notification.
+/// `pending` holds each revision that it must still reach, with the time at which the wait began.
 #[derive(Default)]
 struct WatchProgress {
     progress: i64,
@@ -67,8 +68,8 @@ struct WatchProgress {
 }
 
 impl WatchProgress {
-    /// Handles a progress notification, and returns the latency of every pending target that it
-    /// satisfies.
+    /// Handles a progress notification for `revision`. Removes the pending revisions that the watch
+    /// has now reached, and returns how long it took to reach each of them.
     fn on_progress(&mut self, revision: i64, at: Instant) -> Vec<Duration> {
         self.progress = self.progress.max(revision);
         let is_reached = |(target, _): &&(i64, Instant)| *target <= revision;
@@ -80,11 +81,11 @@ impl WatchProgress {
     }
 }
 
-/// Periodically makes the current revision a target for every watch, and requests progress until
-/// each watch reaches it.
+/// Periodically reads the store's current revision, and requests progress notifications until every
+/// watch has reached that revision.
 ///
-/// Returns the latencies, and the number of events that arrived after a progress notification had
-/// already covered their revision.
+/// Returns the times that the watches took to reach these revisions, and the number of late events.
+/// An event is late if it arrives after a progress notification for the same or a higher revision.
 fn poll_progress(server: &Server, time: Duration) -> Result<(Vec<Duration>, usize), String> {
     let quiet = (1..WATCHES).map(|number| format!("/registry/type-{number}/"));
     let prefixes: Vec<_> = std::iter::once(NODE_LEASES.to_owned())
@@ -94,8 +95,8 @@ fn poll_progress(server: &Server, time: Duration) -> Result<(Vec<Duration>, usiz
     let mut watches: Vec<_> = prefixes.iter().map(|_| WatchProgress::default()).collect();
     let (mut latencies, mut late_events) = (Vec::new(), 0);
     let started = Instant::now();
-    // Delay the first request, because a watch reports no progress until the store reaches its
-    // start revision.
+    // Delay the first progress request. The watches start at the next revision, and a watch reports
+    // no progress until the store has reached the watch's start revision.
     let mut next = started + INTERVAL;
     loop {
         let is_done = started.elapsed() >= time;

@@ -33,7 +33,7 @@ pub(super) enum Target {
 }
 
 impl Target {
-    fn text(self) -> String {
+    fn describe(self) -> String {
         match self {
             Self::None => String::new(),
             Self::AtMost(most) => format!("≤ {most}"),
@@ -88,7 +88,8 @@ pub(super) fn format_number(value: f64) -> String {
     }
 }
 
-/// The results of both servers for one metric.
+/// The results of both servers for one metric. `bench` is the workload's name, and `what` is the
+/// metric's label.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(super) struct Row {
     bench: &'static str,
@@ -110,7 +111,7 @@ impl Row {
             unit: metric.unit,
             quorate,
             etcd,
-            target: metric.target.text(),
+            target: metric.target.describe(),
             is_reached: metric.target.is_met(quorate.median, etcd.median),
         }
     }

@@ -28,8 +28,9 @@ pub(super) fn get(key: &Bytes, revision: i64) -> pb::RangeRequest {
     }
 }
 
-/// Lists the objects under `prefix`, starting at `from`: the prefix itself, or [`next_key`] of the
-/// previous page's last key. `RangeStream` uses the same request without a limit.
+/// Lists the objects under `prefix`, starting at key `from`. For the first page, `from` is the
+/// prefix itself. For later pages, it is [`next_key`] of the previous page's last key.
+/// `RangeStream` uses the same request without a limit.
 pub(super) fn list(prefix: &str, from: Bytes, limit: i64, revision: i64) -> pb::RangeRequest {
     pb::RangeRequest {
         key: from,

@@ -1,5 +1,5 @@
 //! Slow disk workload: measures read latency under write load while `strace` delays every fsync.
-//! This works for any binary and needs no privileges.
+//! Injecting the delay with `strace` works for any server binary and needs no privileges.
 
 use std::time::{Duration, Instant};
 
@@ -35,9 +35,12 @@ impl Benchmark for SlowDisk {
     ];
 
     fn wrapper() -> Vec<String> {
-        // `-D` detaches strace, so the server keeps its process ID. `--seccomp-bpf` stops a thread
-        // only for traced system calls, but takes effect only after the thread's first traced call.
-        // `sigaltstack` is traced because Rust and Go threads both call it at startup.
+        // `-D` runs strace as a detached process, so the process that we spawn is the server
+        // itself.
+        //
+        // `--seccomp-bpf` lets untraced system calls run at full speed, but in each thread it takes
+        // effect only after the first traced call. Tracing `sigaltstack` triggers that early,
+        // because both Rust and Go threads call it at startup.
         let command = "strace -D -f --seccomp-bpf -qqq -o /dev/null -e signal=none \
                      -e trace=fdatasync,fsync,sigaltstack -e inject=fdatasync,fsync:delay_enter=20000";
         command.split_whitespace().map(String::from).collect()
@@ -61,8 +64,8 @@ impl Benchmark for SlowDisk {
     }
 }
 
-/// Sends gets at a fixed rate (open loop), and returns their latencies from the scheduled send
-/// times.
+/// Sends gets at a fixed rate (open loop), and returns their latencies. Each latency is measured
+/// from the time at which the get was scheduled to be sent.
 fn read(server: &Server, time: Duration) -> Result<Vec<Duration>, String> {
     let mut connection = server.connect()?;
     let method = connection.method(requests::RANGE, &[]);

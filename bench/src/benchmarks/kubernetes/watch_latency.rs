@@ -7,8 +7,9 @@ use super::writer::Write;
 
 /// Returns, for each write, the time from its commit until the last watcher received its event.
 ///
-/// The commit time is estimated as the earliest of the writer's response and the watchers' events.
-/// Fails unless every watcher received every write exactly once, in order.
+/// Clients cannot observe the commit, so it is estimated as the first time that any client saw the
+/// write: either the writer got its response, or a watcher got the event. Fails unless every
+/// watcher received every write exactly once, in order.
 pub(super) fn from_commit_to_last(
     writes: &[Write],
     watchers: &[Vec<Arrival>],
@@ -59,8 +60,9 @@ mod tests {
             acked: zero + ms(at),
             revision,
         };
-        // The writes are listed out of revision order. A watcher sees revision 5 before the writer
-        // gets its response.
+        // Revision 4 is first seen by the writer at 10 ms, and reaches the last watcher at 13 ms.
+        // Revision 5 is first seen by a watcher at 18 ms, and reaches the last watcher at 19 ms.
+        // The writes are deliberately listed out of revision order.
         let writes = [write(5, 20), write(4, 10)];
         let first = vec![(4, zero + ms(11)), (5, zero + ms(18))];
         let second = vec![(4, zero + ms(13)), (5, zero + ms(19))];

@@ -12,7 +12,7 @@ use crate::benchmarks::threads::{concurrently, in_parallel};
 use crate::http2::{Connection, EventKind, decode};
 use crate::server::Server;
 
-/// The timeout for the remaining events after the writes have finished.
+/// The timeout for a watcher to receive its remaining events after the writes have finished.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which an idle watcher checks whether it can stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -20,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The revision of an event and the time that it arrived.
 pub(super) type Arrival = (i64, Instant);
 
-/// Runs `write` while each watcher records its events. Returns the writes and, for each watcher,
-/// the arrivals up to the last write.
+/// Runs `write` while each watcher records the events that it receives. Returns the writes and, for
+/// each watcher, the revision and arrival time of every event up to the last write.
 pub(super) fn watch_writes(
     watchers: Vec<Watcher>,
     write: impl FnOnce() -> Result<Vec<Write>, String>,
@@ -30,7 +30,8 @@ pub(super) fn watch_writes(
     let watch = || in_parallel(watchers, |watcher| watcher.collect_arrivals(&last));
     let (arrivals, writes) = concurrently(watch, || {
         let writes = write();
-        // If the writes failed, revision 0 stops the watchers immediately.
+        // Tell the watchers the last revision to wait for. If `write` failed, that revision is 0,
+        // so they stop immediately.
         let revisions = writes.iter().flatten().map(|write| write.revision);
         last.get_or_init(|| revisions.max().unwrap_or(0));
         writes
@@ -41,9 +42,11 @@ pub(super) fn watch_writes(
 /// A connection with established watches.
 pub(super) struct Watcher {
     connection: Connection,
-    /// Maps each stream ID to the index of its watch.
+    /// Maps each HTTP/2 stream ID to the index of its watch, which is the position of the watched
+    /// prefix in the list passed to [`Watcher::new`].
     watches: HashMap<u32, usize>,
-    /// Responses that arrived while other watches were still being created.
+    /// Responses that arrived while [`Watcher::new`] was still waiting for other watches to be
+    /// created. The next `poll` returns them.
     buffered: Vec<WatchUpdate>,
 }
 
@@ -112,8 +115,9 @@ impl Watcher {
         }
     }
 
-    /// Records the events of the first watch up to revision `last`, which is set once the writes
-    /// have finished. An event on any other watch is an error.
+    /// Records the events of watch 0 until it reaches the revision in `last`. Another thread sets
+    /// `last` once the writes have finished. The other watches cover keys that are never written,
+    /// so an event on one of them is an error.
     fn collect_arrivals(mut self, last: &OnceLock<i64>) -> Result<Vec<Arrival>, String> {
         let mut arrivals = Vec::new();
         let mut newest = 0;

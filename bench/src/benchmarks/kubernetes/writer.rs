@@ -55,14 +55,16 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Creates the Lease objects of `count` nodes.
+    /// Stores the Kubernetes Lease objects of `count` nodes, and returns a writer that updates
+    /// them.
     pub(super) fn nodes(server: &Server, count: u64) -> Result<Self, String> {
         let keys = (0..count).map(|node| OBJECTS.heartbeat(node, 0).0);
         let value = |node, version| OBJECTS.heartbeat(node as u64, version).1;
         Self::create(server, keys, Box::new(value))
     }
 
-    /// Creates `count` pods, whose values `value` builds from a pod's index and version.
+    /// Stores `count` pods, and returns a writer that updates them. The `value` function builds a
+    /// pod's value from its index and version.
     pub(super) fn pods(
         server: &Server,
         count: usize,
@@ -97,7 +99,8 @@ impl Writer {
     }
 
     /// Writes the first `count` objects round-robin while `keep_going` returns `true`, then waits
-    /// for the remaining responses. `keep_going` receives the number of writes sent.
+    /// for the remaining responses. The argument of `keep_going` is the number of writes sent so
+    /// far.
     pub(super) fn write(
         &mut self,
         count: usize,
@@ -105,7 +108,7 @@ impl Writer {
         keep_going: impl Fn(usize) -> bool,
     ) -> Result<Vec<Write>, String> {
         let started = Instant::now();
-        let mut open = HashMap::new();
+        let mut in_flight = HashMap::new();
         let mut events = Vec::new();
         let mut writes = Vec::new();
         let mut sent = 0;
@@ -115,7 +118,7 @@ impl Writer {
             let due = loop {
                 let due = match pace {
                     Pace::PerSecond(rate) => started + Duration::from_secs(sent as u64) / rate,
-                    Pace::InFlight(limit) if open.len() < limit => now,
+                    Pace::InFlight(limit) if in_flight.len() < limit => now,
                     Pace::InFlight(_) => break None,
                 };
                 is_done = !keep_going(sent);
@@ -131,23 +134,23 @@ impl Writer {
                 if self.objects[self.next].is_in_flight {
                     break None;
                 }
-                open.insert(self.send(), (self.next, due));
+                in_flight.insert(self.send(), (self.next, due));
                 self.next += 1;
                 sent += 1;
             };
-            if is_done && open.is_empty() {
+            if is_done && in_flight.is_empty() {
                 return Ok(writes);
             }
             self.connection.exchange(due, &mut events)?;
             let acked = Instant::now();
             for event in events.drain(..) {
                 let EventKind::Message(message) = event.kind else {
-                    if open.contains_key(&event.stream) {
+                    if in_flight.contains_key(&event.stream) {
                         return Err("a write was rejected".into());
                     }
                     continue;
                 };
-                let found = open.remove(&event.stream);
+                let found = in_flight.remove(&event.stream);
                 let (number, due) = found.ok_or("received a response that matches no request")?;
                 let revision = self.on_response(number, message)?;
                 writes.push(Write {

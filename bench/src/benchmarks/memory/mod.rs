@@ -69,7 +69,7 @@ pub(crate) struct Options {
     whole_file_system: bool,
 }
 
-/// The number of concurrent writers that load the data.
+/// The number of concurrent writers that fill the store.
 const WRITERS: u64 = 32;
 /// The number of reads per latency measurement.
 const READS: u64 = 2_000;
@@ -81,9 +81,9 @@ const TIMEOUT: Duration = Duration::from_secs(1200);
 /// The measurements of one server at one store size.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
 struct Figures {
-    /// Resident memory, excluding mapped files.
+    /// Anonymous memory: the resident set size without mapped files.
     own_bytes: u64,
-    /// The peak of `own_bytes` since the process started.
+    /// The peak anonymous memory since the server process started.
     peak_bytes: u64,
     /// Resident memory, including mapped files.
     resident_bytes: u64,
@@ -91,8 +91,9 @@ struct Figures {
     newest_us: Delay,
     oldest_us: Delay,
     hash_ms: u64,
-    /// The time from restart to first read, with a warm page cache here and a cold one in
-    /// `cold_restart_ms`. Set only for the measurement after the restarts.
+    /// The time from a restart to the first successful read, with a warm page cache.
+    /// `cold_restart_ms` is the same with a cold page cache. Both are `None` except in the final
+    /// measurement, which follows the restarts.
     restart_ms: Option<u64>,
     cold_restart_ms: Option<u64>,
 }
@@ -112,7 +113,8 @@ struct Point {
     etcd: Option<Figures>,
 }
 
-/// A function that returns a pod's key and value, given its number and version.
+/// A function that returns a pod's key and value, given the object generator, the pod's number and
+/// its version.
 type PodFn = fn(Objects, u64, u64) -> (String, Vec<u8>);
 
 /// A server and the pods that it stores.
@@ -197,7 +199,8 @@ async fn measure(options: &Options, restarts: bool) -> Result<Vec<Point>, String
     Ok(points)
 }
 
-/// Measures each server in turn. The first server must be Quorate.
+/// Calls `measure` on each server in turn, and returns the results as one data point. The first
+/// server must be Quorate.
 async fn point(
     stored_bytes: u64,
     servers: &mut [PodStore],
@@ -220,7 +223,7 @@ async fn point(
 /// Starts the server process and waits until it serves a read.
 async fn start(server: &mut Server) -> Result<(KvClient<Channel>, PeakSampler), String> {
     server.cluster.try_launch()?;
-    let peak = PeakSampler::start(server.process());
+    let peak = PeakSampler::start(server.pid());
     server.wait_until_ready()?;
     let client = KvClient::connect(format!("http://{}", server.address)).await;
     Ok((client.context(&server.name)?, peak))
@@ -273,8 +276,8 @@ impl PodStore {
         let mut bytes = 0;
         self.revisions.resize(pods.end as usize, Vec::new());
         for version in 0..=updates {
-            // Each pod belongs to one sequential writer, so both servers see a key's versions in
-            // the same order.
+            // Each pod is always written by the same task, one put at a time, so Quorate and etcd
+            // receive the versions of a key in the same order.
             let writers = (0..WRITERS).map(|writer| {
                 let (mut client, pods, make) = (self.client.clone(), pods.clone(), self.pod);
                 tokio::spawn(async move {
@@ -318,8 +321,9 @@ impl PodStore {
         })
     }
 
-    /// Kills the server, applies `prepare` to each of its files, and restarts it. Returns the
-    /// milliseconds from start to first read.
+    /// Kills the server, calls `prepare` on each of its files, and restarts it. `prepare` evicts
+    /// the file from the page cache or loads it. Returns the milliseconds from the start to the
+    /// first successful read.
     async fn restart(&mut self, prepare: fn(&mut File) -> io::Result<()>) -> Result<u64, String> {
         self.server.kill();
         let directory = self.server.directory();
@@ -331,24 +335,25 @@ impl PodStore {
 
     /// Waits for the server's memory use to settle, then takes all measurements.
     async fn figures(&mut self, objects: Objects) -> Result<Figures, String> {
-        let process = self.server.process();
+        let pid = self.server.pid();
         let started = Instant::now();
         let (mut last, mut since) = (0, Instant::now());
         while since.elapsed() < SETTLE_TIME && started.elapsed() < TIMEOUT {
-            let anonymous = anonymous_bytes(process);
-            // Memory use can move either way: it falls after writes, and rises after a start while
-            // values are loaded from files.
+            let anonymous = anonymous_bytes(pid);
+            // Restart the wait whenever memory use changes by more than 0.5% in either direction.
+            // It falls after writes, and rises after a restart while the server loads values from
+            // its files.
             if anonymous.abs_diff(last) > last / 200 {
                 (last, since) = (anonymous, Instant::now());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        let (resident_bytes, own_bytes) = (resident_bytes(process), anonymous_bytes(process));
+        let (resident_bytes, anon_bytes) = (resident_bytes(pid), anonymous_bytes(pid));
         let newest_us = self.read(objects, false).await?;
         let oldest_us = self.read(objects, true).await?;
         Ok(Figures {
-            own_bytes,
-            peak_bytes: self.peak.bytes().max(own_bytes),
+            own_bytes: anon_bytes,
+            peak_bytes: self.peak.bytes().max(anon_bytes),
             restart_ms: None,
             cold_restart_ms: None,
             resident_bytes,
@@ -359,15 +364,15 @@ impl PodStore {
         })
     }
 
-    /// Measures sequential gets of random pods and verifies the values. Reads the first version if
-    /// `is_old` is set, and the latest otherwise.
-    async fn read(&mut self, objects: Objects, is_old: bool) -> Result<Delay, String> {
+    /// Measures gets of random pods, one get at a time, and verifies the values. Reads each pod's
+    /// first version if `read_oldest` is set, and its latest version otherwise.
+    async fn read(&mut self, objects: Objects, read_oldest: bool) -> Result<Delay, String> {
         let mut random = SmallRng::seed_from_u64(objects.seed);
         let mut latencies = Latencies::new();
         for _ in 0..READS {
             let pod = random.random_range(0..self.revisions.len());
             let versions = &self.revisions[pod];
-            let (version, revision) = match is_old {
+            let (version, revision) = match read_oldest {
                 true => (0, versions[0]),
                 false => (versions.len() - 1, 0),
             };

@@ -101,7 +101,8 @@ struct Container {
 }
 
 impl Objects {
-    /// Returns a pod as stored with encryption at rest, using random bytes as the ciphertext.
+    /// Returns a pod's key and value as an API server with encryption at rest stores them. Random
+    /// bytes simulate the ciphertext.
     pub(crate) fn encrypted_pod(self, number: u64, version: u64) -> (String, Vec<u8>) {
         let (key, mut value) = self.pod(number, version);
         self.random(100 + version, number).fill(&mut value[..]);
@@ -110,7 +111,8 @@ impl Objects {
 
     /// Returns a pod's key, and its value after `version` updates.
     pub(crate) fn pod(self, number: u64, version: u64) -> (String, Vec<u8>) {
-        // Interleave the pods of eight deployments, as if they were rolled out concurrently.
+        // Assign consecutive pod numbers to eight deployments in turn, as if the deployments were
+        // rolled out concurrently.
         let template = self.template(number / (REPLICAS * 8) * 8 + number % 8);
         let mut random = self.random(1, number);
         let suffix = name_suffix(&mut random, 5);
@@ -124,7 +126,7 @@ impl Objects {
             number >> 8 & 255,
             number & 255
         );
-        let token = format!("kube-api-access-{}", name_suffix(&mut random, 5));
+        let token_volume = format!("kube-api-access-{}", name_suffix(&mut random, 5));
         let status = self.status(&template, number, version, created, &address, &mut random);
         let meta = Message::default()
             .text(1, &name)
@@ -167,7 +169,7 @@ impl Objects {
                 ),
             );
         let spec = Message::default()
-            .message(1, projected_volume(&token))
+            .message(1, projected_volume(&token_volume))
             .each(1, ["config", "scratch"], |volume| {
                 let source = Message::default().message(
                     1,
@@ -177,7 +179,7 @@ impl Objects {
                     .text(1, volume)
                     .message(2, Message::default().message(19, source))
             })
-            .each(2, &template.containers, |it| container(it, &token))
+            .each(2, &template.containers, |it| container(it, &token_volume))
             .text(3, "Always")
             .number(4, 30)
             .text(6, "ClusterFirst")
@@ -210,7 +212,8 @@ impl Objects {
         (key, storage_envelope("v1", "Pod", pod))
     }
 
-    /// Returns the key and value of a node's Lease object, which is small and updated often.
+    /// Returns the key and value of a node's Kubernetes Lease object after `version` heartbeats.
+    /// The object is small and updated often.
     pub(crate) fn heartbeat(self, node: u64, version: u64) -> (String, Vec<u8>) {
         let mut random = self.random(2, node);
         let name = node_name(node);
@@ -232,7 +235,7 @@ impl Objects {
         )
     }
 
-    /// Returns the key and value of an Event object about a pod.
+    /// Returns the key and value of a Kubernetes Event object about a pod.
     pub(crate) fn event(self, number: u64) -> (String, Vec<u8>) {
         let mut random = self.random(3, number);
         let template = self.template(number % 997);
@@ -355,12 +358,12 @@ impl Objects {
             ("prometheus.io/port", "15020".to_owned()),
             ("sidecar.istio.io/status", r#"{"initContainers":["istio-init"],"containers":["istio-proxy"],"volumes":["workload-socket","credential-socket","istio-envoy","istio-data"],"imagePullSecrets":null,"revision":"default"}"#.to_owned()),
         ];
-        let own = |pair: (&str, String)| (pair.0.to_owned(), pair.1);
+        let to_owned = |pair: (&str, String)| (pair.0.to_owned(), pair.1);
         Template {
             owner: uuid(&mut random),
             containers: containers.into(),
-            labels: labels.map(own).into(),
-            annotations: annotations.map(own).into(),
+            labels: labels.map(to_owned).into(),
+            annotations: annotations.map(to_owned).into(),
             name,
             namespace,
             hash,
@@ -377,7 +380,8 @@ impl Objects {
         random: &mut SmallRng,
     ) -> Message {
         let started = created + 4;
-        // Every second update is a container restart. The others are readiness changes.
+        // Every second update of a pod represents a container restart. The other updates represent
+        // readiness changes.
         let restarts = version / 2;
         let node = number / PODS_PER_NODE;
         let host = format!("192.168.{}.{}", node / 256 % 256, node % 256);
@@ -435,7 +439,8 @@ impl Objects {
 }
 
 impl Template {
-    /// Returns the managed fields JSON for the fields that the controller manager sets.
+    /// Returns the JSON for a pod's `managedFields` entry that lists the fields set by
+    /// kube-controller-manager.
     fn spec_fields(&self) -> String {
         let mut json = String::from(r#"{"f:metadata":{"f:annotations":{".":{}"#);
         for (key, _) in &self.annotations {
@@ -481,7 +486,7 @@ impl Template {
     }
 }
 
-fn container(container: &Container, token: &str) -> Message {
+fn container(container: &Container, token_volume: &str) -> Message {
     let quantity = |(resource, amount): (&str, &str)| {
         Message::default()
             .text(1, resource)
@@ -532,7 +537,10 @@ fn container(container: &Container, token: &str) -> Message {
         )
         .each(
             9,
-            mounts.chain([(token, "/var/run/secrets/kubernetes.io/serviceaccount")]),
+            mounts.chain([(
+                token_volume,
+                "/var/run/secrets/kubernetes.io/serviceaccount",
+            )]),
             |(name, path)| {
                 Message::default()
                     .text(1, name)

@@ -108,7 +108,8 @@ pub(super) fn name_suffix(random: &mut SmallRng, count: usize) -> String {
         .collect()
 }
 
-/// Returns the managed fields JSON for the status fields that the kubelet sets.
+/// Returns the JSON for a pod's `managedFields` entry that lists the status fields set by the
+/// kubelet.
 pub(super) fn status_fields(address: &str) -> String {
     let mut json = String::from(r#"{"f:status":{"f:conditions":{"#);
     for condition in CONDITIONS.iter().filter(|it| **it != "PodScheduled") {

@@ -1,5 +1,5 @@
-//! Samples the peak anonymous memory of a process. The kernel's own peak (`VmHWM`) includes mapped
-//! files, which are reclaimable.
+//! Tracks the peak anonymous memory of a process by sampling. The peak that the kernel reports
+//! (`VmHWM`) is unsuitable, because it includes mapped files, whose memory is reclaimable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,12 +13,12 @@ const INTERVAL: Duration = Duration::from_millis(50);
 pub(super) struct PeakSampler(Arc<AtomicU64>);
 
 impl PeakSampler {
-    pub(super) fn start(process: u32) -> Self {
+    pub(super) fn start(pid: u32) -> Self {
         let peak = Arc::new(AtomicU64::new(0));
         let weak = Arc::downgrade(&peak);
         std::thread::spawn(move || {
             while let Some(peak) = weak.upgrade() {
-                peak.fetch_max(anonymous_bytes(process), Ordering::Relaxed);
+                peak.fetch_max(anonymous_bytes(pid), Ordering::Relaxed);
                 std::thread::sleep(INTERVAL);
             }
         });

@@ -9,13 +9,14 @@ use plotters::prelude::*;
 use super::{Figures, Point};
 use crate::benchmarks::output::{self, ChartResult};
 
-/// Each server's name, and its colors for the first and second line of a panel.
+/// Each server's name and two colors, because a chart panel plots up to two lines per server.
 const SERVERS: [(&str, [RGBColor; 2]); 2] = [
     ("Quorate", [RGBColor(46, 125, 50), RGBColor(150, 190, 152)]),
     ("etcd", [RGBColor(69, 90, 200), RGBColor(162, 172, 227)]),
 ];
 
-/// A line in a chart panel: its label, and a function that extracts its value.
+/// A line in a chart panel: its label, and a function that selects the plotted value from a
+/// server's measurements.
 type Line = (&'static str, fn(&Figures) -> f64);
 
 /// Prints the table, and writes `memory.md`, `memory.json` and `memory.svg` to the `output`

@@ -19,11 +19,12 @@ use crate::server::Server;
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The duration of the measurement without background work.
 const IDLE_DURATION: Duration = Duration::from_secs(3);
-/// The target size of a transaction, just below the `http2` client's message size limit.
+/// The target size of the transactions that fill the store. It is just below the largest message
+/// that `crate::http2` can send.
 const TXN_BYTES: usize = 30_000;
 /// The servers' default limit on operations per transaction.
 const TXN_PUTS_MAX: usize = 128;
-/// The number of concurrent transactions while the store is loaded.
+/// The number of concurrent transactions while the store is being filled.
 const TXNS_IN_FLIGHT: usize = 16;
 /// The number of prebuilt values. Generating a value for each put would cost more than sending it.
 const VALUE_POOL_SIZE: usize = 64;
@@ -69,8 +70,8 @@ impl BackgroundWork {
         }
     }
 
-    /// Does the work on `server`. Returns the member that it started, if any, so that the caller
-    /// can delete its data outside the measurement.
+    /// Does the work on `server`. If the work adds a learner, returns that learner. Dropping it
+    /// deletes its data, which the caller should do after the measurement has ended.
     pub(super) fn run(self, server: &Server) -> Result<Option<Server>, String> {
         match self {
             Self::Rest => thread::sleep(IDLE_DURATION),
@@ -89,8 +90,8 @@ impl BackgroundWork {
     }
 }
 
-/// Loads the store in batched transactions. Every key is written twice, so half of the data is
-/// history.
+/// Fills the store with transactions of many puts each. Every key is written twice, so half of the
+/// data is history.
 pub(super) fn fill(server: &Server, gigabytes: f64, value_bytes: usize) -> Result<(), String> {
     let keys = (gigabytes * 1e9 / 2.0 / value_bytes as f64) as usize;
     let puts_per_txn = (TXN_BYTES / (value_bytes + 64)).clamp(1, TXN_PUTS_MAX);
@@ -118,8 +119,8 @@ fn join(server: &Server) -> Result<Server, String> {
         is_learner: true,
     };
     let added: pb::MemberAddResponse = server.connect()?.unary("Cluster/MemberAdd", &add)?;
-    // The learner stands for another machine, so it must not take CPU time from the measured
-    // member. It inherits its low priority from the thread that starts it.
+    // A real learner would run on another machine, so this one must not take CPU time from the
+    // member being measured. Start it from a low-priority thread, whose priority it inherits.
     let start = || lower_priority().and_then(|()| joiner.cluster.try_launch());
     thread::scope(|scope| scope.spawn(start).join()).expect("the thread does not panic")?;
     joiner.wait_for_revision(revision)?;

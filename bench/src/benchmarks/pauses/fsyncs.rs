@@ -28,7 +28,8 @@ impl FsyncHistogram {
         Self(buckets.collect())
     }
 
-    /// Subtracts an earlier scrape, which leaves the fsyncs between the two.
+    /// Subtracts the counts of an earlier scrape. The result counts only the fsyncs between the two
+    /// scrapes.
     pub(super) fn since(mut self, before: &Self) -> Self {
         for ((_, count), (_, before)) in self.0.iter_mut().zip(&before.0) {
             *count -= before;

@@ -1,15 +1,14 @@
 //! The `pauses` benchmark: measures worst-case put latency while the server scans or rewrites all
 //! of its data.
 //!
-//! ```text
-//!   puts at a fixed rate   ──────────────────────────────────────►  latency from scheduled time
-//!   background work        none │ list │ HashKV │ .. │ compaction   one kind at a time
-//! ```
+//! A client sends puts at a fixed rate, and measures each latency from the put's scheduled send
+//! time. Meanwhile, the server does one kind of background work at a time, such as a list of all
+//! keys, `HashKV` or a compaction.
 //!
 //! Servers and clients share the machine, and only the thread that sends puts has raised priority.
-//! Every put waits for a WAL fsync, so the table also shows the slowest fsync, and `--no-sync`
-//! isolates the server's own latency. The last columns show system-wide stalls and the maximum
-//! latency excluding them.
+//! Every put waits for a WAL fsync, so the results also show the slowest fsync. `--no-sync`
+//! disables fsync, which leaves only the latency that the server itself adds. The last two columns
+//! show how long the whole machine was stalled, and the maximum latency without those stalls.
 
 mod background;
 mod fsyncs;
@@ -31,8 +30,8 @@ use background::BackgroundWork;
 use fsyncs::FsyncHistogram;
 use puts::LatencyStats;
 
-/// Puts run for this long before background work starts, so the effects of the previous work have
-/// subsided.
+/// Puts run for this long before each kind of background work starts, so that the effects of the
+/// previous kind can subside.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// Options of the `pauses` subcommand.
@@ -122,8 +121,8 @@ fn measure(options: &Options, server: &Server) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs one kind of background work. Returns the interval in which it ran, the WAL fsyncs during
-/// that interval, and the member that the work started, if any.
+/// Runs one kind of background work. Returns the interval in which it ran, a histogram of the WAL
+/// fsyncs during that interval, and the new member if the work added one.
 fn run_background_work(
     server: &Server,
     work: BackgroundWork,

@@ -14,14 +14,14 @@ use crate::scheduling::raise_priority;
 /// The number of keys, which are written round-robin.
 const KEYS: u64 = 50_000;
 const VALUE_BYTES: usize = 256;
-/// A put with a higher latency counts as slow.
+/// A put counts as slow if its latency exceeds this threshold.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(20);
 
 /// Latency statistics of a set of puts.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LatencyStats {
     pub(super) max: Duration,
-    /// The maximum latency after subtracting system-wide stalls.
+    /// The maximum latency, not counting time during which the whole machine was stalled.
     pub(super) max_excluding_stalls: Duration,
     /// The number of puts slower than [`SLOW_THRESHOLD`].
     pub(super) slow: usize,

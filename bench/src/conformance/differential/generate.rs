@@ -65,10 +65,10 @@ pub(super) struct Generator {
     /// IDs of watches that were created and not canceled. The list is bounded so that watches do
     /// not dominate a long run.
     open_watches: Vec<i64>,
-    /// Whether the transaction being generated may contain deletes. etcd 3.7.1 panics if a
-    /// transaction deletes a key and then puts it with `ignore_value` or `ignore_lease`, so a
-    /// transaction uses either deletes or those flags.
-    txn_deletes: bool,
+    /// Whether the transaction being generated may contain deletes. If so, its puts never set
+    /// `ignore_value` or `ignore_lease`, because etcd 3.7.1 panics if a transaction deletes a key
+    /// and then puts it with either flag.
+    txn_may_delete: bool,
 }
 
 const KEY_PARTS: [&[u8]; 6] = [b"a", b"b", b"c", b"\x00", b"\xff", b"zz"];
@@ -89,7 +89,7 @@ impl Generator {
             random: SmallRng::seed_from_u64(seed),
             next_watch: 1,
             open_watches: Vec::new(),
-            txn_deletes: false,
+            txn_may_delete: false,
         }
     }
 
@@ -99,7 +99,7 @@ impl Generator {
             300..520 => Operation::Range(self.range(revisions, false)),
             520..620 => Operation::DeleteRange(self.delete_range()),
             620..820 => {
-                self.txn_deletes = self.chance(60);
+                self.txn_may_delete = self.chance(60);
                 Operation::Txn(self.txn(revisions, 0))
             }
             820..830 => Operation::Compact(self.compaction(revisions)),
@@ -185,7 +185,7 @@ impl Generator {
     }
 
     fn put(&mut self, is_standalone: bool) -> pb::PutRequest {
-        let may_ignore = is_standalone || !self.txn_deletes;
+        let may_ignore = is_standalone || !self.txn_may_delete;
         let ignore_value = may_ignore && self.chance(6);
         let ignore_lease = may_ignore && self.chance(6);
         let value_length = if self.chance(2) {
@@ -229,8 +229,8 @@ impl Generator {
         if self.chance(40) {
             request.sort_order = self.random.random_range(0..3);
             request.sort_target = self.random.random_range(0..5);
-            // With a limit and no sort order, etcd applies the limit before sorting and returns a
-            // wrong result.
+            // Avoid combining a sort target and a limit with no sort order. In that case etcd
+            // applies the limit before sorting, and returns a wrong result.
             if request.sort_order == 0 && request.limit > 0 {
                 request.sort_target = 0;
             }
@@ -268,8 +268,9 @@ impl Generator {
         }
     }
 
-    /// Generates a delete that is never open-ended. etcd 3.7 fails to detect that an open-ended
-    /// delete overlaps a put in the same transaction, and executes both.
+    /// Generates a delete for use in a transaction. Its `range_end` is never `\0`, which means "all
+    /// keys from `key` on". etcd 3.7 fails to detect that such a delete overlaps a put in the same
+    /// transaction, and executes both instead of rejecting the transaction.
     fn delete_in_txn(&mut self) -> pb::DeleteRangeRequest {
         let mut delete = self.delete_range();
         if delete.range_end[..] == [0] {
@@ -345,7 +346,7 @@ impl Generator {
         Some(match self.random.random_range(0..100) {
             0..35 => Request::RequestRange(self.range(revisions, true)),
             35..75 => Request::RequestPut(self.put(false)),
-            75..88 if self.txn_deletes => Request::RequestDeleteRange(self.delete_in_txn()),
+            75..88 if self.txn_may_delete => Request::RequestDeleteRange(self.delete_in_txn()),
             88 if self.chance(20) => return None,
             _ if depth < 2 => Request::RequestTxn(self.txn(revisions, depth + 1)),
             _ => Request::RequestPut(self.put(false)),

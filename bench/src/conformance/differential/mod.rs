@@ -39,9 +39,9 @@ pub(crate) struct Options {
     differences_max: usize,
 }
 
-/// The time that a watch on past revisions gets to catch up before the next compaction. etcd
-/// advances unsynced watchers only every 100 ms, so an earlier compaction would race with the
-/// watch.
+/// After creating a watch that starts at a past revision, the test waits this long before it
+/// compacts. etcd sends past events to such a watch only every 100 ms, so an earlier compaction
+/// could cancel the watch before it has caught up.
 const WATCH_CATCH_UP_DELAY: Duration = Duration::from_millis(350);
 /// The timeout for both servers to deliver the same watch messages.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -58,9 +58,10 @@ struct Run {
     differences: Vec<String>,
     events: u64,
     response_bytes: usize,
-    /// The creation time of the latest watch with a start revision.
+    /// The time at which the test last created a watch with an explicit start revision.
     last_historical_watch: Option<Instant>,
-    /// IDs of watches that only etcd canceled, because a compaction ran before they had caught up.
+    /// IDs of watches that etcd canceled but Quorate did not, because a compaction ran before they
+    /// had caught up on etcd. These watches are not compared.
     compacted_watches: BTreeSet<i64>,
 }
 
@@ -90,7 +91,8 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
                 run.let_watchers_catch_up().await;
                 run.compare_watches(number).await;
             }
-            // Compare first, because etcd may drop unsent events when a watch is canceled.
+            // Compare the watch events before canceling, because etcd may drop a watch's unsent
+            // events when the watch is canceled.
             Operation::WatchCancel(_) => run.compare_watches(number).await,
             Operation::WatchCreate(create) if run.compacted_watches.contains(&create.watch_id) => {
                 continue;
@@ -145,9 +147,10 @@ impl Run {
 
     /// Sends an operation to both servers and returns (Quorate's response, etcd's response).
     ///
-    /// `HashKV` at the compaction revision races with the compaction: a server computes the hash
-    /// from its rows until the compaction finishes, and afterward returns a different, stored hash.
-    /// That request is therefore retried until both servers have finished compacting.
+    /// A `HashKV` request at the compaction revision races with the compaction. Until the
+    /// compaction finishes, a server computes the hash from its current data. Afterward, it returns
+    /// the hash that the compaction stored, which is different. Such a request is therefore retried
+    /// until both servers have finished compacting.
     async fn send_to_both(
         &mut self,
         operation: &Operation,
@@ -175,8 +178,9 @@ impl Run {
         }
     }
 
-    /// Writes the sentinel key, waits for both watch streams to deliver it, and compares the
-    /// messages of every watch.
+    /// Compares the messages that each watch has received from the two servers. To know when the
+    /// watch streams are up to date, it first writes [`SENTINEL_KEY`] and waits for both streams to
+    /// deliver that event. `number` is the current operation's number, for error messages.
     async fn compare_watches(&mut self, number: u64) {
         let put = requests::put(SENTINEL_KEY, "");
         self.compare_operation(number, &Operation::Put(put)).await;
@@ -184,7 +188,7 @@ impl Run {
         let deadline = Instant::now() + WATCH_TIMEOUT;
         loop {
             let has_sentinel = |server: &Server| server.watches.sentinel_revision() >= target;
-            if has_sentinel(&self.ours) && has_sentinel(&self.etcd) && self.counts_agree() {
+            if has_sentinel(&self.ours) && has_sentinel(&self.etcd) && self.watch_counts_agree() {
                 break;
             }
             let (ours, etcd) = (&mut self.ours.watches, &mut self.etcd.watches);
@@ -210,7 +214,7 @@ impl Run {
     }
 
     /// Whether both servers have delivered the same number of messages to each watch.
-    fn counts_agree(&self) -> bool {
+    fn watch_counts_agree(&self) -> bool {
         let counts_of = |server: &Server| {
             let mut counts = server.watches.counts();
             counts.retain(|id, count| *count > 0 && !self.compacted_watches.contains(id));
@@ -262,11 +266,12 @@ impl Run {
         }
     }
 
-    /// Whether etcd canceled this watch because of a compaction, after delivering a prefix of
-    /// Quorate's messages.
+    /// Whether etcd canceled watch `id` because of a compaction, after delivering a prefix of the
+    /// messages that Quorate delivered.
     ///
-    /// etcd advances unsynced watchers on a timer, so this is a race and not a difference. The
-    /// watch is counted and excluded from later comparisons.
+    /// etcd sends past events to a watch on a timer, so a compaction can overtake the watch. That
+    /// is a race and not a difference. The watch is added to `compacted_watches`, which excludes it
+    /// from later comparisons.
     fn is_compacted_on_etcd_only(
         &mut self,
         id: i64,

@@ -1,8 +1,9 @@
-//! A client for one of the two servers, which executes operations and normalizes the responses for
+//! A client for either Quorate or etcd, which executes operations and normalizes the responses for
 //! comparison.
 //!
-//! Only this module removes fields that may legitimately differ: the cluster ID, member ID and term
-//! in headers, remaining lease TTLs, and any order that etcd leaves unspecified.
+//! Normalization removes whatever may legitimately differ: the cluster ID, member ID and term in
+//! headers, remaining lease TTLs, and any order that etcd leaves unspecified. No other module
+//! alters the responses.
 
 use prost::Message as _;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
@@ -161,8 +162,8 @@ impl Server {
             Operation::LeaseLeases => {
                 let request = pb::LeaseLeasesRequest {};
                 let mut response = lease.lease_leases(request).await?.into_inner();
-                // Servers sort leases by expiry, which differs because keep-alives arrive at
-                // slightly different times.
+                // Sort by ID. Servers list leases by expiry time, and that order can differ because
+                // keep-alives reach the two servers at slightly different times.
                 response.leases.sort_unstable_by_key(|lease| lease.id);
                 Response::LeaseLeases(response)
             }
@@ -178,13 +179,16 @@ impl Server {
     }
 }
 
-/// Sorts ties by key, because their order is unspecified. If the limit truncated the result, the
-/// last group of ties is dropped, because it may hold any of the tied keys.
+/// Makes a sorted range response comparable between servers. Keys with an equal value of the sort
+/// target may come in any order, so such ties are sorted by key. If the limit truncated the result,
+/// the keys that tie for last place are dropped, because each server may have returned a different
+/// subset of them.
 fn normalize_range(request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
     use pb::range_request::SortTarget;
     let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
     if target == SortTarget::Key || response.kvs.len() < 2 {
-        // A single result is ambiguous too, if the limit cut off keys that tie with it.
+        // Drop the only key of a truncated result that is not sorted by key. It may tie with keys
+        // that the limit cut off, and then each server may return a different one.
         if target != SortTarget::Key && response.more {
             response.kvs.clear();
         }

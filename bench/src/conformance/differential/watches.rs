@@ -1,8 +1,8 @@
 //! Records the messages of all watches on one server's watch stream, in order.
 //!
-//! A server may batch events into responses as it likes, so only the flattened sequence is
-//! compared. This module checks the one rule on batching: a revision is never split unless the
-//! watch allows fragments.
+//! A server may batch events into responses as it likes, so only the flattened sequence is compared
+//! between servers. This module checks the one rule on batching: the events of a revision must
+//! arrive in a single response, unless the watch was created with `fragment` set.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -18,7 +18,8 @@ use tonic::transport::Channel;
 
 /// The ID of the watch on [`SENTINEL_KEY`], whose events show how far the stream has progressed.
 const SENTINEL_WATCH_ID: i64 = 1 << 40;
-/// A key that the generator never produces. It is written before each comparison of watch events.
+/// A key that no random operation uses. The test writes it before each comparison of watch events,
+/// and waits for its event to know that the stream is up to date.
 pub(super) const SENTINEL_KEY: &str = "~sentinel";
 
 /// A notification that a watch received.
@@ -33,9 +34,10 @@ pub(super) enum WatchMessage {
 }
 
 #[derive(Default)]
-struct StreamLog {
+struct StreamRecord {
     messages: BTreeMap<i64, Vec<WatchMessage>>,
-    /// The reasons of rejected create requests (watch ID -1), in order.
+    /// The `cancel_reason` of each rejected create request, in order. Such responses have watch ID
+    /// -1.
     rejected: Vec<String>,
     sentinel_revision: i64,
     /// Descriptions of responses that violated the watch API's guarantees.
@@ -49,21 +51,21 @@ struct StreamLog {
     open_ids: BTreeSet<i64>,
 }
 
-/// A watch stream to one server, and the log of its responses.
+/// A watch stream to one server, and a record of the responses received on it.
 pub(super) struct Watches {
     requests: mpsc::Sender<pb::WatchRequest>,
-    log: watch::Sender<StreamLog>,
-    /// Tracks the changes to `log` that [`Watches::changed`] has already reported.
-    seen: watch::Receiver<StreamLog>,
+    record: watch::Sender<StreamRecord>,
+    /// Tracks the changes to `record` that [`Watches::changed`] has already reported.
+    seen: watch::Receiver<StreamRecord>,
 }
 
 impl Watches {
     pub(super) async fn open(mut client: WatchClient<Channel>) -> Result<Self, tonic::Status> {
         let (requests, receiver) = mpsc::channel(1024);
-        let (log, seen) = watch::channel(StreamLog::default());
+        let (record, seen) = watch::channel(StreamRecord::default());
         let watches = Self {
             requests,
-            log: log.clone(),
+            record: record.clone(),
             seen,
         };
         let sentinel = pb::WatchCreateRequest {
@@ -77,39 +79,41 @@ impl Watches {
         tokio::spawn(async move {
             let reason = loop {
                 match stream.message().await {
-                    Ok(Some(response)) => log.send_modify(|log| log.on_response(response)),
+                    Ok(Some(response)) => record.send_modify(|record| record.on_response(response)),
                     Ok(None) => break "the stream ended".to_string(),
                     Err(status) => break status.to_string(),
                 }
             };
-            log.send_modify(|log| log.close_reason = Some(reason));
+            record.send_modify(|record| record.close_reason = Some(reason));
         });
         Ok(watches)
     }
 
     async fn send(&self, request: RequestUnion) {
         let request_union = Some(request);
-        // Ignore send errors, because the reader task records that the stream has closed.
+        // A send fails only if the stream has closed. Ignore the error, because the task that reads
+        // the responses records the closure.
         let _ = self.requests.send(pb::WatchRequest { request_union }).await;
     }
 
-    /// Creates a watch and waits for the response, so that later writes follow the creation on both
-    /// servers.
+    /// Creates a watch and waits for the server to confirm it. This ensures that both servers
+    /// create the watch before they execute the next write.
     pub(super) async fn create(&self, request: pb::WatchCreateRequest) {
-        let acks = self.log.borrow().acks;
-        self.log
-            .send_modify(|log| _ = log.fragments.insert(request.watch_id, request.fragment));
+        let acks = self.record.borrow().acks;
+        self.record
+            .send_modify(|record| _ = record.fragments.insert(request.watch_id, request.fragment));
         self.send(RequestUnion::CreateRequest(request)).await;
         self.wait_for_ack(acks).await;
     }
 
-    /// Cancels a watch and waits for the response. An unknown ID gets no response, so it is not
-    /// awaited.
+    /// Cancels a watch. If the watch is open, waits for the server to confirm the cancellation.
+    /// Otherwise returns immediately, because servers do not respond to the cancellation of an
+    /// unknown watch ID.
     pub(super) async fn cancel(&self, watch_id: i64) {
-        let acks = self.log.borrow().acks;
+        let acks = self.record.borrow().acks;
         let is_open = self
-            .log
-            .send_if_modified(|log| log.open_ids.remove(&watch_id));
+            .record
+            .send_if_modified(|record| record.open_ids.remove(&watch_id));
         let cancel = pb::WatchCancelRequest { watch_id };
         self.send(RequestUnion::CancelRequest(cancel)).await;
         if is_open {
@@ -117,29 +121,30 @@ impl Watches {
         }
     }
 
-    /// Waits up to five seconds for the acknowledgment count to exceed `before`. A missing
-    /// acknowledgment surfaces in the next comparison.
+    /// Waits up to five seconds until the server has sent more than `before` responses that create
+    /// or cancel a watch. A timeout is ignored, because the next comparison of watch messages
+    /// reports the missing response.
     async fn wait_for_ack(&self, before: u64) {
-        let mut log = self.log.subscribe();
-        let wait = log.wait_for(|log| log.acks > before || log.close_reason.is_some());
+        let mut record = self.record.subscribe();
+        let wait = record.wait_for(|record| record.acks > before || record.close_reason.is_some());
         let _ = tokio::time::timeout(Duration::from_secs(5), wait).await;
     }
 
-    /// Returns the number of recorded messages per watch ID. Rejected creates are counted under ID
-    /// -1.
+    /// Returns the number of recorded messages per watch ID. Rejected create requests are counted
+    /// under ID -1.
     pub(super) fn counts(&self) -> BTreeMap<i64, usize> {
-        let log = self.log.borrow();
-        let counts = log.messages.iter().map(|(id, it)| (*id, it.len()));
-        counts.chain([(-1, log.rejected.len())]).collect()
+        let record = self.record.borrow();
+        let counts = record.messages.iter().map(|(id, it)| (*id, it.len()));
+        counts.chain([(-1, record.rejected.len())]).collect()
     }
 
     pub(super) fn sentinel_revision(&self) -> i64 {
-        self.log.borrow().sentinel_revision
+        self.record.borrow().sentinel_revision
     }
 
     pub(super) fn errors(&self) -> Vec<String> {
-        let log = self.log.borrow();
-        let errors = log.violations.iter().chain(&log.close_reason);
+        let record = self.record.borrow();
+        let errors = record.violations.iter().chain(&record.close_reason);
         errors.cloned().collect()
     }
 
@@ -147,16 +152,17 @@ impl Watches {
         let _ = self.seen.changed().await;
     }
 
-    /// Removes and returns the recorded messages per watch ID, and the reasons of rejected creates.
+    /// Removes and returns the recorded messages per watch ID, and the reasons for which create
+    /// requests were rejected.
     pub(super) fn take(&self) -> (BTreeMap<i64, Vec<WatchMessage>>, Vec<String>) {
         let mut taken = Default::default();
-        self.log
-            .send_modify(|log| taken = (take(&mut log.messages), take(&mut log.rejected)));
+        self.record
+            .send_modify(|record| taken = (take(&mut record.messages), take(&mut record.rejected)));
         taken
     }
 }
 
-impl StreamLog {
+impl StreamRecord {
     fn on_response(&mut self, response: pb::WatchResponse) {
         let id = response.watch_id;
         if id == SENTINEL_WATCH_ID {

@@ -14,8 +14,8 @@ use rand::rngs::SmallRng;
 
 use crate::conformance::random::Sampler;
 
-/// Placeholder for the ID of the most recently added member. Each server chooses its own ID, which
-/// is substituted before sending.
+/// Stands for the ID of the most recently added member in a generated request. Each server assigns
+/// its own member IDs, so this value is replaced with the real ID before the request is sent.
 pub(super) const MEMBER_ID_PLACEHOLDER: u64 = 0x0067_7565_7374;
 
 /// An encoded request, with its method, target member and user.
@@ -26,8 +26,8 @@ pub(super) struct Call {
     pub(super) message: Bytes,
     /// The index of the member that receives the call, modulo the cluster size.
     pub(super) member: usize,
-    /// The index of the user that sends the call. A round in which no call has a user runs with
-    /// authentication disabled.
+    /// The index of the user whose auth token the call carries. If this is `None` for all calls
+    /// that are replayed together, authentication stays disabled.
     pub(super) user: Option<usize>,
 }
 
@@ -150,8 +150,8 @@ const URLS: [&str; 40] = [
 ];
 /// A lease TTL in seconds that outlasts any run, so results never depend on timing.
 const TTL: i64 = 100_000;
-/// Transaction nesting depths to test. The limit on operations per transaction (128) also limits
-/// the depth.
+/// Transaction nesting depths to test. They go up to just above 128, because the limit of 128
+/// operations per transaction also limits the nesting depth.
 const DEPTHS: [usize; 9] = [2, 3, 20, 33, 49, 60, 99, 127, 130];
 
 /// A method name and an encoded request.
@@ -358,8 +358,8 @@ impl CallGenerator<'_> {
         }
     }
 
-    /// Returns a user name other than "root". Without a root user, no generated call can enable
-    /// authentication.
+    /// Returns a user name other than "root". `AuthEnable` fails unless a root user exists, so this
+    /// keeps generated calls from enabling authentication.
     fn user_name(&mut self) -> String {
         let name = self.name();
         if name == "root" { "a".to_owned() } else { name }

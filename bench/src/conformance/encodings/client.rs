@@ -19,7 +19,7 @@ const BUFFER_BYTES: usize = 8 * 1024;
 #[derive(Clone)]
 pub(super) struct Client {
     grpc: tonic::client::Grpc<Channel>,
-    /// Auth tokens of the logged-in users, with root's first. Empty while authentication is
+    /// Auth tokens of the logged-in users. Index 0 is root's token. Empty while authentication is
     /// disabled.
     pub(super) tokens: Vec<MetadataValue<Ascii>>,
 }
@@ -42,7 +42,8 @@ impl Client {
         self.call_as(Some(0), method, message).await
     }
 
-    /// Sends one request with the token at index `user`, or anonymously if there is no such token.
+    /// Sends one request with the auth token `self.tokens[user]`. The request is anonymous if
+    /// `user` is `None` or out of range.
     pub(super) async fn call_as(
         &mut self,
         user: Option<usize>,
@@ -90,8 +91,9 @@ impl Client {
 /// server.
 pub(super) fn is_transport_error(result: &CallResult) -> bool {
     let Err(status) = result else { return false };
-    let is_local = std::error::Error::source(status).is_some();
-    is_local || (status.code() == Code::Unavailable && !status.message().starts_with("etcdserver"))
+    let is_client_side = std::error::Error::source(status).is_some();
+    is_client_side
+        || (status.code() == Code::Unavailable && !status.message().starts_with("etcdserver"))
 }
 
 /// A tonic codec that passes message bytes through unchanged.

@@ -1,5 +1,5 @@
-//! Round-trip test: a fuzzed request that the API accepts must decode to the same value from a Raft
-//! entry. It needs no server.
+//! Round-trip test that needs no server. If a fuzzed request passes validation, then storing it in
+//! a Raft entry and decoding that entry must yield the same request.
 
 use std::collections::BTreeMap;
 
@@ -21,10 +21,12 @@ const HEADER_FIELD_NUMBER: u32 = 100;
 /// etcd's default for `--max-txn-ops`.
 const TXN_OPERATIONS_MAX: usize = 128;
 
-/// Asserts that a request decodes unchanged from a Raft entry, both as Quorate encodes it and as
-/// etcd does, which preserves unknown fields. Returns `false` if the API rejects the request.
+/// Wraps a request in a Raft entry, and asserts that decoding the entry yields the same request.
+/// Two entries are tested: one as Quorate encodes it, and one as etcd does, with the client's
+/// unknown fields preserved. Returns `false` if the request fails validation.
 ///
-/// `number` is the request's field number in `InternalRaftRequest`, and `field` selects that field.
+/// `number` is the request's field number in `InternalRaftRequest`, and `field` returns a reference
+/// to that field.
 fn check_round_trip<M: Fields>(
     call: &Call,
     number: u32,
@@ -61,7 +63,8 @@ fn check_round_trip<M: Fields>(
 }
 
 fn check_call_round_trip(call: &Call) -> bool {
-    /// Checks `call` as a field of `InternalRaftRequest`, with an optional validity check.
+    /// Calls `check_round_trip` with the number and name of a field of `InternalRaftRequest`. The
+    /// optional third argument validates the request.
     macro_rules! field {
         ($number:literal, $field:ident) => {
             field!($number, $field, |_| true)
@@ -76,7 +79,8 @@ fn check_call_round_trip(call: &Call) -> bool {
         "KV/Txn" => field!(6, txn, |it| check_txn(it, TXN_OPERATIONS_MAX).is_ok()),
         "Lease/LeaseGrant" => field!(8, lease_grant),
         "Lease/LeaseRevoke" => field!(9, lease_revoke),
-        // Skip requests with a plaintext password, because the API replaces it with a hash.
+        // Skip requests with a plaintext password, because the server replaces the password with
+        // its hash before it proposes the request.
         "Auth/UserAdd" => field!(1100, auth_user_add, |it| it.password.is_empty()),
         "Auth/UserDelete" => field!(1101, auth_user_delete),
         "Auth/UserGrantRole" => field!(1104, auth_user_grant_role),

@@ -38,8 +38,8 @@ impl fmt::Display for Outcome {
 /// An intentional difference between etcd and Quorate.
 struct KnownDifference {
     reason: &'static str,
-    /// Whether this entry explains a difference, given the call, its method, etcd's outcome and
-    /// Quorate's outcome.
+    /// Whether this known difference explains an observed one. The arguments are the call, its
+    /// method, etcd's outcome and Quorate's outcome.
     applies: fn(&Call, &Method, &Outcome, &Outcome) -> bool,
 }
 
@@ -105,8 +105,8 @@ fn rejected_with(outcome: &Outcome, text: &str) -> bool {
     matches!(outcome, Outcome::Rejected(_, message) if message.contains(text))
 }
 
-/// Whether the request, or any message nested in it, satisfies `predicate`, which receives a
-/// message's type name and fields.
+/// Whether `predicate` holds for the request or for any message nested in it. `predicate` receives
+/// a message's type name and its fields.
 fn contains_message(
     call: &Call,
     method: &Method,
@@ -161,7 +161,8 @@ fn has_sort_target_without_order(message: &str, fields: &[Field]) -> bool {
     message == "RangeRequest" && order == 0 && target != 0
 }
 
-/// Returns the reason for a difference, or `None` if the difference is unexpected.
+/// Returns the explanation of the known difference that matches the two outcomes, or `None` if the
+/// difference is unexpected.
 pub(super) fn reason(
     call: &Call,
     method: &Method,
@@ -189,13 +190,13 @@ mod tests {
         let duplicate = "etcdserver: duplicate key given in txn request".to_owned();
         let rejected = Outcome::Rejected(Code::InvalidArgument, duplicate);
         let exited = Outcome::Exited("panicked".to_owned());
-        // Both transactions delete a range and then put "a". The first range is every key from "a",
-        // and the second ends at "b".
+        // Both transactions delete a range and then put "a". The first deletes all keys from "a"
+        // on, which is a known difference. The second deletes only up to "b", which is not.
         let open_ended = "KV/Txn=12081a060a0161120100120512030a0161";
         let bounded = "KV/Txn=12081a060a0161120162120512030a0161";
         assert!(reason(open_ended, &succeeded, &rejected).is_some());
         assert!(reason(bounded, &succeeded, &rejected).is_none());
-        // A range request that sorts by version but sets no sort order.
+        // A range request that sorts by version but sets no sort order is a known difference.
         assert!(reason("KV/Range=0a01613001", &succeeded, &succeeded).is_some());
         for call in [open_ended, bounded, "KV/Range=0a01613001", "KV/Put=0a0161"] {
             assert!(reason(call, &succeeded, &exited).is_none(), "{call}");

@@ -1,7 +1,8 @@
 //! Fuzzes one cluster of etcd and Quorate members.
 //!
-//! Each call goes to one member. Every member must apply it without crashing, and all must end the
-//! round with the same data. Leadership rotates between rounds.
+//! Calls are sent in batches called rounds, and each call goes to one member. No member may crash,
+//! and all members must have the same data at the end of a round. Leadership rotates between
+//! rounds.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,21 +23,21 @@ use quorate_testkit::retry::until;
 /// The timeout for all members to converge on the same data.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A harness that runs one cluster of both server types.
+/// Sends the fuzzer's calls to one cluster that has both etcd and Quorate members.
 pub(super) struct MixedCluster<'a> {
     directory: &'a Path,
     methods: &'a BTreeMap<String, Method>,
     /// The server that each member runs, alternating between etcd and Quorate.
     servers: Vec<Server>,
     running: Option<Running>,
-    /// The index of the member that leads the next round.
+    /// The index of the member that will be the leader during the next batch of calls.
     leader: usize,
     stats: Stats,
 }
 
 struct Running {
     fleet: Fleet,
-    /// Holds the members' data and logs, which are deleted on drop.
+    /// Holds the members' data and log output, which are deleted on drop.
     _directory: TempDir,
     names: Vec<String>,
     clients: Vec<Client>,
@@ -81,8 +82,8 @@ impl<'a> MixedCluster<'a> {
         Ok(running)
     }
 
-    /// Turns a member's exit after `calls[index]` into a difference, unless a known etcd bug
-    /// explains it.
+    /// Handles the exit of `member` after `calls[index]`. Reports the exit as a difference, unless
+    /// a known etcd bug explains it.
     async fn classify_exit(
         &mut self,
         calls: &[Call],
@@ -100,8 +101,8 @@ impl<'a> MixedCluster<'a> {
                 known_differences::reason(call, &self.methods[&call.method], &exit, &alive)
             {
                 *self.stats.accepted.entry(reason).or_default() += 1;
-                // An earlier call to another member may be the real cause, so replay the round up
-                // to this call.
+                // A known etcd bug explains the exit, but an earlier call to another member may be
+                // the real cause. To rule that out, replay the calls before this one.
                 return Box::pin(self.replay(&calls[..index])).await;
             }
         }
@@ -135,7 +136,7 @@ impl Running {
         Ok(())
     }
 
-    /// Disables authentication, because the fleet's readiness checks send no token.
+    /// Disables authentication, because the readiness checks in [`Fleet`] send no auth token.
     async fn disable_auth(&mut self) -> Result<(), String> {
         state::disable_auth(&mut self.clients[0]).await?;
         for client in &mut self.clients {
@@ -144,8 +145,9 @@ impl Running {
         Ok(())
     }
 
-    /// Waits until all members have the same data. On timeout, returns the first line of state that
-    /// differs between two members.
+    /// Waits until all members have the same data, by comparing text dumps of their state. Returns
+    /// `None` once they do. On timeout, returns the first line that differs between two dumps, once
+    /// for each of the two members.
     async fn wait_for_convergence(
         &mut self,
         methods: &BTreeMap<String, Method>,

@@ -1,10 +1,13 @@
 //! Differential fuzzer for the protobuf encoding of requests, run against etcd and Quorate.
 //!
 //! Every member of a cluster decodes a request again from the Raft log, so etcd and Quorate must
-//! interpret the same bytes identically. The fuzzer generates requests (`calls`) and mutates their
-//! encoding (`mutations`). It sends them either to one server of each kind (`pair`) or to a cluster
-//! of both kinds (`mixed`). A difference that is not listed in `known_differences` is minimized
-//! (`shrink`) and fails the run.
+//! interpret the same bytes identically. The submodules form a pipeline:
+//!
+//! - `calls` generates requests, and `mutations` alters their encoding.
+//! - `pair` sends each request to a single-member etcd and a single-member Quorate. Alternatively,
+//!   `mixed` sends it to one cluster that has both etcd and Quorate members.
+//! - `known_differences` lists the accepted differences. Any other difference fails the run, and
+//!   `shrink` minimizes the requests that cause it.
 
 mod calls;
 mod client;
@@ -37,7 +40,8 @@ use quorate_sim_real::network;
 use quorate_sim_real::server::Server;
 use schema::{Method, format_request, methods};
 
-/// Authentication is enabled in one out of this many rounds, on average.
+/// On average, one in this many rounds runs with authentication enabled. A round is a batch of
+/// requests that starts on empty servers.
 const AUTH_ROUND_ONE_IN: u32 = 4;
 
 /// Options of the `encodings` subcommand.
@@ -76,7 +80,8 @@ trait Harness {
     /// Executes `calls` on empty servers, and returns the first unexpected difference.
     async fn replay(&mut self, calls: &[Call]) -> Result<Option<Difference>, String>;
 
-    /// Makes the next member the leader of later rounds, if there are several members.
+    /// Selects the next member as the leader for subsequent calls to `replay`. Does nothing for
+    /// single-member servers.
     fn rotate_leader(&mut self) {}
 
     /// Restarts the running servers and checks that their data still matches.
@@ -88,10 +93,10 @@ trait Harness {
 /// Counters for the final report.
 #[derive(Debug, Default)]
 struct Stats {
-    /// The number of known, intentional differences, by reason.
+    /// The number of differences that `known_differences` accepted, by reason.
     accepted: BTreeMap<&'static str, u64>,
-    /// The number of rejected requests, by error message. When each request goes to both servers,
-    /// only etcd's errors count.
+    /// The number of rejected requests, by error message. [`ServerPair`] sends each request to both
+    /// servers, and counts only etcd's errors.
     rejections: BTreeMap<String, u64>,
 }
 
@@ -106,8 +111,8 @@ struct Difference {
 }
 
 impl Difference {
-    /// Returns a key for deduplicating differences: the description and the start of each outcome,
-    /// without digits.
+    /// Returns a string that identifies this kind of difference, for deduplication. It consists of
+    /// the description and the start of each outcome. Digits are removed from the outcomes.
     fn signature(&self) -> String {
         const PREFIX_CHARS: usize = 70;
         let outcome = self.outcomes.each_ref().map(|outcome| {
@@ -120,7 +125,8 @@ impl Difference {
 
 /// Runs the test. Returns `true` if there was no unexpected difference.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    // Use an isolated network, because members dial the fuzzed peer URLs that they are given.
+    // Move to a network namespace that has only a loopback interface, because members try to
+    // connect to the fuzzed peer URLs in `MemberAdd` and `MemberUpdate` requests.
     network::enter_loopback_only()?;
     let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
     let methods = methods();
@@ -220,8 +226,8 @@ async fn run_on(
     Ok(differences.is_empty())
 }
 
-/// Parses `--calls`, if given, and repeats the calls as one round per member, so that each member
-/// leads once.
+/// Parses `--calls`, if given. Returns one copy of the list of calls per member, so that the calls
+/// are replayed once with each member as the leader.
 fn rounds_from_args(options: &Options) -> Result<Option<Vec<Vec<Call>>>, String> {
     if options.calls.is_empty() {
         return Ok(None);
@@ -239,7 +245,7 @@ fn random_call(random: &mut SmallRng, methods: &BTreeMap<String, Method>, with_a
         method: method.to_owned(),
         message: Bytes::from(message),
         member: random.random_range(0..9),
-        // User 3 has no token, so its calls are anonymous.
+        // Only users 0 to 2 exist. Index 3 has no auth token, so it stands for an anonymous caller.
         user: with_auth.then(|| [0, 0, 0, 1, 1, 2, 2, 3][random.random_range(0..8)]),
     }
 }
@@ -276,7 +282,8 @@ fn report(
     text + "\n"
 }
 
-/// Truncates a long outcome for the report, because most of it is the same on both servers.
+/// Shortens a server's response or data dump for the report. Most of a long one is the same on both
+/// servers.
 fn truncated(outcome: &str) -> String {
     const CHARS_MAX: usize = 2000;
     match outcome.char_indices().nth(CHARS_MAX) {

@@ -173,8 +173,9 @@ impl Mutator<'_> {
         }
     }
 
-    /// Inserts another occurrence of a known field, before or after the existing fields. In a
-    /// `oneof`, this may set a different variant.
+    /// Inserts another occurrence of a field that the message type declares, usually at the front
+    /// and otherwise at a random position. If the field is part of a `oneof`, the message may then
+    /// hold two variants.
     fn duplicate_field(&mut self, fields: &mut Vec<Field>, descriptor: &MessageDescriptor) {
         let Some(known) = self.known_field(descriptor) else {
             return;

@@ -1,5 +1,6 @@
 //! Fuzzes a single-member etcd and a single-member Quorate side by side. It sends each call to both
-//! and compares the responses, then compares the servers' data after each round.
+//! and compares the responses. After each round (a batch of calls), it also compares the servers'
+//! data.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,11 +19,11 @@ use super::{Difference, Harness, Stats, state};
 use crate::fleet::Fleet;
 use quorate_sim_real::server::Server;
 
-/// A lease with a shorter TTL, in seconds, is revoked immediately, so results never depend on
-/// timing.
+/// The fuzzer immediately revokes any lease whose TTL is below this many seconds. No lease can then
+/// expire during the run, so results never depend on timing.
 const TTL_MIN: i64 = 1000;
 
-/// A harness that sends every call to both servers.
+/// Sends each of the fuzzer's calls to both etcd and Quorate, and compares the results.
 pub(super) struct ServerPair<'a> {
     directory: &'a Path,
     methods: &'a BTreeMap<String, Method>,
@@ -35,7 +36,7 @@ pub(super) struct ServerPair<'a> {
 /// A running single-member cluster and its client.
 struct RunningServer {
     fleet: Fleet,
-    /// Holds the member's data and log, which are deleted on drop.
+    /// Holds the member's data and log output, which are deleted on drop.
     _directory: TempDir,
     client: Client,
     /// The ID of the most recently added member.
@@ -58,7 +59,8 @@ impl<'a> ServerPair<'a> {
         }
     }
 
-    /// Returns both servers with no data. Starts new servers if the running ones cannot be reset.
+    /// Returns a running etcd and Quorate that hold no data. Reuses the current processes if they
+    /// can be cleared, and starts new ones otherwise.
     async fn prepare_round(&mut self, with_auth: bool) -> Result<[RunningServer; 2], String> {
         if let Some(mut servers) = self.running.take()
             && begin_round(&mut servers, with_auth).await.is_ok()
@@ -75,7 +77,8 @@ impl<'a> ServerPair<'a> {
         Ok(servers)
     }
 
-    /// Compares the servers' data after `calls`. A difference is attributed to all of the calls.
+    /// Compares the servers' data after `calls` have run. It is unknown which call caused a
+    /// difference, so the returned difference covers all of them.
     async fn compare_states(
         &self,
         servers: &mut [RunningServer; 2],
@@ -144,7 +147,7 @@ impl Harness for ServerPair<'_> {
             .iter_mut()
             .any(|server| server.fleet.check_alive().is_err())
         {
-            // The exit was already reported as a difference.
+            // A server has exited, which `replay` has already reported as a difference.
             return Ok(None);
         }
         for server in &mut servers {
@@ -209,7 +212,8 @@ impl RunningServer {
         outcome(&result, method)
     }
 
-    /// Records the ID of an added member, and revokes a new lease that could expire during the run.
+    /// Acts on a successful response. After `MemberAdd`, records the new member's ID. After
+    /// `LeaseGrant`, revokes the lease if it could expire during the run.
     async fn follow_up(&mut self, method: &str, messages: &[Bytes]) {
         let Some(message) = messages.first().cloned() else {
             return;
@@ -235,10 +239,11 @@ pub(super) fn added_member_id(response: Bytes) -> u64 {
 }
 
 /// Returns the call's message with [`MEMBER_ID_PLACEHOLDER`] replaced by `added_member_id`. Member
-/// IDs are top-level fields, so no enclosing length changes.
+/// IDs are top-level fields, so the replacement never changes the length prefix of a nested
+/// message.
 ///
-/// `MemberAdd` is forced to add a learner, because a voter that never starts would cost the cluster
-/// its quorum.
+/// Also sets `is_learner` on every `MemberAdd` request. Added members never start, so adding a
+/// voter would cost the cluster its quorum.
 pub(super) fn substitute_member_id(call: &Call, added_member_id: u64) -> Bytes {
     if call.service() != "Cluster" {
         return call.message.clone();

@@ -9,9 +9,10 @@ use super::wire::{Field, Value, parse};
 
 /// The gRPC services that the fuzzer calls.
 const SERVICES: [&str; 5] = ["KV", "Lease", "Auth", "Cluster", "Maintenance"];
-/// Longer byte strings are truncated in reports.
+/// Byte strings longer than this are truncated in reports.
 const QUOTED_BYTES_MAX: usize = 60;
-/// Lease IDs that a server assigns are at least this large. The generator's IDs are smaller.
+/// Lease IDs that a server assigns are at least this large. The IDs that the fuzzer chooses are
+/// smaller.
 pub(super) const SERVER_LEASE_ID_MIN: u64 = 1 << 40;
 
 /// The request and response types of a gRPC method.
@@ -97,7 +98,8 @@ pub(super) fn normalize(bytes: &[u8], descriptor: &MessageDescriptor) -> String 
 }
 
 fn normalize_fields(fields: &[Field], descriptor: &MessageDescriptor) -> String {
-    // Only a running member has a name (field 2). Its URLs contain randomly chosen ports.
+    // Only a member that has started has a name (field 2). The URLs of such a member are left out
+    // below, because they contain randomly chosen ports.
     let is_running = descriptor.name() == "Member" && fields.iter().any(|field| field.number == 2);
     let mut parts: Vec<String> = Vec::new();
     for field in fields {

@@ -1,5 +1,5 @@
-//! Test case minimization (delta debugging): removes calls, then simplifies each remaining call,
-//! while a difference still reproduces.
+//! Test case minimization (delta debugging): removes calls, then simplifies each remaining call, as
+//! long as the servers still behave differently.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,17 +16,18 @@ const SHRINK_TIMEOUT: Duration = Duration::from_secs(150);
 /// Shrinks `calls` until nothing more can be removed or the time budget runs out. Returns the
 /// smallest reproducer and its difference.
 pub(super) async fn shrink(
-    stage: &mut impl Harness,
+    harness: &mut impl Harness,
     methods: &BTreeMap<String, Method>,
     mut calls: Vec<Call>,
     mut difference: Difference,
 ) -> (Vec<Call>, Difference) {
     let deadline = Instant::now() + SHRINK_TIMEOUT;
-    let mut reproduce = async |candidate: &[Call]| match stage.replay(candidate).await {
+    let mut reproduce = async |candidate: &[Call]| match harness.replay(candidate).await {
         Ok(found) if Instant::now() < deadline => found,
         _ => None,
     };
-    // Usually the last call alone, or the calls to its service, reproduce the difference.
+    // First try two shortcuts that usually reproduce the difference: the last call alone, and only
+    // the calls to the same gRPC service as the last call.
     let last = calls[calls.len() - 1].clone();
     let of_service = calls.iter().filter(|call| call.service() == last.service());
     for candidate in [vec![last.clone()], of_service.cloned().collect()] {
@@ -52,8 +53,8 @@ pub(super) async fn shrink(
                 None => start = end,
             }
         }
-        // Repeat the single-call pass while it makes progress, because removing a call can make an
-        // earlier call unnecessary.
+        // Halve the number of calls to remove at a time. Once that number is 1, repeat the pass
+        // until it removes nothing, because removing a call can make an earlier call unnecessary.
         if length > 1 || calls.len() == before {
             length /= 2;
         }
@@ -79,11 +80,12 @@ pub(super) async fn shrink(
     (calls, difference)
 }
 
-/// Returns the message with its `step`-th possible simplification applied, or `None` if there are
-/// not that many.
+/// Returns a copy of the message with one simplification applied, such as removing a field or
+/// shortening a value. `step` is an index into all possible simplifications. Returns `None` if
+/// `step` is out of range.
 ///
-/// After keeping a simplification, the caller retries the same `step`, which then selects the next
-/// candidate.
+/// If the caller keeps the result, it passes the same `step` again, because on the simplified
+/// message that index selects the next simplification to try.
 fn simplified(fields: &[Field], mut step: usize) -> Option<Vec<Field>> {
     let mut fields = fields.to_vec();
     simplify(&mut fields, &mut step).then_some(fields)

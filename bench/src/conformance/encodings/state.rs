@@ -1,4 +1,5 @@
-//! Resets a server's state before each round, and dumps it as text for comparison.
+//! Resets a server's state before each batch of fuzzed calls, and dumps the state as text for
+//! comparison.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ const ALL_KEYS: &str = "\x00";
 /// The key that is written to bring two servers to the same revision.
 const FILLER_KEY: &str = "filler";
 
-/// The users of rounds with authentication. Each has the role at the same index in [`ROLES`].
+/// The users that [`enable_auth`] creates. Each has the role at the same index in [`ROLES`].
 const USERS: [&str; 3] = ["root", "a", "e\u{301}\u{10ffff}"];
 const ROLES: [&str; 3] = ["root", "b", "\u{202e}a\u{0}"];
 const PASSWORD: &str = "p";
@@ -42,7 +43,8 @@ async fn unary<R: Message + Default>(
     R::decode(message.clone()).map_err(|error| format!("{method}: {error}"))
 }
 
-/// Sends a request whose response does not matter. Every message decodes as `()`.
+/// Sends a request and discards the response. The response is decoded as `()`, which prost accepts
+/// for any message.
 async fn send(client: &mut Client, method: &str, request: impl Message) -> Result<(), String> {
     unary(client, method, request).await
 }
@@ -57,7 +59,8 @@ async fn list(client: &mut Client) -> Result<(Vec<i64>, Vec<String>, Vec<String>
     Ok((ids, users.users, roles.roles))
 }
 
-/// Creates the users and their roles, enables authentication, and logs every user in.
+/// Creates the [`USERS`] and their roles, enables authentication, and stores an auth token for each
+/// user in `client`.
 pub(super) async fn enable_auth(client: &mut Client) -> Result<(), String> {
     for (user, role) in USERS.into_iter().zip(ROLES) {
         let add = pb::AuthUserAddRequest {
@@ -112,8 +115,8 @@ pub(super) async fn disable_auth(client: &mut Client) -> Result<(), String> {
     Ok(())
 }
 
-/// Disables authentication and removes all keys, leases, users, roles and added members. Returns
-/// the revision of the key deletion.
+/// Disables authentication and removes all keys, leases, users and roles, and any members that the
+/// fuzzer added. Returns the store's revision after the keys were deleted.
 pub(super) async fn clear(client: &mut Client) -> Result<i64, String> {
     disable_auth(client).await?;
     let all = requests::delete(ALL_KEYS, ALL_KEYS);
@@ -148,8 +151,8 @@ pub(super) async fn clear(client: &mut Client) -> Result<i64, String> {
     Ok(deleted.header.map_or(0, |header| header.revision))
 }
 
-/// Writes a filler key until the store reaches revision `target`, then deletes the key and compacts
-/// all history.
+/// Writes [`FILLER_KEY`] repeatedly until the store goes from `revision` to `target`, then deletes
+/// the key and compacts all history.
 pub(super) async fn advance_revision(
     client: &mut Client,
     mut revision: i64,
@@ -174,8 +177,9 @@ pub(super) async fn auth_revision(client: &mut Client) -> Result<u64, String> {
     Ok(status.auth_revision)
 }
 
-/// Returns the server's keys, hash, leases, members, users and roles as normalized lines of text.
-/// The auth revision is relative to `initial_auth_revision`.
+/// Returns the server's keys, hash, leases, members, users and roles as lines of text that can be
+/// compared between servers. The auth revision is reported as the number of changes since
+/// `initial_auth_revision`.
 pub(super) async fn dump(
     client: &mut Client,
     methods: &BTreeMap<String, Method>,

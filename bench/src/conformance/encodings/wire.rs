@@ -24,7 +24,7 @@ const GROUP_DEPTH_MAX: usize = 200;
 pub(super) struct Field {
     pub(super) number: u32,
     pub(super) value: Value,
-    /// The number of redundant bytes in the tag's varint.
+    /// The number of redundant bytes in the tag's varint, beyond its shortest encoding.
     pub(super) tag_padding: usize,
     /// The number of redundant bytes in the value's varint, or in the length prefix of a
     /// length-delimited value.
@@ -94,7 +94,8 @@ pub(super) fn encode(fields: &[Field]) -> Vec<u8> {
     bytes
 }
 
-/// Appends a varint with `padding` redundant bytes, limited to the maximum varint length.
+/// Appends `number` as a varint that is `padding` bytes longer than necessary, but at most ten
+/// bytes long.
 pub(super) fn put_varint(bytes: &mut Vec<u8>, mut number: u64, padding: usize) {
     let start = bytes.len();
     while number >= 0x80 {

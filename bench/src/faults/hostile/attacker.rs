@@ -1,9 +1,10 @@
 //! Runs one attack in a child process, pinned to a core that the server does not use.
 //!
-//! The child is this binary, invoked with the hidden `hostile-attack` subcommand. It prints an
-//! empty line once it is pinned, and starts attacking when its stdin closes. This keeps process
-//! startup, which uses the server's core for milliseconds, out of the measurement. Its last line
-//! holds the number of connections opened and the number that the server closed.
+//! The child is this binary, invoked with the hidden `hostile-attack` subcommand. Until it has
+//! pinned itself, it runs on the server's core for some milliseconds, which must not affect the
+//! measurement. The child therefore prints an empty line once it is pinned, and attacks only when
+//! the parent closes its stdin. At the end, it prints the number of connections that it opened and
+//! the number that the server closed.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -31,7 +32,8 @@ pub(crate) struct Options {
     core: usize,
 }
 
-/// Waits for the start signal, runs the attack, and prints the connection counts.
+/// The child process's entry point. Waits until the parent closes stdin, runs the attack, and
+/// prints the connection counts.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     pin_to_core(options.core)?;
     let attack = attacks::all()

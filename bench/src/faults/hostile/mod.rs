@@ -1,14 +1,12 @@
 //! Abuse test: starts a member, sends it hostile traffic, and measures the latency of well-behaved
 //! clients.
 //!
-//! ```text
-//!   core A: the server and the well-behaved clients  ──►  measured latency
-//!   core B: the attacker process                     ──►  idle │ attack │ idle │ attack │ …
-//! ```
+//! The server and the well-behaved clients share one core. The attacker is a separate process on
+//! another core, so the results show only the work that it causes in the server. Latency is
+//! measured in a quiet period before each attack, and again during the attack.
 //!
 //! Well-behaved clients use plaintext. TLS attacks go to a separate port of the same member.
 //!
-//! The attacker has its own core, so the results show only the work that it causes in the server.
 //! An optional baseline server gets the same attacks in alternating rounds. The test fails if a
 //! member exits, or does not serve requests after an attack.
 
@@ -71,7 +69,7 @@ pub(crate) struct Options {
 /// The interval between samples of the server's memory use.
 const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A server under attack, and its well-behaved clients.
+/// A server under attack, and the well-behaved clients (`victims`) whose latency is measured.
 struct Target {
     server: Server,
     address: SocketAddr,
@@ -84,7 +82,8 @@ struct Target {
 
 /// Runs the selected attacks. Returns `true` if the servers survive all of them.
 pub(crate) async fn run(options: &Options) -> Result<bool, String> {
-    // The server processes inherit this CPU affinity.
+    // Pin this thread to the server core before starting the servers, so that they inherit its CPU
+    // affinity.
     pin_to_core(options.server_core)?;
     let mut targets = Vec::new();
     for server in std::iter::once(&options.server).chain(&options.beside) {
@@ -122,8 +121,8 @@ async fn run_attack(
     let mut rounds: Vec<_> = targets.iter().map(|_| Vec::new()).collect();
     for _ in 0..options.rounds {
         for (number, rounds) in rounds.iter_mut().enumerate() {
-            // Pause the other server, so that its leftover work from the last attack takes no CPU
-            // time from this one.
+            // Run only the server that is about to be measured. The other server shares its core,
+            // and may still have work left from the last attack.
             for (other, target) in targets.iter_mut().enumerate() {
                 target.server.pause(other != number);
             }
@@ -164,9 +163,10 @@ impl Target {
         ready.await.context(attack.name)
     }
 
-    /// Measures one quiet period followed by one attack.
+    /// Measures the well-behaved clients' latency, first without an attack and then during
+    /// `attack`.
     async fn run_round(&mut self, options: &Options, attack: Attack) -> Result<Round, String> {
-        let process = self.server.process();
+        let pid = self.server.pid();
         let time = Duration::from_millis(options.milliseconds);
         let address = if attack.uses_tls() {
             self.tls_address
@@ -177,9 +177,9 @@ impl Target {
             AttackerProcess::prepare(attack, address, time, options.attacker_core).await?;
         self.wait_until_ready(attack).await?;
         let baseline = self.victims.measure(time, || {}).await;
-        let before = anonymous_bytes(process);
+        let before = anonymous_bytes(pid);
         let mut peak = before;
-        let sample_memory = || peak = peak.max(anonymous_bytes(process));
+        let sample_memory = || peak = peak.max(anonymous_bytes(pid));
         let (counts, attacked) = tokio::join!(
             attackers.launch(),
             self.victims.measure(time, sample_memory)
@@ -191,7 +191,7 @@ impl Target {
             counts,
             baseline,
             attacked,
-            memory: [before, peak, anonymous_bytes(process)],
+            memory: [before, peak, anonymous_bytes(pid)],
         })
     }
 }

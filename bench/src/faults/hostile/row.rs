@@ -6,11 +6,12 @@ use super::attacks::ConnectionCounts;
 use super::victims::Measurement;
 use crate::stats::median;
 
-/// The summary counts attacks that raise the well-behaved clients' p99 latency by more than this
-/// factor.
+/// The final summary reports how many attacks raised the well-behaved clients' p99 latency by more
+/// than this factor.
 const SLOWDOWN_MAX: f64 = 2.0;
 
-/// The results of one round of an attack.
+/// The results of running an attack once. `baseline` is measured just before the attack, and
+/// `attacked` during it.
 pub(super) struct Round {
     pub(super) counts: ConnectionCounts,
     pub(super) baseline: Measurement,

@@ -1,5 +1,5 @@
-//! Well-behaved clients that alternate puts and gets, either paced or in a closed loop, and record
-//! their latency.
+//! Well-behaved clients that alternate puts and gets, and record their latency. They send either at
+//! a fixed rate or as fast as the server responds.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::stats::Latencies;
 
 /// The number of well-behaved clients.
 const CLIENTS: usize = 4;
-/// The interval between the requests of a paced client.
+/// The interval between a client's requests when it sends at a fixed rate.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 /// The data to preload, as (number of values, bytes per value).
 const PRELOAD: (usize, usize) = (80, 100_000);
@@ -77,8 +77,8 @@ impl Victims {
         Ok(())
     }
 
-    /// Sends requests for `time` and returns their latencies. Calls `sample` periodically during
-    /// that time.
+    /// Sends requests for `time` and returns their latencies. Meanwhile, calls `sample` every
+    /// [`MEMORY_SAMPLE_INTERVAL`], so that the caller can record the server's memory use.
     pub(super) async fn measure(&self, time: Duration, mut sample: impl FnMut()) -> Measurement {
         let measurement = RefCell::new(Measurement {
             succeeded: Latencies::new(),

@@ -50,7 +50,8 @@ enum NetworkMode {
     Loopback,
 }
 
-/// The backend quota. It is far above the store size that any step but the quota step reaches.
+/// The value of `--quota-backend-bytes`. Only the step that deliberately fills the quota comes
+/// close to it.
 const QUOTA_BYTES: u64 = 160 << 20;
 
 /// Runs the test. Returns `true` if there was no violation.
@@ -73,8 +74,9 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Sets up network namespaces according to `mode`. Returns `None` for loopback, and prints a notice
-/// if that is a fallback.
+/// Sets up network namespaces according to `mode`. Returns `None` if the members are to run on
+/// loopback instead. In `Auto` mode, that happens with a printed notice when namespaces are
+/// unavailable.
 fn set_up_network(mode: NetworkMode) -> Result<Option<Rc<Network>>, String> {
     if mode == NetworkMode::Loopback {
         return Ok(None);
@@ -124,9 +126,9 @@ async fn run_steps(
     steps::force_snapshot_catch_up(&mut runner, steps::Outage::Stopped).await?;
     if has_network {
         steps::partition(&mut runner).await?;
-        // This step runs after the partitions, not right after the first snapshot step, because a
-        // leader retains its Raft log for a while after sending a snapshot. The partitions have
-        // changed the leader.
+        // Force a second snapshot only after the partition steps, which change the leader. The
+        // leader that sent the first snapshot keeps its Raft log for a while, so its followers
+        // would not need another snapshot.
         steps::force_snapshot_catch_up(&mut runner, steps::Outage::Isolated).await?;
     } else {
         println!("  skipped the partition steps: they need one network namespace per member");

@@ -13,7 +13,7 @@ use quorate_testkit::retry::{until, until_with_attempt_timeout};
 /// It then keeps `CATCHUP_ENTRIES` entries for slow followers.
 pub(super) const SNAPSHOT_COUNT: u64 = 500;
 pub(super) const CATCHUP_ENTRIES: u64 = 100;
-/// etcd discards Raft log entries in batches of this size.
+/// etcd discards Raft log entries in batches of this many entries.
 const ETCD_COMPACTION_BATCH: u64 = 100;
 /// A member that does not serve a linearizable read within this time is considered cut off from the
 /// quorum.
@@ -33,8 +33,8 @@ pub(super) async fn grow(
     Ok(())
 }
 
-/// Replaces every member with a new, empty one. The first member is removed while it is the leader,
-/// and the others as followers.
+/// Replaces every member with a new, empty one. Leadership is transferred beforehand, so that the
+/// first member is the leader when it is removed, and each later member is a follower.
 pub(super) async fn replace_all(runner: &mut StepRunner, server: &Server) -> Result<(), String> {
     for (index, name) in runner.fleet.names().into_iter().enumerate() {
         let is_leader = index == 0;
@@ -97,8 +97,8 @@ pub(super) enum Outage {
     Isolated,
 }
 
-/// Keeps a follower offline until the other members have compacted the log entries that it needs,
-/// then checks that it catches up from a snapshot.
+/// Keeps a follower offline until the other members have compacted the Raft log entries that it
+/// needs, then checks that it catches up from a snapshot.
 pub(super) async fn force_snapshot_catch_up(
     runner: &mut StepRunner,
     outage: Outage,
@@ -141,11 +141,12 @@ pub(super) async fn force_snapshot_catch_up(
         .await
 }
 
-/// Waits until an isolated member has dropped its peer connections. Until then, data already sent
-/// to it could still be delivered when the partition heals.
+/// Waits until an isolated member has dropped its peer connections. While those connections are
+/// open, TCP can still deliver the data queued on them once the partition heals.
 ///
-/// Callers skip this for etcd 3.7, which takes many minutes to drop them. The data that it is sent
-/// in the meantime is less than the test writes.
+/// Callers skip this wait for etcd 3.7, which takes many minutes to drop the connections. That is
+/// safe, because the data queued for an etcd member is less than the test writes, so the member
+/// still needs a snapshot.
 async fn wait_until_disconnected(fleet: &Fleet, name: &str) -> Result<(), String> {
     let member = fleet.member(name);
     let others = fleet.names_except(name);
@@ -159,10 +160,12 @@ async fn wait_until_disconnected(fleet: &Fleet, name: &str) -> Result<(), String
     .await
 }
 
-/// Returns a Raft index that no offline member can have passed.
+/// Makes a write that only the online members receive, and returns the commit index after it. An
+/// offline member's Raft log cannot extend past the returned index.
 async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
     let urls = fleet.urls();
-    // This write follows every entry that was in flight to the offline member.
+    // Commit a new entry. It comes after every entry that may still have been in flight to the
+    // offline member.
     let put = async || api::put(&urls[0], "filler", b"small").await;
     until("writing a value", put).await?;
     let status = async || api::status(&urls[0]).await;
@@ -174,7 +177,8 @@ async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
 /// Whether every online member has discarded the Raft log entries that follow `index`.
 async fn is_log_compacted(fleet: &Fleet, index: u64) -> Result<bool, String> {
     for member in fleet.online_members() {
-        // etcd serves followers from its in-memory log, and Quorate from its WAL files.
+        // etcd sends entries to followers from its in-memory Raft log, whose start must be inferred
+        // from the applied index. Quorate sends them from its WAL files.
         let is_compacted = if member.is_etcd {
             let label = format!("requesting the status of {}", member.process.name);
             let status = async || api::status(&member.process.client_url).await;
@@ -199,8 +203,9 @@ enum Direction {
     Inbound,
 }
 
-/// Runs the network partition steps: the leader is isolated fully, then in each direction, and
-/// finally the cluster is split with a bridge member.
+/// Runs the network partition steps. First the leader loses all traffic, then only its outbound
+/// traffic, and then only its inbound traffic. Finally, the cluster is split into two groups, with
+/// one member that can reach both.
 pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
     for (name, direction) in [
         ("leader isolated", Direction::Both),
@@ -231,7 +236,8 @@ async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
     let leader = runner.fleet.leader().await?;
     let mut near = runner.fleet.names_except(&leader);
     let far = near.split_off(near.len() - (near.len() / 2));
-    // The bridge is in neither group.
+    // Leave one follower out of both groups. None of its links are blocked, so it can reach both
+    // sides.
     near.pop();
     near.push(leader);
     let set_partitioned = |fleet: &mut Fleet, is_partitioned| {
@@ -249,8 +255,8 @@ async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until a member stops serving linearizable reads, which confirms that the partition is
-/// effective.
+/// Waits until a member stops serving linearizable reads, which confirms that the partition has cut
+/// it off from the quorum.
 async fn wait_until_reads_fail(runner: &StepRunner, name: &str) -> Result<(), String> {
     let url = &runner.fleet.member(name).process.client_url;
     let label = format!("waiting for {name} to stop serving linearizable reads");
@@ -264,7 +270,8 @@ async fn wait_until_reads_fail(runner: &StepRunner, name: &str) -> Result<(), St
     .await
 }
 
-/// Cuts a member off from all other members in `direction` and marks it as offline, or undoes that.
+/// If `is_isolated` is set, blocks a member's traffic with all other members in `direction`, and
+/// marks the member as offline. Otherwise, unblocks the traffic and marks the member as online.
 fn set_isolated(fleet: &mut Fleet, name: &str, direction: Direction, is_isolated: bool) {
     let peers = fleet.names_except(name);
     set_links(fleet, name, &peers, direction, is_isolated);
@@ -319,8 +326,8 @@ pub(super) async fn exhaust_quota(runner: &mut StepRunner) -> Result<(), String>
             for url in &urls {
                 api::defragment(url).await?;
             }
-            // Disarm in a loop, because a member that reached its quota later may have raised its
-            // own alarm since.
+            // Disarm and retry until a write succeeds. Each member raises its own NOSPACE alarm,
+            // and a member that reached its quota late may do so after the alarms were listed.
             until("waiting for writes to succeed again", async || {
                 for alarm in api::alarms(&urls).await? {
                     api::disarm(&urls, alarm).await?;

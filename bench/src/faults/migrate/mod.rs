@@ -5,8 +5,8 @@
 //! the old member is removed. All members must agree on `HashKV` after every step, and the client
 //! history is checked at the end.
 //!
-//! With `--plan`, members are instead migrated in place, following the output of
-//! `quoratectl check migration` (see [`plan`]).
+//! With `--plan`, members are instead migrated in place, by running the commands that
+//! `quoratectl check migration` prints (see [`plan`]).
 
 mod plan;
 

@@ -1,4 +1,5 @@
-//! Executes the plan from `quoratectl check migration` under load, and then its rollback.
+//! Executes a migration plan under load, and then rolls the migration back. The plan is the list of
+//! commands that `quoratectl check migration` prints.
 //!
 //! Commands run exactly as printed, except that binary names are resolved to paths. The rollback
 //! steps come from the plan printed before the migration, as they would for an operator.
@@ -13,7 +14,8 @@ use crate::faults::step_runner::StepRunner;
 use quorate_sim_real::server::Server;
 use quorate_testkit::retry::until;
 
-/// The fields of `check migration -w json` that this test uses.
+/// The fields of `quoratectl check migration -w json` that this test uses. `there` holds the steps
+/// that migrate to Quorate, and `back` holds the steps that roll back to etcd.
 #[derive(Debug, Deserialize)]
 struct Report {
     ready: bool,
@@ -39,7 +41,8 @@ enum Action {
     Start,
 }
 
-/// Runs the commands of a plan, resolving binary names to paths.
+/// Runs the commands that `quoratectl check migration` printed. `binaries` maps the binary names in
+/// those commands to paths.
 struct CommandRunner {
     binaries: Vec<(String, PathBuf)>,
     /// The working directory of the commands, which holds any files that they create.
@@ -81,8 +84,8 @@ pub(super) async fn follow(options: &Options, quoratectl: &Path) -> Result<bool,
     runner.finish().await
 }
 
-/// Executes the steps of a plan. Stopping a member, starting it and the command that follows are
-/// measured as one step.
+/// Executes the steps of a migration plan. Each restart is reported as one row of the results,
+/// which covers stopping the member, starting it, and the plan's next command.
 async fn execute(
     runner: &mut StepRunner,
     commands: &CommandRunner,
@@ -111,8 +114,8 @@ async fn execute(
 }
 
 impl Step {
-    /// Returns the step's `quoratectl` subcommand and its arguments, without the leading flags and
-    /// endpoints.
+    /// Returns a label for the results: the step's `quoratectl` subcommand and its arguments,
+    /// without the leading flags and endpoints.
     fn label(&self) -> String {
         let arguments = self.command.iter().skip(1);
         let arguments =
@@ -148,8 +151,8 @@ impl CommandRunner {
         }
     }
 
-    /// Runs a step's command. It must succeed and print the expected text, if any, at least once
-    /// per endpoint.
+    /// Runs a step's command, which must succeed. If the step has an expected text in `shows`, the
+    /// output must contain that text at least once per endpoint in the command.
     async fn run_and_check(&self, step: &Step) -> Result<(), String> {
         let output = self.run(step.command.clone()).await?;
         let text = String::from_utf8_lossy(&output.stdout);
@@ -171,14 +174,15 @@ impl CommandRunner {
         let (binary, arguments) = split(&command)?;
         let mut process = Command::new(self.resolve(binary));
         process.args(arguments).current_dir(self.directory.path());
-        // Use a blocking thread, so the clients on this runtime keep running.
+        // Wait for the command on a blocking thread, so that the workload clients on this
+        // single-threaded runtime keep running.
         let output = tokio::task::spawn_blocking(move || process.output()).await;
         let output = output.map_err(|error| error.to_string())?;
         output.map_err(|error| format!("{binary}: {error}"))
     }
 
-    /// Resolves a binary name from the plan to an absolute path. An unknown name is treated as a
-    /// path.
+    /// Resolves a binary name in a migration command to an absolute path. An unknown name is
+    /// treated as a path.
     fn resolve(&self, name: &str) -> PathBuf {
         let mut known = self.binaries.iter();
         let found = known.find(|(known, _)| known == name);

@@ -34,8 +34,9 @@ pub fn read(entry: Bytes) -> Result<Option<pb::InternalRaftRequest>, ReadError> 
     }
 }
 
-/// Decodes an entry like [`read`] and passes the request to `visit` by reference. The struct has a
-/// field for every request type, so moving it costs more than decoding it.
+/// Decodes an entry like [`read`] and passes the request to `visit` by reference.
+/// `InternalRaftRequest` has a field for every request type, which makes it so large that returning
+/// it by value costs more than decoding it.
 pub(crate) fn with_request<T>(
     entry: &Bytes,
     visit: impl FnOnce(&pb::InternalRaftRequest) -> T,
@@ -83,8 +84,9 @@ struct V2Request {
     path: String,
 }
 
-/// Recognizes a v2 quorum read, which etcd 3.4 logs for every `/health` probe, and the `SYNC` that
-/// expires v2 keys. Their empty path and value would otherwise decode as a v3 put of the empty key.
+/// Recognizes two v2 requests: `QGET`, the quorum read that etcd 3.4 proposes for every `/health`
+/// probe, and `SYNC`, which expires v2 keys. Both have an empty path and value, so they would
+/// otherwise decode as a v3 put of the empty key.
 fn is_v2_without_effect(entry: &[u8]) -> bool {
     const METHOD: u32 = 2;
     matches!(first_bytes_field(entry), Some((METHOD, b"QGET" | b"SYNC")))

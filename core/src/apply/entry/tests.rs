@@ -43,7 +43,8 @@ fn accepted_txn_is_decoded_and_applied_at_any_depth() {
     }
     let too_deep = encoded(raft_request!(txn: nested(TXN_DEPTH_MAX + 1)));
     assert_eq!(check(&too_deep), Err(RequestError::TooManyOps));
-    // etcd may accept this depth, so it must be applied.
+    // Quorate does not propose such a deep transaction, but an etcd member may, so the entry must
+    // still be applicable.
     assert_eq!(unsupported_reason(&too_deep), None);
 }
 
@@ -62,7 +63,8 @@ fn names_too_long_for_etcd_are_rejected() {
         assert_eq!(check(&entry_of("n".repeat(NAME_BYTES_MAX))), Ok(()));
         let too_long = entry_of("n".repeat(NAME_BYTES_MAX + 1));
         assert_eq!(check(&too_long), Err(RequestError::NameTooLong));
-        // A long name that is already in the log is applied.
+        // The length limit holds only for new proposals. An entry that is already in the Raft log
+        // can still be applied.
         assert_eq!(unsupported_reason(&too_long), None);
     }
 }

@@ -133,8 +133,9 @@ fn put_in_txn(
     request: &pb::PutRequest,
     previous: Option<KeyValue>,
 ) -> pb::PutResponse {
-    // An earlier operation in the transaction may have deleted the key after the checks passed.
-    // etcd crashes in that case; here the ignored value or lease becomes empty.
+    // `previous` can be `None` despite `ignore_value` or `ignore_lease`, if an earlier operation in
+    // the transaction deleted the key after the checks passed. etcd crashes in that case. Quorate
+    // uses an empty value or no lease.
     let kept = previous.clone().unwrap_or_default();
     let value = if request.ignore_value {
         &kept.value
@@ -150,8 +151,9 @@ fn put_in_txn(
     if old_lease != lease {
         detach(lessor, old_lease, &request.key);
     }
-    // Attach even if the lease is unchanged: a restored key may refer to a lease that was granted
-    // only later. `attach` ignores a missing lease, which only `ignore_lease` can produce.
+    // Attach even if the lease ID is unchanged: a key restored from a checkpoint is unattached if
+    // its lease did not exist then, and the lease may have been granted since. If the lease still
+    // does not exist, which is possible only with `ignore_lease`, `attach` does nothing.
     if lease.0 != 0 {
         lessor.attach(lease, &request.key);
     }
@@ -208,7 +210,7 @@ fn choose_branch<'a>(store: &Store, request: &'a pb::TxnRequest) -> Branch<'a> {
     } else {
         &request.failure
     };
-    // Request validation has already rejected empty operations.
+    // This filter drops nothing, because validation rejects an operation without a request.
     let requests = list
         .iter()
         .filter_map(|operation| operation.request.as_ref());
@@ -274,7 +276,8 @@ fn execute(
             response: Some(response),
         });
     }
-    // Nested responses keep revision 0. `txn` sets the revision of the outermost response.
+    // Nested responses keep revision 0. The function `txn` sets the revision of the outermost
+    // response afterward.
     Ok(pb::TxnResponse {
         header: Some(header(0)),
         succeeded: branch.succeeded,

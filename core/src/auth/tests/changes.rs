@@ -172,11 +172,11 @@ fn grant_that_leaves_a_stale_permission_is_detected() {
         auth.rules().grant_leaves_stale_permission(role, &granted)
     };
     assert!(leaves_stale("editor", Type::Read, b"c"));
-    // The first permission is updated in place.
+    // [a, b) is the first permission with key `a`, so the grant updates it in place.
     assert!(!leaves_stale("editor", Type::Read, b"b"));
-    // The type is unchanged.
+    // [a, c) is granted again with the same access type, so the duplicate gives no extra access.
     assert!(!leaves_stale("editor", Type::Readwrite, b"c"));
-    // The range is new.
+    // No existing permission has the range [a, d), so none can become stale.
     assert!(!leaves_stale("editor", Type::Read, b"d"));
     assert!(!leaves_stale("missing", Type::Read, b"c"));
 }

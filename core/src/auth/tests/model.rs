@@ -156,8 +156,8 @@ impl Model {
                     return Err(InvalidAuthMgmt);
                 }
                 let grants = self.grants_of(role)?;
-                // The model ignores etcd's handling of several grants for one key, which has its
-                // own test.
+                // The model always replaces the permission with the same range. etcd can add a
+                // duplicate instead, but `is_ambiguous` skips the steps in which that happens.
                 grants.retain(|(_, existing, existing_end)| existing != key || existing_end != end);
                 grants.push((kind, key.into(), end.into()));
             }
@@ -205,7 +205,7 @@ impl Model {
 }
 
 /// Returns whether `step` grants a key that the role already has with a different range end. etcd
-/// has a quirk in that case, which the model does not reproduce.
+/// may then add a duplicate permission instead of updating one, which the model does not reproduce.
 fn is_ambiguous(model: &Model, step: &Step) -> bool {
     let Step::Grant(role, _, key, end) = step else {
         return false;

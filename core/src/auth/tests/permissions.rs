@@ -43,7 +43,8 @@ fn put(key: &str, lease: i64, prev_kv: bool) -> pb::PutRequest {
     }
 }
 
-/// Returns the watch permission check for a user who may read only the given range.
+/// Returns a function that checks a watch's (key, range end) for a user who may read only the range
+/// given here.
 fn watch_check(
     key: &[u8],
     range_end: &[u8],
@@ -113,7 +114,8 @@ fn anonymous_unknown_and_stale_identities_get_distinct_errors() {
     assert_eq!(check(&alice), Ok(()));
     alice.revision -= 1;
     assert_eq!(check(&alice), Err(AuthOldRevision));
-    // A stale auth revision is rejected even for root, but the admin check uses only the name.
+    // A stale auth revision fails the key permission check even for root. It passes the admin
+    // check, which looks only at the user name.
     let root = Identity {
         user: "root".into(),
         revision: 1,
@@ -155,7 +157,7 @@ fn put_requires_read_for_prev_kv_and_write_for_all_lease_keys() {
     assert_eq!(check("alice", put("k", 1, false)), Ok(()));
     assert_eq!(check("alice", put("k", 2, false)), DENIED);
     assert_eq!(check("root", put("k", 2, true)), Ok(()));
-    // The permission check passes for a lease that does not exist.
+    // Lease 3 does not exist, so it has no keys that could fail the permission check.
     assert_eq!(check("alice", put("k", 3, false)), Ok(()));
 }
 

@@ -1,7 +1,7 @@
 //! A consistency check with the rules of `bbolt check`: each page below the high water mark is
 //! either reachable or free, exactly once, keys are sorted, and page types are valid.
 
-use super::page::{PageLocation, in_file, u16_at, u32_at, u64_at};
+use super::page::{PageLocation, to_usize, u16_at, u32_at, u64_at};
 use super::read::{Bucket, Database, Item};
 use super::{FLAG_FREELIST, NO_FREELIST, PAGE_HEADER_BYTES};
 use crate::checkpoint::DatabaseError;
@@ -30,15 +30,16 @@ pub(super) struct PageSet {
 
 impl PageSet {
     fn new(high_water: u64) -> Self {
-        let words = in_file(high_water.div_ceil(64));
+        let words = to_usize(high_water.div_ceil(64));
         Self {
             bits: vec![0; words],
             count: 0,
         }
     }
 
-    /// Marks page `id` and its `overflow` pages as used, and fails if any is already marked. All of
-    /// them must be below the high water mark.
+    /// Marks page `id` and the `overflow` pages after it as used, and fails if any is already
+    /// marked. The caller must have checked that all of them are below the high water mark, which
+    /// is the size of this set.
     pub(super) fn claim(
         &mut self,
         id: u64,
@@ -46,7 +47,7 @@ impl PageSet {
         location: &PageLocation,
     ) -> Result<(), DatabaseError> {
         for page in id..=id + overflow {
-            let word = &mut self.bits[in_file(page / 64)];
+            let word = &mut self.bits[to_usize(page / 64)];
             let bit = 1 << (page % 64);
             if *word & bit != 0 {
                 return Err(location.damaged(0, format!("page {page} is used twice")));
@@ -102,7 +103,7 @@ impl Database {
         let id = self.meta.freelist;
         let location = self.page_location(id);
         let size = self.meta.page_size as usize;
-        let start = in_file(location.offset);
+        let start = to_usize(location.offset);
         let header = &self.bytes[start..start + PAGE_HEADER_BYTES];
         if u64_at(header, 0) != id || u16_at(header, 8) != FLAG_FREELIST {
             return Err(location.damaged(0, "expected a freelist page"));
@@ -112,7 +113,7 @@ impl Database {
             return Err(location.damaged(12, "the freelist extends past the high water mark"));
         }
         pages.claim(id, overflow, &location)?;
-        let length = (in_file(overflow) + 1) * size;
+        let length = (to_usize(overflow) + 1) * size;
         let content = &self.bytes[start + PAGE_HEADER_BYTES..start + length];
         let (count, list) = match u16_at(header, 10) {
             u16::MAX => (u64_at(content, 0), &content[8..]),
@@ -123,7 +124,7 @@ impl Database {
             return Err(location.damaged(PAGE_HEADER_BYTES, problem));
         }
         let (ids, _) = list.as_chunks::<8>();
-        let ids = ids.iter().take(in_file(count));
+        let ids = ids.iter().take(to_usize(count));
         Ok(ids.map(|id| u64::from_le_bytes(*id)).collect())
     }
 

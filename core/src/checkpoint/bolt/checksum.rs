@@ -1,9 +1,9 @@
 //! A whole-file CRC-32 checksum that detects silent disk corruption in a bbolt file.
 //!
 //! bbolt checksums only its two meta pages, so a bit flip anywhere else would be served as data.
-//! Quorate stores its checksum in both meta pages, after the meta struct. bbolt rewrites a meta
-//! page in full, so its first write transaction erases one copy and advances the transaction ID. A
-//! file that bbolt has modified is therefore recognized, and not verified.
+//! Quorate therefore stores a checksum of all other pages in both meta pages, after bbolt's own
+//! fields. If bbolt later modifies the file, its first write transaction erases one copy of the
+//! checksum and advances the transaction ID. Quorate recognizes such a file and skips verification.
 
 use super::read::Database;
 use super::{META_BYTES, Meta, PAGE_HEADER_BYTES, PAGE_SIZE, TXID};
@@ -29,8 +29,8 @@ impl FileChecksum {
         let mut bytes = [0; CHECKSUM_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..12].copy_from_slice(&self.sum.to_le_bytes());
-        let own = crc32fast::hash(&bytes[..12]);
-        bytes[12..].copy_from_slice(&own.to_le_bytes());
+        let self_crc = crc32fast::hash(&bytes[..12]);
+        bytes[12..].copy_from_slice(&self_crc.to_le_bytes());
         bytes
     }
 }
@@ -99,7 +99,8 @@ fn corruption_error(page: u64, problem: &str) -> DatabaseError {
     }
 }
 
-/// Returns a copy of `file` with the checksums zeroed, as bbolt would have written it.
+/// Returns a copy of `file` in which Quorate's whole-file checksum is zeroed in both meta pages,
+/// which gives the file that bbolt would have written.
 #[cfg(test)]
 pub(in crate::checkpoint) fn without_checksum(file: &[u8]) -> Vec<u8> {
     let mut file = file.to_vec();

@@ -66,9 +66,9 @@ const FLAG_FREELIST: u16 = 0x10;
 /// Marks a leaf item as a bucket.
 const ITEM_BUCKET: u32 = 1;
 
-/// The transaction ID in every file that Quorate writes. It is constant so that equal content gives
-/// identical files. It is even so that it belongs in page 0, and bbolt's next transaction goes to
-/// page 1.
+/// The bbolt transaction ID in every file that Quorate writes. It is constant so that equal content
+/// gives identical files. bbolt stores transaction `n` in meta page `n % 2`, so this even ID
+/// belongs in page 0, and bbolt's next transaction goes to page 1.
 const TXID: u64 = 2;
 
 /// The lowest page ID that is not a meta page.
@@ -134,7 +134,8 @@ impl Meta {
     }
 }
 
-/// Recomputes the checksums of both meta pages, after a test or a fuzzer has modified them.
+/// Recomputes bbolt's FNV-1a checksum in both meta pages, after a test or a fuzzer has modified the
+/// pages.
 pub(crate) fn fix_meta_checksums(file: &mut [u8]) {
     for start in [PAGE_HEADER_BYTES, PAGE_SIZE + PAGE_HEADER_BYTES] {
         if let Some(meta) = file.get_mut(start..start + META_BYTES) {

@@ -24,8 +24,9 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// Converts an offset or a count that has been checked against the file's length.
-pub(super) fn in_file(number: u64) -> usize {
+/// Converts an offset or a count to `usize`. The caller must have checked it against the length of
+/// the file, which is in memory, so the conversion cannot fail.
+pub(super) fn to_usize(number: u64) -> usize {
     usize::try_from(number).expect("the file fits in the address space")
 }
 
@@ -106,7 +107,7 @@ impl Page {
             let problem = format!("points to page {id}, expected {FIRST_PAGE} to {last}");
             return Err(parent.damaged(0, problem));
         }
-        let start = in_file(id) * page_size;
+        let start = to_usize(id) * page_size;
         let location = PageLocation {
             page: id,
             offset: start as u64,
@@ -123,7 +124,7 @@ impl Page {
             let problem = format!("{overflow} overflow pages extend past page {last}");
             return Err(location.damaged(12, problem));
         }
-        let end = start + (in_file(overflow) + 1) * page_size;
+        let end = start + (to_usize(overflow) + 1) * page_size;
         Self::parse(file.slice(start..end), location, overflow)
     }
 
@@ -221,7 +222,7 @@ impl Page {
             );
             return Err(self.location.damaged(at, problem));
         }
-        Ok(in_file(start)..in_file(end))
+        Ok(to_usize(start)..to_usize(end))
     }
 
     fn key(&self, at: usize, range: Range<usize>) -> Result<Bytes, DatabaseError> {

@@ -17,7 +17,8 @@ use crate::checkpoint::DatabaseError;
 /// The maximum tree depth. Even with only two children per page, it allows for 2^40 leaves.
 const DEPTH_MAX: usize = 40;
 
-/// The page sizes that bbolt probes for, as powers of two.
+/// The page sizes that bbolt tries when it searches for the second meta page, as exponents of two:
+/// 1 KiB to 16 MiB.
 const PAGE_SIZES: std::ops::RangeInclusive<u32> = 10..=24;
 
 /// A complete bbolt file whose current meta page has been validated.
@@ -78,7 +79,8 @@ struct Frame {
 }
 
 impl Database {
-    /// Selects the current meta page and validates it against the file's length.
+    /// Opens the bbolt file in `bytes`: selects the valid meta page with the highest transaction
+    /// ID, and checks it against the file's length.
     pub fn open(bytes: Bytes) -> Result<Self, DatabaseError> {
         let meta = current_meta(&bytes)?;
         let location = PageLocation::new(meta.txid % 2, 0);
@@ -188,8 +190,8 @@ impl Bucket {
         let mut items = self.items()?;
         loop {
             let page = &items.stack.last().expect("the root is on the stack").page;
-            // Binary search for the last element that is at most `key`, defaulting to the first
-            // element.
+            // Binary search for the last element whose key is at most `key`. If there is none,
+            // `low` stays at the first element.
             let (mut low, mut high) = (0, page.count);
             while high - low > 1 {
                 let middle = low.midpoint(high);
@@ -304,7 +306,7 @@ impl Items {
         }
     }
 
-    /// Returns item `index` of the leaf page on top of the stack.
+    /// Returns item `index` of the leaf page that is on top of the traversal stack.
     fn item(&mut self, index: usize) -> Result<Item, DatabaseError> {
         let frame = self.stack.last().expect("a leaf page is on the stack");
         let element = frame.page.item(index)?;
@@ -330,7 +332,8 @@ impl Items {
         .map(Item::Bucket)
     }
 
-    /// Pushes child `index` of the branch page that is on top of the stack.
+    /// Opens child `index` of the branch page that is on top of the traversal stack, and pushes the
+    /// child onto the stack.
     fn descend(&mut self, index: usize) -> Result<(), DatabaseError> {
         let frame = self.stack.last().expect("a branch page is on the stack");
         let location = frame.page.location.clone();

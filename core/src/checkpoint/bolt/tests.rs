@@ -75,7 +75,8 @@ fn assert_round_trip(buckets: &Buckets) -> Vec<u8> {
     bytes
 }
 
-/// Runs the reader and the checker on possibly corrupt bytes, and returns whether the check passed.
+/// Runs the reader and the consistency check on possibly corrupt bytes, and returns whether the
+/// check passed. Panics if the check accepts a file that the reader rejects.
 fn read_and_check(bytes: &[u8]) -> bool {
     let read = read(bytes).is_ok();
     let checked = check(bytes).is_ok();
@@ -254,7 +255,8 @@ fn trailing_preallocated_space_is_ignored() {
     );
 }
 
-/// Returns the file offset of the first branch page, whose children are leaves.
+/// Returns the file offset of the first branch page. The writer works bottom-up, so that page's
+/// children are leaves.
 fn branch_page(bytes: &[u8]) -> usize {
     let is_branch =
         |page: &&[u8]| page::u64_at(page, 0) >= 2 && page::u16_at(page, 8) == FLAG_BRANCH;
@@ -295,19 +297,22 @@ fn leaked_page_is_detected() {
     fix_meta_checksums(&mut bytes);
     assert_fails(check(&bytes), "neither reachable nor free");
 
-    // The extra page is valid once the freelist contains it.
+    // Add the leaked page (ID 4) to the freelist in page 2. The file is then valid, with one free
+    // page.
     bytes[2 * PAGE_SIZE + 10] = 1;
     bytes[2 * PAGE_SIZE + PAGE_HEADER_BYTES] = 4;
     assert_eq!(check(&bytes).unwrap().free, 1);
 
-    // Without a stored freelist, both the extra page and page 2 count as free.
+    // Mark the file as having no stored freelist. Every unreachable page then counts as free: the
+    // appended page 4, and the former freelist page 2.
     for page in [0, PAGE_SIZE] {
         bytes[page + PAGE_HEADER_BYTES + 32..][..8].fill(0xff);
     }
     fix_meta_checksums(&mut bytes);
     assert_eq!(check(&bytes).unwrap().free, 2);
 
-    // A page cannot be free and in use.
+    // Restore the freelist, and make it list page 3, which is the root page. A page cannot be both
+    // free and in use, so the check fails.
     for page in [0, PAGE_SIZE] {
         bytes[page + PAGE_HEADER_BYTES + 32..][..8].copy_from_slice(&2_u64.to_le_bytes());
     }

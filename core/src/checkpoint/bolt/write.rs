@@ -115,11 +115,12 @@ impl<F: DiskFile> Writer<F> {
     }
 }
 
-/// Rejects an empty key with an error rather than a panic, because some keys (user and role names)
-/// come from requests.
+/// Rejects an empty key with an error rather than a panic, because some bbolt keys (user and role
+/// names) come from client requests.
 ///
-/// Keys longer than [`KEY_BYTES_MAX`](super::KEY_BYTES_MAX) are allowed. The format can hold them,
-/// and an older WAL may contain some, which must not prevent every later checkpoint.
+/// Keys longer than bbolt's limit, [`KEY_BYTES_MAX`](super::KEY_BYTES_MAX), are allowed, because
+/// the format can hold them. Replaying an older WAL may produce such a key, and rejecting it would
+/// make every later checkpoint fail.
 fn check_key(key: &[u8]) -> Result<(), DiskError> {
     if key.is_empty() {
         return Err(DiskError {
@@ -160,8 +161,8 @@ impl Tree {
         value: &[u8],
     ) -> Result<(), DiskError> {
         assert!(self.leaf.last_key() < key, "keys come in order");
-        // Keep at least two items per leaf, so that values slightly larger than half a page do not
-        // waste the other half.
+        // Start a new leaf only if the current one has at least two items. Otherwise a value
+        // slightly larger than half a page would waste the other half.
         if self.leaf.elements.len() >= 2 && !self.leaf.fits(key.len() + value.len()) {
             let page = pages.append(&self.leaf)?;
             let first = self.leaf.first_key().to_vec();
@@ -172,7 +173,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Adds a finished page to the branch on `level`.
+    /// Adds the finished `page`, whose first key is `key`, as a child of the branch page that is
+    /// being filled on `level`. Level 0 is just above the leaves.
     fn add_child<F: DiskFile>(
         &mut self,
         pages: &mut PageWriter<F>,
@@ -185,7 +187,8 @@ impl Tree {
         }
         let branch = &mut self.branches[level];
         if branch.elements.len() >= 3 && !branch.fits(key.len()) {
-            // Move the last child to the next branch page, so that no branch has only one child.
+            // The branch page is full. Carry its last child over to the next branch page, so that
+            // the next page cannot end up with only one child.
             let (moved_key, moved_page) = branch.pop();
             let full = pages.append(branch)?;
             let first = branch.first_key().to_vec();
@@ -266,9 +269,9 @@ impl Node {
         &self.content[start..start + last.key_length]
     }
 
-    fn push(&mut self, number: u64, key: &[u8], value: &[u8]) {
+    fn push(&mut self, flags_or_child: u64, key: &[u8], value: &[u8]) {
         self.elements.push(Element {
-            flags_or_child: number,
+            flags_or_child,
             key_length: key.len(),
             value_length: value.len(),
         });

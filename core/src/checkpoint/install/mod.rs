@@ -1,15 +1,17 @@
-//! Snapshot transfer files: stores a received snapshot next to the current checkpoint, then
-//! installs it with an atomic rename. Also opens the checkpoint for sending.
+//! Snapshot transfer files: stores a received snapshot next to the current checkpoint (the `db`
+//! file), then installs it with an atomic rename. Also opens the checkpoint for sending.
+//!
+//! A received snapshot has these names in turn, where `<n>` is unique per transfer:
 //!
 //! ```text
 //! member/snap/tmp.<n>               while the snapshot is being received
-//! member/snap/<index>.<n>.snap.db   complete and durable; `<n>` is unique per transfer
+//! member/snap/<index>.<n>.snap.db   complete and durable
 //! member/snap/db                    installed; the WAL's snapshot record is written afterward
 //! ```
 //!
-//! A crash leaves either the old or the new `db` file intact, possibly without its WAL snapshot
-//! record. Recovery handles a `db` file that is ahead of the WAL, because every local checkpoint
-//! passes through the same state. Snapshots that were not installed are removed at the next start.
+//! A crash leaves either the old or the new `db` file intact, but the WAL may lack the snapshot
+//! record for the new file. Recovery already handles that case, because a local checkpoint is also
+//! written before its WAL record. Snapshots that were not installed are removed at the next start.
 
 use bytes::Bytes;
 
@@ -79,8 +81,8 @@ pub struct SnapshotFileWriter<D: Disk> {
 }
 
 impl<D: Disk> SnapshotFileWriter<D> {
-    /// Creates the temporary file for a snapshot at `index`. `number` must be unique within the
-    /// process.
+    /// Creates the temporary file for a snapshot at `index`. `number` identifies the transfer in
+    /// the file name, and must be unique within the process.
     pub fn begin(mut disk: D, index: Index, number: u64) -> Result<Self, DiskError> {
         let paths = transfer_paths(index, number);
         failpoint!(SnapshotsShareFile => let paths = transfer_paths(Index(0), 0));
@@ -137,8 +139,8 @@ fn transfer_paths(index: Index, number: u64) -> (String, String) {
     (partial, complete)
 }
 
-/// Returns the data to send to a follower: the current checkpoint, and the membership in etcd's v2
-/// store format for the Raft snapshot message.
+/// Returns the two parts of a snapshot to send to a follower: the bytes of the current `db` file,
+/// and the membership in etcd's v2 store format, which goes into the Raft snapshot message.
 pub fn open_snapshot<D: Disk>(
     disk: &mut D,
     index: Index,
@@ -159,7 +161,7 @@ pub fn remove_received<D: Disk>(disk: &mut D, path: &str) -> Result<(), DiskErro
 }
 
 /// Cleans up the snapshot directory at startup, before the checkpoint is loaded. `wal_start` is the
-/// index of the WAL's last snapshot record.
+/// Raft index in the WAL's last snapshot record.
 ///
 /// Installs a snapshot that etcd received and recorded in its WAL but did not rename to `db`.
 /// Removes all other received snapshots and temporary files.
@@ -181,7 +183,7 @@ pub fn recover_snapshots<D: Disk>(
     Ok(())
 }
 
-/// Whether the directory holds no received snapshot that could still replace the checkpoint.
+/// Whether `member/snap` holds no received snapshot that could still replace the current `db` file.
 pub fn has_no_pending_snapshot<D: Disk>(disk: &D) -> Result<bool, DiskError> {
     let names = disk.list(DIRECTORY)?;
     Ok(!names.iter().any(|name| is_received_snapshot(name)))

@@ -101,8 +101,9 @@ fn abandoned_and_discarded_snapshots_are_removed() {
 fn concurrent_snapshots_do_not_interfere() {
     let disk = disk_with(10);
     let received = |index, number| download(&disk, index, number).unwrap();
-    // While the first snapshot awaits installation, a second one is received, discarded and
-    // received again.
+    // While the snapshot at index 20 awaits installation, a snapshot at index 30 is received,
+    // discarded and received again. Each transfer has its own file, so both snapshots can be
+    // installed.
     let first = received(20, 1);
     received(30, 2).discard(&mut disk.clone()).unwrap();
     let second = received(30, 3);

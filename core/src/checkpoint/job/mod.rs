@@ -1,13 +1,14 @@
 //! Writes a checkpoint crash-safely: write to a temporary file, fsync, then rename atomically.
 //!
-//! ```text
-//! remove stale files | write and sync db.tmp and the .snap | rename each, sync the directory
-//! ```
+//! The steps are:
 //!
-//! A power loss between any two steps leaves either the old or the new checkpoint intact. The
-//! `.snap` file is renamed after the `db` file, and the node writes the WAL's snapshot record only
-//! after the job completes. Every snapshot record therefore has its files. Files without a record
-//! are ignored.
+//! - Remove the temporary files of earlier attempts.
+//! - Write and sync the new `db` file and its `.snap` file (the membership) under temporary names.
+//! - Rename the `db` file and then the `.snap` file, and sync the directory after each rename.
+//!
+//! A power loss at any point leaves either the old or the new checkpoint intact. The node appends a
+//! snapshot record to the WAL only after all steps are complete, so the files that a snapshot
+//! record refers to always exist. A `.snap` file that has no snapshot record is ignored.
 
 use super::bolt::Written;
 use super::schema::{self, Contents};
@@ -33,15 +34,16 @@ const SNAP_TEMPORARY: &str = "member/snap/db.tmp.membership";
 /// The number of `.snap` files to retain, like etcd's `--max-snapshots`.
 const SNAPS_KEPT: usize = 5;
 
-/// The number of rows read from the store per lock acquisition.
+/// The number of MVCC rows (versions of keys) that are read from the store per acquisition of its
+/// lock.
 const BATCH_ROWS: usize = 1024;
 
-/// A checkpoint to be written: all state, pinned at one applied index.
+/// A checkpoint to be written: a consistent view of all state at one applied index.
 #[derive(Debug)]
 pub struct Job {
     contents: Contents,
-    /// Keeps the checkpoint's rows readable while writes continue. Compaction removes no rows until
-    /// the job is dropped.
+    /// A guard that keeps the checkpoint's MVCC rows readable while writes continue: compaction
+    /// removes no rows until the job is dropped.
     pin: Pin,
 }
 
@@ -64,8 +66,8 @@ pub enum CheckpointError {
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A snapshot replaced the store while its rows were being read. The next checkpoint covers the
-    /// new store.
+    /// A snapshot from the leader replaced the MVCC store while the checkpoint was reading from it.
+    /// The next checkpoint covers the new store.
     #[error("the store was replaced by a snapshot from the leader")]
     Superseded,
 }
@@ -110,14 +112,15 @@ impl Job {
         &self.contents
     }
 
-    /// Returns the pinned MVCC rows, oldest first.
+    /// Returns the MVCC rows that the store held when this job was created, oldest first.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Result<Row, CheckpointError>> {
         rows(|from| self.pin.stored_history(from, BATCH_ROWS))
     }
 }
 
-/// Iterates over rows in batches, converting each to a [`Row`] on demand. `fetch_batch` returns the
-/// rows from a `(main, sub)` revision on, or `None` if the store has been replaced.
+/// Iterates over MVCC rows, fetching them in batches and converting each to a [`Row`] on demand.
+/// `fetch_batch` returns the next rows, starting at the given `(main, sub)` revision, or `None` if
+/// a snapshot has replaced the store.
 fn rows<R: Into<Row>>(
     mut fetch_batch: impl FnMut((i64, i64)) -> Option<Vec<R>>,
 ) -> impl Iterator<Item = Result<Row, CheckpointError>> {
@@ -162,10 +165,12 @@ pub(crate) fn write_checkpoint<D: Disk, E: From<DiskError>>(
     })
 }
 
-/// Durably renames `next` to `db`, adds its `.snap` file, and removes the oldest `.snap` files.
+/// Durably renames the file at path `next` to `db`, adds the matching `.snap` file, and removes the
+/// oldest `.snap` files.
 ///
-/// The `.snap` file is written first, so that a full disk is detected while the old `db` is still
-/// in place: after a failure the node keeps offering the old checkpoint to followers.
+/// The `.snap` content is written to a temporary file before the rename, so that a full disk is
+/// detected while the old `db` is still in place. That matters because, after a failure, the node
+/// keeps offering the old checkpoint to followers.
 pub(super) fn replace_database<D: Disk>(
     disk: &mut D,
     next: &str,

@@ -17,7 +17,8 @@ use crate::checkpoint::{DatabaseError, version};
 use crate::mvcc::Row;
 use crate::types::{Index, MemberId, Revision, Term};
 
-/// A lazy iterator over the MVCC history in a `db` file, oldest row first.
+/// A lazy iterator over the MVCC history in a `db` file, oldest first. Each row is one version of
+/// one key.
 #[derive(Debug)]
 pub struct Rows {
     items: Option<Items>,
@@ -45,8 +46,8 @@ pub(in crate::checkpoint) fn read(database: &Database) -> Result<(Contents, Rows
     read_buckets(database, |_| true)
 }
 
-/// Decodes only the members, the versions and the Raft position, whose size does not depend on the
-/// amount of data.
+/// Decodes only the members, the cluster and storage versions, and the applied index and term. The
+/// size of these buckets does not depend on the number of stored keys.
 pub(in crate::checkpoint) fn read_membership(
     database: &Database,
 ) -> Result<Contents, DatabaseError> {
@@ -66,7 +67,8 @@ fn read_buckets(
     let mut contents = Contents::default();
     let mut rows = Rows { items: None };
     for item in database.root().items()? {
-        // Skip anything but the buckets that etcd defines up to 3.7. etcd ignores the rest too.
+        // Skip top-level items that are not buckets and, in the `match` below, buckets that etcd
+        // 3.7 does not define. etcd ignores them too.
         let Item::Bucket(bucket) = item? else {
             continue;
         };
@@ -114,9 +116,9 @@ fn read_meta(bucket: &Bucket, contents: &mut Contents) -> Result<(), DatabaseErr
         let (key, value) = pair?;
         match &key[..] {
             name::CONSISTENT_INDEX => {
-                contents.consistent_index = Index(number(BUCKET, &key, &value)?)
+                contents.consistent_index = Index(decode_u64(BUCKET, &key, &value)?)
             }
-            name::TERM => contents.term = Term(number(BUCKET, &key, &value)?),
+            name::TERM => contents.term = Term(decode_u64(BUCKET, &key, &value)?),
             name::CONF_STATE => {
                 contents.conf_state = json::<ConfStateJson>(BUCKET, &key, &value)?.0
             }
@@ -140,7 +142,7 @@ fn read_auth(bucket: &Bucket, contents: &mut Contents) -> Result<(), DatabaseErr
         match &key[..] {
             // etcd treats any value other than the single byte 0x01 as disabled.
             name::AUTH_ENABLED => contents.auth.enabled = Some(value[..] == [1]),
-            name::AUTH_REVISION => contents.auth.revision = number(BUCKET, &key, &value)?,
+            name::AUTH_REVISION => contents.auth.revision = decode_u64(BUCKET, &key, &value)?,
             _ => {}
         }
     }
@@ -173,10 +175,10 @@ pub(crate) fn row(key: &[u8], key_value: Bytes) -> Result<Row, DatabaseError> {
              tombstone",
         ));
     }
-    let number = |range: std::ops::Range<usize>| {
+    let read_i64 = |range: std::ops::Range<usize>| {
         i64::from_be_bytes(key[range].try_into().expect("eight bytes"))
     };
-    let (main, sub) = (number(0..8), number(9..17));
+    let (main, sub) = (read_i64(0..8), read_i64(9..17));
     if main < 0 || sub < 0 {
         return Err(invalid("the revision is negative"));
     }
@@ -202,15 +204,15 @@ fn member(key: &Bytes, value: &Bytes) -> Result<MemberRecord, DatabaseError> {
 
 fn id(bucket: &'static str, key: &[u8]) -> Result<MemberId, DatabaseError> {
     let text = std::str::from_utf8(key).ok();
-    let number = text.and_then(|text| u64::from_str_radix(text, 16).ok());
-    let id = number
+    let parsed = text.and_then(|text| u64::from_str_radix(text, 16).ok());
+    let id = parsed
         .filter(|id| hex(*id) == key)
         .ok_or_else(|| DatabaseError::record(bucket, key, "expected a hexadecimal member ID"))?;
     Ok(MemberId(id))
 }
 
-/// Decodes every value in a bucket as a protobuf message, and checks that the message's `name`
-/// equals its key.
+/// Decodes every value in a bucket as a protobuf message. `name` returns the key that a message
+/// belongs under, and a message stored under any other key is an error.
 fn messages<M: Fields>(
     bucket_name: &'static str,
     bucket: &Bucket,
@@ -223,8 +225,9 @@ fn messages<M: Fields>(
     })
 }
 
-/// Checks that a record is stored under its own name. Otherwise it could not be written back under
-/// the same key, and would shadow the record that owns the name.
+/// Checks that a decoded value, such as a user or a lease, was stored under a `key` equal to its
+/// own `name` or ID. Otherwise the next checkpoint would write the value under a different key,
+/// where it could collide with another value.
 fn check_key_matches(bucket: &'static str, key: &[u8], name: &[u8]) -> Result<(), DatabaseError> {
     if key != name {
         let problem = format!(
@@ -281,7 +284,7 @@ fn text(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<String, Databa
         .map_err(|_| DatabaseError::record(bucket, key, "the value is not valid UTF-8"))
 }
 
-fn number(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<u64, DatabaseError> {
+fn decode_u64(bucket: &'static str, key: &[u8], value: &[u8]) -> Result<u64, DatabaseError> {
     let bytes = value.try_into().map_err(|_| {
         let length = value.len();
         let problem = format!("the value has {length} bytes, expected an 8-byte integer");

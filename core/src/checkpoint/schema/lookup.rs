@@ -8,8 +8,8 @@ use crate::checkpoint::DatabaseError;
 use crate::checkpoint::bolt::{Bucket, Database};
 use crate::types::Index;
 
-/// A checkpoint opened for point lookups. Its checksum is not verified, so the caller must validate
-/// each result.
+/// A checkpoint (`db` file) opened for point lookups of MVCC rows. The file's checksum is not
+/// verified, so the caller must validate each result.
 #[derive(Debug)]
 pub(crate) struct Lookup {
     /// The checkpoint's applied index.
@@ -26,8 +26,9 @@ impl Lookup {
         })
     }
 
-    /// Returns the encoded `KeyValue` that was put at revision `(main, sub)`. Returns `None` if
-    /// there is no such row (it may be compacted), or if a page on the lookup path is corrupt.
+    /// Returns the encoded `KeyValue` that was put at revision `(main, sub)`. Returns `None` if the
+    /// file has no such put, for example after a compaction, or if a B+tree page that the lookup
+    /// reads is corrupt.
     pub(crate) fn get_put(&self, main: i64, sub: i64) -> Option<Bytes> {
         let found = self.rows.as_ref()?.get(&revision_bytes(main, sub));
         found.ok().flatten()

@@ -47,9 +47,9 @@ pub const AUTH_REVISION_FIRST: u64 = 1;
 /// All state in a `db` file except the MVCC history.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Contents {
-    /// The index of the last applied entry, or 0 if there is none.
+    /// The index of the last applied Raft entry, or 0 if there is none.
     pub consistent_index: Index,
-    /// The term of the last applied entry, or 0 if unknown.
+    /// The term of the last applied Raft entry, or 0 if unknown.
     pub term: Term,
     /// The voter and learner IDs in ascending order. Empty until a membership change is applied.
     pub conf_state: ConfState,
@@ -57,7 +57,7 @@ pub struct Contents {
     pub storage_version: Option<String>,
     /// The revision of the last requested compaction.
     pub scheduled_compact: Option<Revision>,
-    /// The revision of the last compaction that finished removing rows.
+    /// The revision of the last compaction that has finished removing old versions of keys.
     pub finished_compact: Option<Revision>,
     /// The leases. After decoding, they are sorted by ID as an unsigned integer.
     pub leases: Vec<Lease>,
@@ -112,17 +112,18 @@ pub struct Downgrade {
     pub enabled: bool,
 }
 
-/// A cluster member. Its JSON encoding is also the context of the `ConfChange` that adds the
-/// member.
+/// A cluster member. Its JSON encoding is stored in the `members` bucket, and also in the `context`
+/// field of the `ConfChange` that adds the member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberRecord {
     /// The member ID.
     pub id: MemberId,
     /// The URLs at which peers reach the member.
     pub peer_urls: Vec<String>,
-    /// The member's name. Empty until the member publishes its attributes.
+    /// The member's name. Empty until the member has started and published its name through Raft.
     pub name: String,
-    /// The URLs at which clients reach the member. Empty until the member publishes its attributes.
+    /// The URLs at which clients reach the member. Empty until the member has started and published
+    /// them through Raft.
     pub client_urls: Vec<String>,
     /// Whether the member is a non-voting learner.
     pub is_learner: bool,

@@ -331,7 +331,8 @@ proptest! {
     #[test]
     fn arbitrary_contents_round_trip(contents in contents()) {
         let (mut read, rows) = reload(database_bytes(&contents, &[])).unwrap();
-        // Decoded members are ordered by their hexadecimal keys, not numerically.
+        // Decoding orders members by their bucket keys, which are hexadecimal strings. Sort them
+        // numerically to match the input.
         read.members.sort_by_key(|member| member.id);
         read.members_removed.sort_unstable();
         prop_assert_eq!(read, contents);

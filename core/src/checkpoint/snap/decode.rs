@@ -9,7 +9,7 @@ use super::{Attributes, RaftAttributes};
 use crate::checkpoint::MemberRecord;
 use crate::types::MemberId;
 
-/// The parts of a v2 store that a migration needs.
+/// The parts of etcd's legacy v2 store that are needed to migrate an etcd data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct V2Contents {
     pub(crate) members: Vec<MemberRecord>,

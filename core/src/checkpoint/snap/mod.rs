@@ -27,8 +27,8 @@ use super::json::{null_is_empty, to_go_json};
 use super::schema::{Contents, MemberRecord};
 use crate::types::{Index, Term};
 
-/// Returns the file name for `contents`: `<term>-<index>.snap`, in hexadecimal. WAL segment names
-/// look similar, but start with a sequence number instead of a term.
+/// Returns the name of the `.snap` file for `contents`: `<term>-<index>.snap`, in hexadecimal. WAL
+/// segment names look similar, but start with a sequence number instead of a term.
 pub fn file_name(contents: &Contents) -> String {
     name(contents.term, contents.consistent_index)
 }
@@ -116,7 +116,7 @@ struct RaftAttributes {
     is_learner: bool,
 }
 
-/// The attributes that a member publishes.
+/// The name and client URLs that a member publishes to the cluster, in etcd's JSON layout.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Attributes {
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -194,7 +194,8 @@ impl Node {
         }
     }
 
-    /// Returns the child called `name`. If it is missing, creates it as a directory at `index`.
+    /// Returns the child called `name`. If it is missing, creates it as a directory whose v2
+    /// created and modified index is `index`.
     fn child(&mut self, name: &str, index: u64) -> &mut Self {
         let path = format!("{}/{name}", self.path.trim_end_matches('/'));
         let children = self.children.as_mut().expect("the parent is a directory");

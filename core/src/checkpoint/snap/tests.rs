@@ -81,13 +81,13 @@ fn membership_is_encoded_as_a_v2_store_tree() {
         /0/version "3.7.0"
         /1 null
     "#]]
-    .assert_eq(&lines(&tree["Root"]));
+    .assert_eq(&format_tree(&tree["Root"]));
     assert_eq!(tree["CurrentIndex"], 5);
     assert_eq!(tree["CurrentVersion"], 2);
 }
 
 /// Formats a v2 store tree with one line per node: its path, and its value if it is a leaf.
-fn lines(node: &serde_json::Value) -> String {
+fn format_tree(node: &serde_json::Value) -> String {
     let mut text = String::new();
     if let Some(children) = node["Children"].as_object() {
         for child in children.values() {
@@ -97,7 +97,7 @@ fn lines(node: &serde_json::Value) -> String {
                 &serde_json::Value::Null
             };
             text += &format!("{} {value}\n", child["Path"].as_str().unwrap());
-            text += &lines(child);
+            text += &format_tree(child);
         }
     }
     text

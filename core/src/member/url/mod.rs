@@ -176,7 +176,8 @@ pub fn sort(urls: &mut [Url]) {
 struct Parts<'a> {
     /// The scheme in lowercase.
     scheme: String,
-    /// The opaque part of a URL without a leading slash, such as `me` in `mailto:me`.
+    /// The text after the scheme if it does not start with a slash, such as `me` in `mailto:me`. Go
+    /// calls it the opaque part.
     opaque: &'a str,
     /// Whether `//` follows the scheme.
     has_authority: bool,
@@ -310,7 +311,8 @@ fn parse_host(text: &str, scheme: &str) -> Result<Vec<u8>, String> {
         let address = parse_ipv6(address)?;
         return Ok([b"[", address.as_slice(), b"]", port.as_bytes()].concat());
     }
-    // For HTTP, split at the first colon, which rejects an IPv6 address without brackets.
+    // For HTTP and HTTPS, the port starts at the first colon, so an IPv6 address without brackets
+    // fails the port check. Other schemes use the last colon.
     let colon = if matches!(scheme, "http" | "https") {
         text.find(':')
     } else {
@@ -333,7 +335,8 @@ fn parse_ipv6(text: &str) -> Result<Vec<u8>, String> {
     if address.parse::<std::net::Ipv4Addr>().is_ok() {
         return Err("invalid IP-literal".to_owned());
     }
-    // Go accepts a non-ASCII zone but cannot parse its own escaped output, so reject it.
+    // Besides invalid addresses, reject a non-ASCII zone. Go accepts such a zone, but then formats
+    // it as a URL that it cannot parse again.
     if address.parse::<Ipv6Addr>().is_err() || !decoded.is_ascii() {
         return Err(invalid_host("unable to parse IP"));
     }

@@ -96,7 +96,7 @@ fn invalid_urls_get_etcds_error_messages() {
         ("http://::1:2379", "invalid port \"::1:2379\" after host"),
         ("http://a:b", "invalid port \":b\" after host"),
         ("http://[fe80::1%25é]:2380", zone),
-        // etcd accepts this port, which leaves the member unreachable.
+        // Stricter than etcd, which accepts this port although no peer could connect to it.
         ("http://a:70000", "invalid port \":70000\" after host"),
     ] {
         assert_eq!(error(text), format!("parse \"{text}\": {reason}"));

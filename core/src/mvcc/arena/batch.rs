@@ -18,16 +18,18 @@ pub(in crate::mvcc) struct RowBatch {
     runs: Vec<Run>,
 }
 
-/// A part of a batch whose rows are in one chunk, in ascending but not always consecutive slots.
+/// Consecutive rows of a batch that are in the same chunk. Their slots (indexes within the chunk)
+/// ascend, but may have gaps.
 #[derive(Debug)]
 struct Run {
     rows: usize,
     first_slot: usize,
-    /// The headers of all slots from the run's first row to its last.
+    /// The chunk's row headers from the run's first row to its last, including any rows in between
+    /// that are not part of the run.
     headers: Vec<Header>,
     bases: Vec<Option<Arc<Base>>>,
     main_base: i64,
-    /// The records of all slots in `headers`.
+    /// The encoded `KeyValue`s of all rows in `headers`.
     bytes: Bytes,
     /// The offset of `bytes` within the chunk. `end` is the offset just past the last record.
     start: usize,

@@ -1,5 +1,5 @@
-//! Injects bit rot into file-backed values. Simulated files are not memory-mapped, so corrupting
-//! them would not otherwise affect these values.
+//! Injects bit rot into values that the store reads from files. The simulator's files are not
+//! memory-mapped, so corrupting a file would not affect the values that were loaded from it.
 
 use std::sync::Arc;
 

@@ -12,11 +12,11 @@ use crate::types::Index;
 pub(super) struct Chunk {
     pub(super) data: Data,
     pub(super) headers: Vec<Header>,
-    /// The out-of-line value of each row, by slot. A `None` or missing entry means the value is
-    /// inline.
+    /// Each row's compressed or file-backed value, indexed like `headers`. If an element is `None`
+    /// or missing, the row's value is in `data`.
     pub(super) bases: Vec<Option<Arc<Base>>>,
-    /// The total size of the rows' file-backed values. It counts toward the chunk's capacity,
-    /// because the compressor may copy those values into the chunk.
+    /// The total size of the rows' values that are read from files. It counts toward the chunk's
+    /// capacity, because the compressor copies such a value into the chunk if it is incompressible.
     pub(super) file_backed_bytes: usize,
     /// The number of rows that have not been removed. The chunk is freed when it reaches zero.
     pub(super) rows: usize,
@@ -25,10 +25,11 @@ pub(super) struct Chunk {
     /// The main revision of the first row.
     pub(super) main_base: i64,
     pub(super) main_max: i64,
-    /// The indexes of the Raft entries that wrote the first and last row, or 0 for rows that were
-    /// restored or moved by compaction.
+    /// The indexes of the Raft entries that wrote the first and last row. An index is 0 if the row
+    /// was restored from a checkpoint or moved by compaction.
     pub(super) entries: (Index, Index),
-    /// Whether the chunk has large incompressible values, either in memory or offloaded.
+    /// Whether the chunk has large incompressible values, either still in memory or already
+    /// replaced with references to a file.
     pub(super) is_incompressible: bool,
 }
 
@@ -85,8 +86,8 @@ impl Chunk {
         if let Data::Filling(bytes) = &mut self.data {
             let mut bytes = std::mem::take(bytes);
             if bytes.len() < bytes.capacity() / 8 * 7 {
-                // With tiny records, the row limit is reached first and leaves much of the buffer
-                // unused.
+                // Free the unused capacity. With tiny records, a chunk reaches its row limit long
+                // before its buffer is full.
                 bytes.shrink_to_fit();
             }
             self.data = Data::Frozen(Bytes::from(bytes));

@@ -1,5 +1,6 @@
-//! Selects the chunks to offload: those with large incompressible values, such as encrypted data.
-//! These values can be read from the checkpoint or WAL, which already contain them.
+//! Finds the arena chunks with large incompressible values, such as encrypted data. To save memory,
+//! these values are *offloaded*: replaced with references to the checkpoint or WAL segment that
+//! already contains them.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +14,8 @@ const SCAN_CHUNKS_MAX: usize = if cfg!(test) { 2 } else { 1024 };
 /// The chunks with incompressible values that wait to be offloaded, in Raft log order.
 #[derive(Debug, Default)]
 pub(super) struct OffloadQueue {
-    /// The size of each chunk's incompressible values in bytes, keyed by (last Raft index, chunk
-    /// number).
+    /// The size of each chunk's incompressible values in bytes. The key is the index of the last
+    /// Raft entry that wrote to the chunk, and the chunk number.
     chunks: BTreeMap<(Index, usize), usize>,
     bytes: usize,
 }
@@ -57,8 +58,9 @@ impl Arena {
         self.incompressible_chunk(number)
     }
 
-    /// Runs one step of a scan over the incompressible chunks that have rows up to Raft entry
-    /// `until`, skipping new chunks that are still in the offload queue.
+    /// Runs one step of a scan over the chunks with incompressible values from Raft entries up to
+    /// `until`, starting at chunk number `from`. Skips newly written chunks that are still in the
+    /// offload queue.
     ///
     /// Returns the next such chunk, if one is found within this step, and the chunk number to
     /// resume from. Returns `None` at the end.
@@ -81,8 +83,9 @@ impl Arena {
                 .as_ref()
                 .filter(|it| it.is_incompressible)?;
             let (first, last) = chunk.entries;
-            // Never skip a chunk of compaction survivors (entry 0): even while it is queued, it may
-            // have offloaded values in an outdated file.
+            // A queued chunk is left to `next_to_offload`, unless compaction moved its rows there
+            // (`last` is 0). Such rows may already refer to an outdated file, so the scan must
+            // visit them.
             let is_new = last > Index(0) && self.offload_queue.chunks.contains_key(&(last, number));
             (first <= until && !is_new).then_some((last, number))
         };

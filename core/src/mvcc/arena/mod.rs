@@ -1,17 +1,14 @@
-//! Arena allocator that stores all rows in append-only chunks.
+//! Arena allocator that stores all rows (versions of keys) in append-only chunks.
 //!
-//! The arena owns the encoded records and a fixed-size header for each. The key index and the
-//! history refer to rows by [`Location`], and compaction decides which rows to remove.
+//! A chunk holds about 256 KiB of *records*, which are encoded `KeyValue`s. For each record, it
+//! also has a mutable 16-byte header with the revision, the record's offset and a link to the key's
+//! previous row. A value that is compressed or in a file is stored apart from its record, as a
+//! [`Base`]. The key index and the history refer to rows by [`Location`], and compaction decides
+//! which rows to remove.
 //!
 //! Records are immutable. Readers copy records out of a chunk that is still being filled, and share
 //! a full, *frozen* chunk as reference-counted [`Bytes`]. Compression and offloading replace a
 //! frozen chunk's buffer with a smaller one ([`rewrite`]); existing readers keep the old buffer.
-//!
-//! ```text
-//! chunk   headers  [previous, main, sub, offset] [..] [..]   16 B per row, mutable
-//!         bytes    KeyValue KeyValue KeyValue                about 256 KiB
-//!         bases    out-of-line value of each row, if any     shared by the versions of a key
-//! ```
 
 pub(super) mod batch;
 mod bit_rot;
@@ -31,7 +28,8 @@ use super::record::{self, Fields};
 use super::stored_record::{self, StoredRecord};
 use crate::types::Index;
 
-/// The capacity of a chunk. The chunk is frozen when the next record does not fit.
+/// The capacity of a chunk. When the next record does not fit, the chunk is *frozen*: it becomes
+/// immutable, and a new chunk is started.
 const CHUNK_BYTES: usize = if cfg!(test) { 2 << 10 } else { 256 << 10 };
 /// Records of at least this size get their own chunk, which limits the unused space in a chunk.
 pub(super) const LARGE_RECORD_BYTES: usize = if cfg!(test) { 256 } else { 32 << 10 };
@@ -48,8 +46,9 @@ const TOMBSTONE: u32 = 1 << 31;
 const KEPT: u32 = 1 << 31;
 const REMOVED: u32 = 1 << 31;
 
-/// A 32-bit reference to a row: a tombstone flag, a chunk number and a slot. The flag is checked so
-/// often that it must be available without reading the row.
+/// A 32-bit reference to a row: a tombstone flag, a chunk number and the row's index within the
+/// chunk (its *slot*). The flag is checked so often that it must be available without reading the
+/// row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Location(u32);
 
@@ -84,8 +83,9 @@ impl Location {
     }
 }
 
-/// Selects which open chunk receives a row. As in a generational garbage collector, rows that
-/// survived a compaction are kept together, because they are likely to stay.
+/// Selects which of the two chunks being filled receives a row. As in a generational garbage
+/// collector, rows that survived a compaction are kept apart from new rows, because they are likely
+/// to live long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     New = 0,
@@ -95,23 +95,26 @@ pub(super) enum Lane {
 /// The storage for all rows of the store.
 #[derive(Debug, Default)]
 pub(super) struct Arena {
-    /// The chunks by number. A freed chunk leaves `None`, and its number goes to `free_slots`.
+    /// The chunks by number. A freed chunk leaves `None`, and its number goes to `free_numbers` for
+    /// reuse.
     chunks: Vec<Option<Chunk>>,
-    free_slots: Vec<usize>,
+    free_numbers: Vec<usize>,
     /// The number of the chunk that is being filled, for each [`Lane`].
     filling: [Option<usize>; 2],
     /// The row count of the last full chunk of each [`Lane`], used to presize the next chunk's
     /// headers.
     filled_rows: [usize; 2],
-    /// Frozen chunks that await compression, as (chunk number, length), oldest first. Some may
+    /// Full chunks that await compression, as (chunk number, length), oldest first. Some may
     /// already be freed.
     compression_queue: VecDeque<(usize, usize)>,
     /// The total length of the chunks in `compression_queue`.
     backlog_bytes: usize,
-    /// Frozen chunks with file-backed values that await compression, oldest first. They use almost
-    /// no memory, so they do not count toward `backlog_bytes`.
+    /// The numbers of full chunks whose values are read from a file until they are compressed,
+    /// oldest first. These chunks use almost no memory, so they do not count toward
+    /// `backlog_bytes`.
     file_backed_queue: VecDeque<usize>,
-    /// Chunks with incompressible values in memory, which wait to be offloaded to files.
+    /// Chunks whose incompressible values are still in memory, and are waiting to be replaced with
+    /// references to a checkpoint or WAL segment.
     offload_queue: OffloadQueue,
     /// The index of the Raft entry that is writing new rows, or 0 if there is none.
     pub(super) entry: Index,
@@ -202,7 +205,7 @@ impl Arena {
         self.chunk(location).base(location.slot())
     }
 
-    /// Returns the row's bytes in its chunk, which exclude an out-of-line value.
+    /// Returns the row's bytes in its chunk. They exclude a value that is compressed or in a file.
     fn stored(&self, location: Location) -> &[u8] {
         let chunk = self.chunk(location);
         &chunk.bytes()[chunk.range(location.slot())]
@@ -223,8 +226,8 @@ impl Arena {
     /// Appends an owned handle to the record of each row in `rows` to `records`.
     pub(super) fn share_all(&self, rows: &[Location], records: &mut Vec<StoredRecord>) {
         if rows.len() > 1 {
-            // The atomic reference count updates below would keep the CPU from overlapping cache
-            // misses.
+            // Load all rows into the CPU cache first. In the loop below, the atomic reference count
+            // updates would keep the CPU from overlapping the cache misses.
             self.prefetch(rows.iter().copied());
         }
         records.extend(rows.iter().map(|row| self.share(*row)));
@@ -302,8 +305,8 @@ impl Arena {
         self.header(location).sub & KEPT != 0
     }
 
-    /// Clears a row's compaction mark. The chunk's `kept_bytes` is not reduced, so that the chunk
-    /// does not appear sparser as the sweep proceeds.
+    /// Clears the mark that [`Self::mark_kept`] set. The chunk's `kept_bytes` is not reduced,
+    /// because [`Self::is_sparse`] must keep its result while compaction works through the chunk.
     pub(super) fn clear_kept(&mut self, location: Location) {
         self.header_mut(location).sub &= !KEPT;
     }
@@ -315,17 +318,18 @@ impl Arena {
         }
     }
 
-    /// Returns whether less than half of the row's frozen chunk survives the compaction, so that
-    /// the survivors should move out. Chunks with rows above `compacted` are never sparse, because
-    /// those rows are not marked.
+    /// Returns whether the row is in a full chunk of which less than half survives the compaction,
+    /// so that the survivors should move out. Always false for a chunk with rows above `compacted`,
+    /// because `kept_bytes` does not count those rows.
     pub(super) fn is_sparse(&self, location: Location, compacted: i64) -> bool {
         let chunk = self.chunk(location);
         let is_frozen = matches!(chunk.data, Data::Frozen(_));
         is_frozen && chunk.main_max <= compacted && chunk.kept_bytes * 2 < chunk.bytes().len()
     }
 
-    /// Copies a kept row to [`Lane::Survivors`] and marks the copy as kept. The caller must update
-    /// the references to the row and remove the original.
+    /// Copies a row that survives the compaction to the [`Lane::Survivors`] chunk, and marks the
+    /// copy as surviving too. The caller must update the references to the row and remove the
+    /// original.
     pub(super) fn move_to_survivors(&mut self, old: Location, row: NewRow) -> Location {
         let moved = self.append_stored(Lane::Survivors, row, self.share(old));
         self.mark_kept(moved);
@@ -347,7 +351,8 @@ impl Arena {
     }
 
     /// Returns the heap memory used by chunks and compressed values, in bytes, including removed
-    /// rows that are not freed yet. Visits every out-of-line value.
+    /// rows that are not freed yet. Takes time linear in the number of compressed and file-backed
+    /// values.
     pub(super) fn memory_bytes(&self) -> usize {
         let share = |base: &Arc<Base>| {
             (size_of::<Base>() + base.compressed_len()).div_ceil(Arc::strong_count(base))
@@ -374,8 +379,8 @@ impl Arena {
         }
         let data = Data::Filling(Vec::with_capacity(CHUNK_BYTES.max(len_max)));
         let mut chunk = Chunk::new(data, main);
-        // Presize the headers, because allocators do not reclaim the excess when a doubled `Vec`
-        // shrinks.
+        // Reserve about as many headers as the previous chunk had. Letting the `Vec` double and
+        // then shrinking it would waste memory, because allocators do not reclaim the excess.
         let rows = self.filled_rows[lane as usize];
         chunk.headers.reserve_exact(rows + rows / 64);
         let number = self.insert_chunk(chunk);
@@ -383,7 +388,8 @@ impl Arena {
         number
     }
 
-    /// Freezes the chunk that `lane` is filling, if any, and queues it for compression.
+    /// Makes the chunk that `lane` is filling immutable, if there is one, and queues it for
+    /// compression.
     fn freeze_lane(&mut self, lane: Lane) {
         let Some(number) = self.filling[lane as usize].take() else {
             return;
@@ -401,11 +407,11 @@ impl Arena {
     fn free_chunk(&mut self, number: usize) {
         let chunk = allocated(self.chunks[number].take());
         self.offload_queue.remove(chunk.entries.1, number);
-        self.free_slots.push(number);
+        self.free_numbers.push(number);
     }
 
     fn insert_chunk(&mut self, chunk: Chunk) -> usize {
-        if let Some(number) = self.free_slots.pop() {
+        if let Some(number) = self.free_numbers.pop() {
             self.chunks[number] = Some(chunk);
             return number;
         }
@@ -450,7 +456,7 @@ impl NewRow {
     }
 }
 
-/// Unwraps the slot of a chunk that is in use.
+/// Unwraps an element of `Arena::chunks`, which must not have been freed.
 #[track_caller]
 fn allocated<T>(slot: Option<T>) -> T {
     slot.expect("the chunk is allocated")

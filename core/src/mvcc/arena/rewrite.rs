@@ -1,8 +1,10 @@
-//! Copy-on-write replacement of a frozen chunk's records, for compression and offloading.
+//! Copy-on-write replacement of a full (*frozen*) chunk's contents, to compress its values or to
+//! replace them with references to files.
 //!
-//! The chunk is read under the lock, rewritten without it, and swapped in under the lock. In the
-//! meantime, a compaction or a snapshot may have freed the chunk. Its buffer's address detects
-//! this, because the address cannot be reused while the rewrite holds a reference.
+//! The chunk is read under the store's lock, rewritten without the lock, and swapped in under the
+//! lock. In the meantime, a compaction or a snapshot may have freed the chunk. Comparing buffer
+//! addresses detects this, because the old address cannot be reused while the rewrite holds a
+//! reference to the buffer.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +14,8 @@ use bytes::Bytes;
 use super::{Arena, Chunk, Data, Header, Lane, Location, REMOVED};
 use crate::mvcc::codec::{Base, Dictionary};
 
-/// A view of a frozen chunk's records, which can be rewritten without holding the lock.
+/// A view of the records (encoded `KeyValue`s) in a full arena chunk, which can be rewritten
+/// without holding the store's lock.
 #[derive(Debug)]
 pub(in crate::mvcc) struct FrozenChunk {
     number: usize,
@@ -27,18 +30,19 @@ pub(in crate::mvcc) struct FrozenChunk {
 pub(in crate::mvcc) enum RecordForm {
     /// The row was removed by compaction.
     Removed,
-    /// The value is already compressed or offloaded.
+    /// The value is already compressed, or is incompressible and read from a file.
     OutOfLine(Arc<Base>),
     Inline(PreviousBase),
     /// The value is file-backed, and the compressor has not processed it yet.
     AwaitingCompression(Arc<Base>, PreviousBase),
 }
 
-/// Locates the base of a key's previous version, as a candidate for delta encoding. This is only a
-/// hint: a delta against any base decodes correctly.
+/// Locates the compressed value (the [`Base`]) of a key's previous version, against which the new
+/// value may be delta-encoded. This is only a hint: a delta decodes correctly whichever base was
+/// chosen.
 #[derive(Debug)]
 pub(in crate::mvcc) enum PreviousBase {
-    /// The previous version is in this slot of the same chunk.
+    /// The previous version is the row with this index in the same chunk.
     SameChunk(usize),
     OtherChunk(Option<Arc<Base>>),
 }
@@ -124,8 +128,9 @@ impl Arena {
         self.select_chunk(number, len_min)
     }
 
-    /// Dequeues the next chunk with file-backed values to compress. Even the newest chunk is
-    /// eligible, because any such value keeps a whole file on disk.
+    /// Dequeues the next chunk whose values are read from a file until they are compressed. Even
+    /// the chunk that is being filled is eligible, because a single such value keeps a whole file
+    /// on disk.
     pub(in crate::mvcc) fn next_file_backed(&mut self, len_min: usize) -> NextChunk {
         for lane in [Lane::New, Lane::Survivors] {
             let filling = self.filling[lane as usize].and_then(|it| self.chunks[it].as_ref());
@@ -142,8 +147,8 @@ impl Arena {
     }
 
     fn select_chunk(&self, number: usize, len_min: usize) -> NextChunk {
-        // The queued chunk may have been freed. If its number was reused by a chunk that is still
-        // being filled, that chunk is queued again when it is frozen.
+        // The chunk may have been freed since it was queued. If a chunk that is still being filled
+        // has reused its number, skipping it is safe, because it is queued again once it is full.
         let Some(chunk) = &self.chunks[number] else {
             return NextChunk::Skipped;
         };
@@ -158,7 +163,7 @@ impl Arena {
             .map_or(NextChunk::Skipped, NextChunk::Chunk)
     }
 
-    /// Returns a view of a chunk's records, or `None` if the chunk is freed or not yet frozen.
+    /// Returns a view of a chunk's records, or `None` if the chunk is freed or still being filled.
     pub(super) fn frozen_chunk(&self, number: usize) -> Option<FrozenChunk> {
         let chunk = self.chunks[number].as_ref()?;
         let Data::Frozen(bytes) = &chunk.data else {
@@ -192,18 +197,19 @@ impl Arena {
         if previous.chunk() == number {
             return PreviousBase::SameChunk(previous.slot());
         }
-        // A row that compaction is about to remove may still link to a freed chunk.
+        // `previous` can point into a freed chunk if compaction is about to remove the row that
+        // links to it, so the lookup may fail.
         let other = self.chunks.get(previous.chunk()).and_then(Option::as_ref);
         let base = other.and_then(|other| other.base(previous.slot()));
         PreviousBase::OtherChunk(base.filter(|base| !base.is_file_backed()).cloned())
     }
 
-    /// Returns the total size of the frozen in-memory chunks that await compression.
+    /// Returns the total size of the full in-memory chunks that await compression.
     pub(in crate::mvcc) fn backlog_bytes(&self) -> usize {
         self.backlog_bytes
     }
 
-    /// Freezes the chunks that are being filled, so that they can be compressed.
+    /// Makes the chunks that are being filled immutable, so that they can be compressed.
     pub(in crate::mvcc) fn freeze_all(&mut self) {
         for lane in [Lane::New, Lane::Survivors] {
             self.freeze_lane(lane);
@@ -231,7 +237,8 @@ impl Arena {
         let Some(new) = outcome.rewritten else {
             return;
         };
-        // Scale a running compaction's count of kept bytes to the chunk's new size.
+        // A running compaction compares `kept_bytes` with the chunk's size, so scale it to the new
+        // size.
         let kept = chunk.kept_bytes as u128 * new.bytes.len() as u128 / old.bytes.len() as u128;
         chunk.kept_bytes =
             usize::try_from(kept).expect("the kept bytes are at most the chunk's size");

@@ -34,7 +34,7 @@ enum Step {
     Restore,
     Range(pb::RangeRequest, i64),
     Hash(i64),
-    /// Pins the history until the next `Pin` or `Restore` step.
+    /// Blocks compaction from removing rows, until the next `Pin` or `Restore` step.
     Pin,
     /// Runs compression steps, given as (index of the compressor, number of steps).
     Compress(usize, usize),
@@ -113,28 +113,28 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// Encodes a range response a few rows at a time, as the server does.
 fn encode_incrementally(mut listing: Listing) -> Vec<u8> {
-    let front = pb::RangeResponse {
+    let head = pb::RangeResponse {
         header: Some(listing.header()),
         ..pb::RangeResponse::default()
     };
-    let back = pb::RangeResponse {
+    let tail = pb::RangeResponse {
         more: listing.more,
         count: listing.count,
         ..pb::RangeResponse::default()
     };
-    let mut out = front.encode_to_vec();
+    let mut out = head.encode_to_vec();
     let end = out.len() + listing.encoded_len();
     while !listing.is_empty() {
         let bytes = out.len() + 100;
         listing.write(&mut out, bytes);
     }
     assert_eq!(out.len(), end, "the encoded length matches `encoded_len`");
-    back.encode(&mut out).unwrap();
+    tail.encode(&mut out).unwrap();
     out
 }
 
-/// The number of compressors. One is eager and the others use the default policy; each trains its
-/// own dictionaries.
+/// The number of compressors. One compresses every value, and the others use the production policy.
+/// Each trains its own dictionaries.
 const COMPRESSORS: usize = 3;
 
 struct Harness {
@@ -180,7 +180,9 @@ impl Harness {
                 let revision = self.model.revision - back;
                 let pending = self.store.is_compacting();
                 let expected = self.model.hash_kv(revision);
-                // The store caches a compaction's hash only once the compaction has finished.
+                // The model caches a compaction's hash immediately, but the store only once the
+                // compaction has finished. While one is running, skip the results that the model
+                // may have taken from its cache.
                 let compacted = self.store.compact_revision();
                 if !pending
                     || expected
@@ -209,7 +211,8 @@ impl Harness {
     fn write(&mut self, changes: &[Change]) {
         let main = self.model.revision + 1;
         let mut sub = 0;
-        // Make every third transaction use file-backed values, as WAL replay does.
+        // In every third transaction, store large values as references to a file instead of copying
+        // them, as WAL replay does.
         let source = (main % 3 == 0).then(|| BackingFile::new("the log", None));
         self.store.set_backing_file(source);
         let mut txn = self.store.begin();

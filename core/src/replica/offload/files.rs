@@ -15,8 +15,8 @@ use crate::mvcc::{BackingFile, ValueLocator};
 use crate::types::Index;
 use crate::wal::{self, ClosedSegment};
 
-/// A chunk's values are searched for in at most this many of the newest segments that it spans. Few
-/// chunks span more.
+/// The maximum number of WAL segments searched for the values in one chunk of the store's memory.
+/// If the chunk's entries span more segments, which is rare, only the newest are searched.
 const SEGMENTS_MAX: usize = 4;
 
 /// The checkpoint and WAL segments that were on disk at the last refresh.
@@ -25,18 +25,19 @@ pub(super) struct BackingFiles<D> {
     disk: D,
     log: wal::Options,
     pub(super) value_bytes_min: usize,
-    /// The name of the newest `.snap` file, which is written after its checkpoint. `None` before
-    /// the first refresh.
+    /// The name of the newest `.snap` file at the last refresh, or `None` before the first refresh.
+    /// That file is written after its checkpoint, so a new name means a new checkpoint.
     snap: Option<String>,
     checkpoint: Option<(Lookup, Arc<BackingFile>)>,
     closed: Vec<ClosedSegment>,
     /// The closed segments that may contain the values currently being offloaded.
     candidates: Vec<ClosedSegment>,
-    /// The most recently indexed segments.
+    /// The value indexes of the WAL segments that were read most recently, at most
+    /// [`SEGMENTS_MAX`].
     indexed: VecDeque<IndexedSegment>,
-    /// All mapped files, oldest first, each with its last entry's index. This list always holds the
-    /// last reference, because unmapping a deleted file frees its disk space, which must not block
-    /// a reader or writer.
+    /// All mapped files, oldest first, each with the index of its last Raft entry. This list keeps
+    /// every file until no other reference is left, so the offloader does the unmapping. Unmapping
+    /// a deleted file frees its disk space, which must not block a reader or writer.
     mapped: Vec<(Index, Arc<BackingFile>)>,
 }
 
@@ -84,7 +85,8 @@ impl<D: Disk> BackingFiles<D> {
         wal_last.max(self.checkpoint_index())
     }
 
-    /// Whether a file still backs values although the newest checkpoint covers all of its entries.
+    /// Whether values still refer to an old file, although the newest checkpoint covers all of that
+    /// file's entries.
     pub(super) fn has_outdated(&self) -> bool {
         let Some((checkpoint, newest)) = &self.checkpoint else {
             return false;
@@ -111,7 +113,8 @@ impl<D: Disk> BackingFiles<D> {
         is_new
     }
 
-    /// Returns a value locator that searches only the checkpoint.
+    /// Returns a [`ValueLocator`] that looks for values only in the checkpoint, not in WAL
+    /// segments.
     pub(super) fn checkpoint_only(&self) -> impl ValueLocator {
         CheckpointOnly(self.checkpoint.as_ref())
     }

@@ -1,9 +1,9 @@
 //! File-backed values: offloads large, incompressible values from the heap to the memory-mapped WAL
 //! and checkpoint.
 //!
-//! ```text
-//!   put ─► heap ─► closed WAL segment ─► checkpoint ─► next checkpoint ─► ...
-//! ```
+//! A value starts on the heap. Once its WAL segment is closed, the value can be replaced by a
+//! reference into that segment. The reference later moves to the checkpoint that includes the
+//! value, and from there to each newer checkpoint.
 //!
 //! Offloading writes nothing and never affects a response. A purged or replaced file keeps its disk
 //! space until its values have moved to a newer file. An unreadable file is skipped, and the error
@@ -18,27 +18,32 @@ use crate::disk::Disk;
 use crate::mvcc::{OffloadHandle, Relocator, View};
 use crate::wal;
 
-/// The newest incompressible values stay on the heap up to this total. Most stores never exceed it.
+/// The newest incompressible values stay on the heap, up to this many bytes in total. Most stores
+/// never exceed it.
 const RESIDENT_BYTES: usize = 32 << 20;
 
-/// The number of polls between cleanups, which release the mapped pages that readers touched and
-/// move values out of outdated files.
+/// The number of calls to [`Offloader::poll`] between cleanups. A cleanup releases the mapped pages
+/// that readers touched, and moves values out of files that the newest checkpoint supersedes.
 const CLEANUP_POLLS: u64 = 20;
 
-/// Replaces a store's incompressible values with references into its files. A driver may run it on
-/// any thread, alongside the background compressor, which identifies those values.
+/// Replaces a store's incompressible values with references into its WAL and checkpoint files. A
+/// driver may run it on any thread. It relies on the store's background compressor to find out
+/// which values are incompressible.
 #[derive(Debug)]
 pub struct Offloader<D> {
     offloads: OffloadHandle,
     files: BackingFiles<D>,
     resident_bytes: usize,
-    /// The position of the running scan that moves values to the newest checkpoint.
+    /// The position of the scan over the store that moves values to the newest checkpoint, or
+    /// `None` if no scan is running.
     scan_cursor: Option<usize>,
     polls: u64,
     /// Whether any mapped file was read since the last poll.
     has_read: bool,
     relocator: Relocator,
-    /// The newest `.snap` file, while responses are open. A change indicates a new checkpoint.
+    /// The name of the newest `.snap` file, which changes with each new checkpoint. It is tracked
+    /// only while range responses are still being sent, because those must release the replaced
+    /// checkpoint.
     newest_snap: Option<String>,
 }
 
@@ -78,8 +83,9 @@ impl<D: Disk> Offloader<D> {
             self.files.release();
         }
         let has_new_checkpoint = self.files.refresh();
-        // Rescan on cleanup too, because a compaction may have moved a row behind the last scan's
-        // cursor.
+        // Scan the store to move values to the new checkpoint. Scan again on a cleanup if an old
+        // file is still in use: a compaction may have moved a value to a position that the last
+        // scan had already passed.
         if has_new_checkpoint
             || is_cleanup_due && self.scan_cursor.is_none() && self.files.has_outdated()
         {
@@ -87,15 +93,16 @@ impl<D: Disk> Offloader<D> {
         }
     }
 
-    /// Offloads the values of one chunk, which takes under a millisecond unless a new segment must
-    /// be indexed. Returns whether more work may remain before the next poll.
+    /// Offloads the values in one chunk of the store's memory, which takes under a millisecond
+    /// unless a new WAL segment must be indexed. Returns whether to call `step` again before the
+    /// next [`Self::poll`].
     pub fn step(&mut self) -> bool {
         let last = self.files.last().filter(|_| self.is_over_budget());
         let Self {
             offloads, files, ..
         } = self;
-        // Advance both tasks, so that freeing memory and freeing old files do not starve each
-        // other.
+        // Advance two tasks by one step each, so that neither starves. Offloading heap values frees
+        // memory, and the scan that moves values to the newest checkpoint frees old files.
         let has_offloaded = last.is_some_and(|last| offloads.offload_next(last, files));
         let scan = self.scan_cursor.zip(files.checkpoint_index());
         self.scan_cursor = scan.and_then(|(from, until)| {

@@ -8,8 +8,8 @@ use super::*;
 #[derive(Clone, Debug, PartialEq)]
 struct LogState {
     hard_state: HardState,
-    begin: u64,
-    /// The index, term and payload of each entry after `begin`.
+    snapshot_index: u64,
+    /// The index, term and payload of each entry after `snapshot_index`.
     entries: Vec<(u64, u64, Vec<u8>)>,
 }
 
@@ -17,7 +17,7 @@ impl LogState {
     fn from_recovered(recovered: &Recovered<TestDisk>) -> Self {
         Self {
             hard_state: recovered.hard_state,
-            begin: recovered.snapshots.last().unwrap().index.0,
+            snapshot_index: recovered.snapshots.last().unwrap().index.0,
             entries: recovered
                 .entries
                 .iter()
@@ -35,7 +35,7 @@ struct Model {
     entries: std::collections::BTreeMap<u64, (u64, Vec<u8>)>,
     /// The expected recovery result after each record.
     history: Vec<LogState>,
-    /// The number of states in `history` that have been synced.
+    /// The length of the prefix of `history` whose records have been synced.
     synced: usize,
 }
 
@@ -60,7 +60,7 @@ impl Model {
         let entries = self.entries.range(begin + 1..);
         LogState {
             hard_state: self.hard_state,
-            begin,
+            snapshot_index: begin,
             entries: entries
                 .map(|(&index, (term, payload))| (index, *term, payload.clone()))
                 .collect(),
@@ -106,14 +106,15 @@ impl Model {
         }
     }
 
-    /// Repeats the previous state, because an uncommitted snapshot record does not affect recovery.
+    /// Appends the previous state to `history` again. This stands for a snapshot record that is not
+    /// committed yet, and so does not change what recovery returns.
     fn record_unchanged(&mut self) {
         let before = self.history.last().unwrap().clone();
         self.history.push(before);
     }
 
-    /// Asserts that the recovered state is in the history and includes all synced records, then
-    /// resets the model to that state.
+    /// Asserts that the recovered state, `observed`, is one that the model has passed through and
+    /// includes all synced records. Then resets the model to that state.
     fn check_recovery(&mut self, observed: &LogState) {
         let found = self.history.iter().rposition(|past| past == observed);
         let history = &self.history;
@@ -127,7 +128,7 @@ impl Model {
         self.history = vec![observed.clone()];
         self.synced = 1;
         self.hard_state = observed.hard_state;
-        self.snapshots = vec![observed.begin];
+        self.snapshots = vec![observed.snapshot_index];
         let entries = observed.entries.iter();
         self.entries = entries
             .map(|(index, term, payload)| (*index, (*term, payload.clone())))
@@ -138,7 +139,8 @@ impl Model {
 #[derive(Clone, Debug)]
 enum Step {
     /// Appends entries with payloads of the given `sizes`, overwriting up to `back` existing
-    /// entries, and optionally advances the commit index.
+    /// entries. With `zeros`, the payloads end in zeros, which resemble a torn write. With
+    /// `commit`, the commit index advances too.
     Append {
         back: u64,
         sizes: Vec<usize>,
@@ -147,7 +149,8 @@ enum Step {
     },
     /// Appends a snapshot record at the commit index.
     Checkpoint,
-    /// Installs a leader's snapshot that is `ahead` entries past the end of the log.
+    /// Installs a leader's snapshot that is `ahead` entries past the end of the log. With
+    /// `entries`, the same write also appends two entries after the snapshot.
     Install {
         ahead: u64,
         entries: bool,
@@ -383,7 +386,7 @@ fn recovers_from_a_crash_at_every_disk_operation() {
                 let before = harness.model.clone();
                 let result = harness.run(step);
                 if result.is_err() && matches!(step, Step::Append { .. } | Step::Install { .. }) {
-                    harness.model = before; // The rollover failed first.
+                    harness.model = before; // The failed append wrote no record.
                 }
                 result.is_err()
             });
@@ -417,6 +420,8 @@ fn creation_is_atomic_under_power_loss() {
 }
 
 /// The process crashes before an fsync, so recovery reads data that is only in the page cache.
+/// Recovery must make that data and its own repair durable, so that a later power loss changes
+/// nothing.
 #[test]
 fn recovered_entries_and_tail_repair_are_durable() {
     let disk = TestDisk::with_directory("member");

@@ -9,13 +9,14 @@ use super::*;
 use crate::testing::fuzz::check_wal_recovery;
 use crate::wal::record::Encoder;
 
-/// A fully synced WAL of several segments, with one write per batch.
+/// A fully synced WAL of several segments. It was written in batches of two entries and a hard
+/// state, with a sync after each batch.
 struct SyncedWal {
     segment_bytes: u64,
     files: Vec<(String, Vec<u8>)>,
     entries: Vec<Entry>,
-    /// The offset of the last batch in the last segment, and the number of entries before that
-    /// batch.
+    /// The byte offset in the last segment at which the last synced write starts, and the number of
+    /// entries before that write.
     last_batch: (usize, usize),
 }
 
@@ -50,9 +51,10 @@ impl SyncedWal {
         reopen(&disk, self.segment_bytes)
     }
 
-    /// Asserts that corrupting `range` in segment number `at` is either detected or harmless. Only
-    /// corruption in the final batch may be treated as a torn tail, because no later record proves
-    /// that the batch was synced.
+    /// Replaces segment number `at` with `bytes`, which are corrupt in `range`, and asserts that
+    /// recovery either reports the corruption or loses nothing. Only corruption in the WAL's final
+    /// write may be truncated as a torn tail, because no later record proves that this write was
+    /// synced.
     fn check(&self, at: usize, range: Range<usize>, bytes: &[u8], description: &str) {
         let description = format!("{description} in {range:?} of {}", self.files[at].0);
         let is_last = at + 1 == self.files.len();
@@ -141,8 +143,8 @@ fn truncated_segment_is_rejected_unless_it_is_the_last() {
     }
 }
 
-/// A file system, a file copy or a killed writer can stop at any byte, not just at a sector
-/// boundary.
+/// A file system, a file copy or a killed writer can cut a write short at any byte, not just at a
+/// sector boundary. Recovery must accept every such cut, and keep the entries of earlier writes.
 #[test]
 fn last_write_truncated_at_any_byte_is_recoverable() {
     let log = synced_wal(2048, 2, &[b'x'; 300]);
@@ -227,7 +229,8 @@ fn hole_is_a_torn_write_before_sync_and_corruption_after() {
             bytes
         };
 
-        // Before the sync, the hole is a torn write: the later sectors survived by chance.
+        // Zero one sector of the unsynced entries. Recovery must treat this hole as a torn write,
+        // because a power loss can drop one sector and keep later ones.
         let torn = disk.copy();
         torn.put(&path, &punched(&disk.bytes(&path)));
         let recovered = reopen(&torn, 8192).unwrap();
@@ -241,7 +244,8 @@ fn hole_is_a_torn_write_before_sync_and_corruption_after() {
         drop(recovered);
         assert_eq!(reopen(&torn, 8192).unwrap().repair, None);
 
-        // Once the next batch proves that the data was synced, the same hole is corruption.
+        // Sync, then append again. The new write starts with a CRC record, which proves that the
+        // earlier data was synced, so the same zeroed sector is now corruption.
         wal.sync().unwrap();
         store(&mut wal, 9, b"next batch", None);
         let corrupted = disk.copy();
@@ -256,7 +260,8 @@ fn hole_is_a_torn_write_before_sync_and_corruption_after() {
     }
 }
 
-/// Returns a disk with a single-segment WAL that `records` encodes directly, bypassing the writer.
+/// Returns a disk with a single-segment WAL: a valid header, followed by whatever the `records`
+/// closure encodes. This bypasses the checks in `Wal::append`.
 fn raw_wal(records: impl FnOnce(&mut Encoder)) -> TestDisk {
     let mut encoder = Encoder::new(0);
     encoder.crc_record();
@@ -290,8 +295,8 @@ fn recovery_ignores_an_uncommitted_snapshot_record() {
     drop(recovered);
     assert_eq!(indexes(&reopen(&disk, 4096).unwrap().entries), [1, 2]);
 
-    // Simulate a crash right after the snapshot record. The record must not take effect later, when
-    // ordinary appends pass its index.
+    // Simulate a crash right after an uncommitted snapshot record at index 3. The record must not
+    // take effect later, when ordinary appends raise the commit index above 3.
     let disk = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b"a"));
         encoder.hard_state(&state(1, 1));
@@ -304,8 +309,9 @@ fn recovery_ignores_an_uncommitted_snapshot_record() {
     drop(recovered);
     assert_eq!(reopen(&disk, 4096).unwrap().snapshots.len(), 1);
 
-    // A snapshot record takes effect if a hard state commits it, and is ignored if later entries
-    // continue the old log.
+    // In the first WAL below, a hard state commits the snapshot at index 9, so recovery starts
+    // there. In the second, entry 2 continues the log from before the snapshot, so the snapshot is
+    // ignored.
     let disk = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b"a"));
         encoder.snapshot(&snapshot(9, 2));
@@ -369,7 +375,8 @@ proptest! {
         }
     }
 
-    /// Generates records with valid framing and checksums but arbitrary content.
+    /// Given records with valid framing and checksums but arbitrary content, recovery must either
+    /// reject the WAL or return a consistent one that accepts appends.
     #[test]
     fn arbitrary_wal_is_rejected_or_appendable(
         records in prop::collection::vec((0..10_u8, prop_oneof![0..8_u64, any::<u64>()], prop_oneof![0..4_u64, any::<u64>()]), 0..20),

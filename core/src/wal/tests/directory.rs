@@ -30,7 +30,7 @@ fn assert_only_segments(disk: &TestDisk) {
     assert!(paths.iter().all(|path| path.ends_with(".wal")), "{paths:?}");
 }
 
-/// Returns a WAL with entries 1 to 60 in about a dozen segments, and a checkpoint at index 40.
+/// Returns a WAL with entries 1 to 60 in about a dozen segments, and a snapshot record at index 40.
 fn checkpointed() -> (TestDisk, Wal<TestDisk>) {
     let (disk, mut wal) = new_wal(SEGMENT_BYTES);
     commit_all(&mut wal, 1..=50).unwrap();
@@ -62,7 +62,8 @@ fn creation_and_recovery_keep_the_operators_files() {
 fn a_failure_at_any_step_leaves_no_temporary_file() {
     let run = |disk: &TestDisk| -> Result<(), WalError> {
         let mut wal = Wal::create(disk.clone(), options(SEGMENT_BYTES), METADATA)?;
-        // The first rollover allocates its own segment, the second uses a preallocated one.
+        // Cover both kinds of rollover: in the first, the writer allocates the new segment itself,
+        // and in the second it uses a preallocated file.
         commit_all(&mut wal, 1..=8)?;
         let request = wal.needs_segment().unwrap();
         wal.supply_segment(request.make(&mut disk.clone())?);
@@ -166,7 +167,8 @@ fn a_missing_segment_with_uncommitted_entries_is_refused() {
     let mut disk = TestDisk::default();
     let mut wal = create(&disk, SEGMENT_BYTES);
     commit_all(&mut wal, 1..=1).unwrap();
-    // A follower acknowledges this entry before it learns that the entry is committed.
+    // Entry 2 is not known to be committed, but a follower would already have acknowledged it.
+    // Recovery must therefore fail when the segment that holds it is missing.
     append(&mut wal, &[entry(1, 2, &[7; 1400])], None);
     while wal.segment_count() == 1 {
         record_snapshot(&mut wal, 1);

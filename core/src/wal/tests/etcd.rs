@@ -24,7 +24,7 @@ fn gunzip(compressed: &[u8]) -> Vec<u8> {
 }
 
 /// Formats a record as `etcd-dump-logs -raw` does, apart from whitespace.
-fn line(content: &RecordBody) -> String {
+fn format_record(content: &RecordBody) -> String {
     match content {
         RecordBody::Crc(crc) => format!("CRC: {crc}"),
         RecordBody::Metadata(metadata) => {
@@ -44,14 +44,14 @@ fn line(content: &RecordBody) -> String {
             )
         }
         RecordBody::Entry(entry) => {
-            let mut line = format!("Entry: Term:{} Index:{}", entry.term, entry.index);
+            let mut text = format!("Entry: Term:{} Index:{}", entry.term, entry.index);
             if entry.kind().unwrap() == EntryType::EntryConfChange {
-                line += " Type:EntryConfChange";
+                text += " Type:EntryConfChange";
             }
             if !entry.payload().is_empty() {
-                let _ = write!(line, " Data:\"{}\"", quoted(&entry.payload()));
+                let _ = write!(text, " Data:\"{}\"", quoted(&entry.payload()));
             }
-            line
+            text
         }
     }
 }
@@ -69,8 +69,8 @@ fn quoted(bytes: &[u8]) -> String {
     bytes.iter().map(quote).collect()
 }
 
-/// Returns the lines of a compressed dump, normalized to include the zero fields that only some
-/// etcd versions print.
+/// Returns the lines of gzipped `etcd-dump-logs` output. Only some etcd versions print fields whose
+/// value is zero, so those fields are filled in.
 fn dump_lines(compressed: &[u8]) -> Vec<String> {
     let text = String::from_utf8(gunzip(compressed)).unwrap();
     let lines = text.lines().take_while(|line| !line.starts_with("EOF"));
@@ -91,7 +91,7 @@ fn dump_lines(compressed: &[u8]) -> Vec<String> {
 fn decoded_records_match_etcd_dump_logs() {
     for (log, dump) in [(LOG_3_7, DUMP_3_7), (LOG_3_5, DUMP_3_5)] {
         let contents = decode_all(&gunzip(log)).unwrap();
-        let lines: Vec<_> = contents.iter().map(line).collect();
+        let lines: Vec<_> = contents.iter().map(format_record).collect();
         assert!(lines.len() > 50);
         assert_eq!(lines, dump_lines(dump));
     }

@@ -100,7 +100,7 @@ fn store(wal: &mut Wal<TestDisk>, index: u64, payload: &[u8], commit: Option<u64
     wal.sync().unwrap();
 }
 
-/// Returns the corruption that recovery must have reported.
+/// Returns the details of the corruption error in `result`. Panics on any other result.
 #[track_caller]
 fn damage_of(result: Result<Recovered<TestDisk>, WalError>) -> Damage {
     match result {

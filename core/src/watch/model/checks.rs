@@ -33,8 +33,9 @@ impl World {
         assert!(revision <= self.revision());
         if response.watch_id == NO_WATCH {
             assert!(response.events.is_empty() && !response.created && !response.canceled);
-            // Exclude canceled watches: a compaction may cancel one between the progress request
-            // and this response.
+            // This is a progress notification for the whole stream. Check it only against watches
+            // that are still active, because a compaction may cancel a watch after the progress
+            // request.
             let is_active = |((owner, _), client): &(&(StreamId, i64), &Client)| {
                 *owner == stream && client.created && !client.canceled && !client.cancel_requested
             };

@@ -1,10 +1,14 @@
-//! Model-based property test of the watch hub: for random writes, watches and read patterns, the
-//! delivered events must equal the filtered history.
+//! Model-based property test of the watch server: for random writes, watches and read patterns, the
+//! delivered events must equal the matching events in the history.
 //!
-//! The model records every event. Each pulled response is checked for the same properties as in the
-//! simulator's watch checker: events are filtered, ordered, unique, atomic, reliable and
-//! bookmarkable, previous values are correct, the created response precedes all events, and only a
-//! compaction cancels a watch. At the end, every event must have been delivered.
+//! The model records every event. Each response is checked for the same properties as in the
+//! simulator's watch checker:
+//!
+//! - Events match the watch's keys and filters, and have the correct previous values.
+//! - Events meet etcd's watch guarantees: ordered, unique, atomic, reliable and bookmarkable.
+//! - The created response precedes all events, and only a compaction cancels a watch.
+//!
+//! At the end, every event must have been delivered.
 
 mod checks;
 mod world;
@@ -14,10 +18,11 @@ use proptest::prelude::*;
 use self::world::{Client, World};
 use super::*;
 
-/// A key number and its new value, or `None` for a delete.
+/// One write in a transaction: the key, as an offset from `a`, and a byte from which the new value
+/// is built, or `None` for a delete.
 type Write = (u8, Option<u8>);
 
-/// The operation in a Raft entry.
+/// An operation that the test applies to the store, in place of a committed Raft entry.
 #[derive(Clone, Debug)]
 enum Entry {
     Txn(Vec<Write>),
@@ -30,7 +35,7 @@ struct Create {
     stream: u8,
     key: u8,
     /// The width of the key range: 0 for a single key, and 6 or more for an unbounded range.
-    keys: u8,
+    width: u8,
     /// The start revision relative to the current one. `None` watches from the next revision.
     start: Option<i8>,
     /// Bit flags, lowest first: `prev_kv`, `fragment`, `progress_notify`, `NOPUT`, `NODELETE`.
@@ -40,7 +45,8 @@ struct Create {
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Entry),
-    /// Replaces the store with a snapshot that also includes these entries.
+    /// Replaces the store, as a snapshot from the leader does. The new store contains all
+    /// operations so far, followed by these.
     Snapshot(Vec<Entry>),
     RemoveCompacted(u8),
     Create(Create),
@@ -75,7 +81,7 @@ fn create() -> impl Strategy<Value = Create> {
         .prop_map(|(stream, key, keys, start, options)| Create {
             stream,
             key,
-            keys,
+            width: keys,
             start,
             options,
         })

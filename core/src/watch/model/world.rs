@@ -1,5 +1,5 @@
-//! The state of the model test: a store, its watch hub, the complete event history, and the
-//! watching clients.
+//! The state of the model test: a store, its watch server ([`Hub`]), the complete event history,
+//! and the watching clients.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +35,8 @@ pub(super) struct Client {
     pub(super) delivered: i64,
     /// The revision of the last progress notification. No event at or below it may follow.
     pub(super) progress_revision: i64,
-    /// The store's revision when the stream was last drained, or 0 if a snapshot has replaced the
-    /// store since.
+    /// The store's revision when the test last pulled all responses of this watch's stream, or 0 if
+    /// a snapshot has replaced the store since.
     pub(super) drained: i64,
 }
 
@@ -146,7 +146,7 @@ impl World {
         let request = pb::WatchCreateRequest {
             watch_id: (0..).find(is_unused).unwrap(),
             key: vec![b'a' + create.key].into(),
-            range_end: match create.keys {
+            range_end: match create.width {
                 0 => vec![],
                 length @ 1..6 => vec![b'a' + create.key + length],
                 _ => vec![0],
@@ -176,7 +176,8 @@ impl World {
             ..Client::default()
         };
         self.send(stream, RequestUnion::CreateRequest(request));
-        // For watch ID 0 the hub assigns the ID, so look up the ID of the newest watcher.
+        // A requested watch ID of 0 lets the server choose the ID. Find the actual ID by looking up
+        // the stream's newest watcher.
         let chosen = self.hub.streams[&stream].watches.iter();
         let newest = chosen.max_by_key(|(_, key)| **key).unwrap();
         self.clients.insert((stream, *newest.0), client);
@@ -190,7 +191,8 @@ impl World {
             .handle(self.now, stream, request, &self.store.view());
     }
 
-    /// Pulls and checks one response or fragment. Returns false if the hub returned nothing.
+    /// Pulls one response or fragment from `stream`, and checks the response once it is complete.
+    /// Returns false if there was nothing to pull.
     pub(super) fn pull(&mut self, stream: StreamId) -> bool {
         let Some(response) = self.hub.next(stream, &self.store.view()) else {
             return false;
@@ -234,8 +236,8 @@ impl World {
                     return;
                 };
                 client.cancel_requested = true;
-                // The hub finishes any fragmented response, and then sends the cancel response
-                // without further events.
+                // After a cancel request, the server must finish any fragmented response, and then
+                // send the cancel response with no further events for this watch.
                 self.send(
                     stream,
                     RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id }),

@@ -67,7 +67,8 @@ fn reused_id_receives_no_events_of_the_previous_watch() {
     };
     world.create(named("a"));
     world.pull_all();
-    // With 2 writes the watcher stays live. With 20 it exceeds the pending limit and falls behind.
+    // Cancel a watch on `a` that has unsent events, and reuse its ID for `b`. With 2 writes the old
+    // watcher is still live (synced). With 20 it has exceeded `PENDING_MAX` and fallen behind.
     for writes in [2, 20] {
         world.put_and_advance("a", writes);
         world.cancel(5);

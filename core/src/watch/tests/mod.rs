@@ -12,7 +12,7 @@ use crate::types::{LeaseId, Revision};
 
 use super::*;
 
-/// A test fixture with a store, a hub and one watch stream.
+/// A test fixture with a store, its watch server (`hub`) and one watch stream.
 struct World {
     store: Store,
     hub: Hub,
@@ -69,7 +69,8 @@ impl World {
         self.txn(&[(key, None)]);
     }
 
-    /// Puts `key` several times, dispatching each revision without pulling it.
+    /// Puts `key` `times` times. Each revision is dispatched to the watchers, but no response is
+    /// pulled, as with a client that does not read.
     fn put_and_advance(&mut self, key: &str, times: usize) {
         for _ in 0..times {
             self.put(key, "x");
@@ -88,7 +89,8 @@ impl World {
         txn.end();
     }
 
-    /// Compacts at `revision`, and removes all compacted rows that are not pinned.
+    /// Compacts at `revision`, and removes the compacted versions of keys, except those that the
+    /// watch server still protects.
     fn compact(&mut self, revision: i64) {
         self.store.compact(Revision(revision)).unwrap();
         self.store.compact_step(usize::MAX);
@@ -135,7 +137,8 @@ impl World {
             if response.is_some() {
                 return response;
             }
-            // The hub may have stopped at its scan limit, in which case the stream is ready again.
+            // `Hub::next` also returns `None` when it reaches its limit of rows per call.
+            // `Hub::ready` then returns the stream again, and the loop retries.
             if self.hub.ready().is_empty() {
                 return None;
             }

@@ -44,7 +44,9 @@ fn progress_does_not_cover_a_watch_created_after_the_request() {
     world.create(watch("a", ""));
     world.advance();
     world.request_progress();
-    // This watch starts at revision 3, which the queued progress notification also reports.
+    // The queued progress notification reports revision 3, where this new watch has an event. The
+    // notification must be sent before the watch's created response, so that it does not cover that
+    // event.
     world.create(watch_from("b", 3));
     world.check(expect![[r#"
         0 rev 3 created

@@ -213,7 +213,8 @@ fn unread_watches_block_neither_writes_nor_other_watches() {
         world.create(watch("a", ""));
     }
     world.put_and_advance("a", 10);
-    // All 100 watchers have fallen behind and left the key index, so they add no cost to a write.
+    // No response was pulled, so all 100 watchers have fallen behind. They are no longer in the
+    // index that matches new events to watchers, so they add no cost to a write.
     assert_eq!((world.hub.watchers(), world.hub.pending), ((100, 100), 0));
     assert!(world.hub.index.is_empty());
     let reader = world.hub.open(world.now);

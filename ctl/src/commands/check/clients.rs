@@ -4,7 +4,8 @@ use serde::Serialize;
 
 use super::metrics::{Labels, Metrics};
 
-/// One client's usage of a member, as per-second averages over the last minute.
+/// The resources that one client application uses on a member, as per-second averages over the last
+/// minute.
 #[derive(Debug, Default, Serialize)]
 pub(in crate::commands) struct ClientUsage {
     pub(in crate::commands) user: String,
@@ -20,10 +21,10 @@ pub(in crate::commands) struct ClientUsage {
 
 /// Returns the clients in descending order of CPU usage. The list is empty for etcd, which has no
 /// per-client metrics.
-pub(in crate::commands) fn by_cpu_usage(page: &Metrics<'_>) -> Vec<ClientUsage> {
+pub(in crate::commands) fn by_cpu_usage(metrics: &Metrics<'_>) -> Vec<ClientUsage> {
     let client = |(labels, cpu): (Labels, f64)| {
         let number = |name| {
-            let mut series = page.series(name);
+            let mut series = metrics.series(name);
             series.find_map(|(series_labels, number)| (series_labels == labels).then_some(number))
         };
         let label = |label_name| {
@@ -40,15 +41,15 @@ pub(in crate::commands) fn by_cpu_usage(page: &Metrics<'_>) -> Vec<ClientUsage> 
             sent_bytes: number("quorate_client_sent_bytes_per_second").unwrap_or_default(),
         }
     };
-    let series = page.series("quorate_client_processor_ratio");
+    let series = metrics.series("quorate_client_processor_ratio");
     let mut clients: Vec<_> = series.map(client).collect();
     clients.sort_by(|a, b| b.cpu.total_cmp(&a.cpu));
     clients
 }
 
 impl ClientUsage {
-    /// Returns a display name: the user, or else the address and user agent. Clients control this
-    /// text, so escape it before printing.
+    /// Returns a display name: the authenticated user, or else the address and user agent. The user
+    /// agent is untrusted input, so escape the result before printing it.
     pub(in crate::commands) fn name(&self) -> String {
         match (self.user.as_str(), self.agent.as_str()) {
             ("", "") => self.address.clone(),

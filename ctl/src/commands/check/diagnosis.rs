@@ -7,33 +7,37 @@ use quorate_proto::etcdserverpb as pb;
 use super::clients;
 use super::metrics::Metrics;
 
-/// Threshold for the slowest recent WAL fsync. A healthy disk takes under 10 ms; at this latency,
-/// leader elections become likely.
-const SYNC_SECONDS_MAX: f64 = 0.25;
+/// A disk is reported as slow if its slowest recent WAL fsync took this many seconds. Such a delay
+/// makes leader elections likely; a healthy disk takes under 10 ms.
+const FSYNC_SECONDS_MAX: f64 = 0.25;
 
-/// Threshold for the mean WAL fsync latency since startup, used for servers that do not report
-/// their slowest recent fsync.
-const MEAN_SYNC_SECONDS_MAX: f64 = 0.025;
-const SYNCS_MIN: f64 = 100.0;
+/// A disk is reported as slow if its mean WAL fsync since startup takes this many seconds. This
+/// applies only to servers that do not report their slowest recent fsync, such as etcd.
+const MEAN_FSYNC_SECONDS_MAX: f64 = 0.025;
+const FSYNC_COUNT_MIN: f64 = 100.0;
 
-/// Threshold for the fraction of its runnable time that a thread spends waiting for a CPU. A
-/// healthy thread hardly waits.
+/// CPU starvation is reported if the Raft or WAL thread spends this fraction of its runnable time
+/// waiting for a CPU. On a healthy member, these threads hardly wait.
 const CPU_WAIT_RATIO_MAX: f64 = 0.75;
 
-/// CPU usage, in cores, at which a client can count as noisy. A client that saturates an IO thread
-/// delays the other connections on that thread.
+/// A client is reported as noisy only if it uses at least this many of the member's CPU cores. A
+/// client that saturates one of the server's I/O threads delays the other connections on that
+/// thread.
 const CLIENT_CPU_MAX: f64 = 0.75;
 
-/// Share of the CPU time spent on all clients at which one client can count as noisy.
+/// A client is reported as noisy only if it also accounts for at least this share of the CPU time
+/// that the member spends on all clients.
 const CLIENT_SHARE_MAX: f64 = 0.8;
 
 /// Maximum number of committed entries that a healthy member has not yet applied.
 const LAG_MAX: u64 = 5_000;
 
-/// Threshold for backup lag. A working backup lags by only a few seconds.
+/// Backup lag is reported if the server's continuous backup (`--backup-dir`) is this many seconds
+/// behind the latest write. A working backup lags by only a few seconds.
 const BACKUP_SECONDS_MAX: f64 = 60.0;
 
-/// Fraction of the storage quota or of the file descriptor limit at which usage is reported.
+/// A problem is reported when a member uses this fraction of its storage quota or of its file
+/// descriptor limit.
 const NEARLY_FULL_RATIO: f64 = 0.8;
 
 /// The status and metrics fetched from one member.
@@ -89,7 +93,10 @@ pub(super) fn diagnose_unreachable(error: &str, id: u64) -> Finding {
 /// Returns all problems of a member, most severe first. `committed` is the cluster's commit index,
 /// and `now` is the Unix time in seconds.
 pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> Vec<Finding> {
-    let MemberState { status, metrics } = state;
+    let MemberState {
+        status,
+        metrics: body,
+    } = state;
     let mut findings = Vec::new();
     if status.leader == 0 {
         let no_leader = finding(
@@ -111,11 +118,11 @@ pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
         }
     }
     findings.extend(check_quota(status));
-    let page = Metrics(metrics.as_deref().unwrap_or_default());
-    findings.extend(check_disk(&page));
-    findings.extend(check_cpu(&page));
-    findings.extend(check_noisy_client(&page));
-    findings.extend(check_certificates(&page, now));
+    let metrics = Metrics(body.as_deref().unwrap_or_default());
+    findings.extend(check_disk(&metrics));
+    findings.extend(check_cpu(&metrics));
+    findings.extend(check_noisy_client(&metrics));
+    findings.extend(check_certificates(&metrics, now));
     let lag = committed.saturating_sub(status.raft_applied_index);
     if lag > LAG_MAX {
         findings.push(finding(
@@ -123,8 +130,8 @@ pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
             "wait for the member to catch up; if the lag grows, check its disk, CPU and network",
         ));
     }
-    findings.extend(check_open_files(&page));
-    findings.extend(check_backup(&page));
+    findings.extend(check_open_files(&metrics));
+    findings.extend(check_backup(&metrics));
     findings
 }
 
@@ -147,12 +154,12 @@ fn check_quota(status: &pb::StatusResponse) -> Option<Finding> {
     })
 }
 
-fn check_disk(page: &Metrics<'_>) -> Option<Finding> {
+fn check_disk(metrics: &Metrics<'_>) -> Option<Finding> {
     let remedy = "check for competing I/O (`iostat -x 1`) and disk errors (`dmesg`); move the \
                   data to a disk with fsync latency below 10 ms, or transfer leadership with \
                   `quoratectl move-leader`";
-    let in_flight = page.value("quorate_wal_sync_in_flight_seconds", "");
-    let longest = page.value("quorate_wal_sync_longest_seconds", "");
+    let in_flight = metrics.value("quorate_wal_sync_in_flight_seconds", "");
+    let longest = metrics.value("quorate_wal_sync_longest_seconds", "");
     if let Some(seconds) = in_flight.filter(|seconds| *seconds >= 1.0) {
         let seconds = seconds as u64;
         let problem = format!(
@@ -166,11 +173,11 @@ fn check_disk(page: &Metrics<'_>) -> Option<Finding> {
             let milliseconds = (longest * 1e3) as u64;
             format!("slow disk: the slowest WAL fsync in the last minute took {milliseconds} ms")
         };
-        return (longest >= SYNC_SECONDS_MAX).then(|| finding(problem(), remedy));
+        return (longest >= FSYNC_SECONDS_MAX).then(|| finding(problem(), remedy));
     }
-    let count = page.value("etcd_disk_wal_fsync_duration_seconds_count", "")?;
-    let mean = page.value("etcd_disk_wal_fsync_duration_seconds_sum", "")? / count;
-    (count >= SYNCS_MIN && mean >= MEAN_SYNC_SECONDS_MAX).then(|| {
+    let count = metrics.value("etcd_disk_wal_fsync_duration_seconds_count", "")?;
+    let mean = metrics.value("etcd_disk_wal_fsync_duration_seconds_sum", "")? / count;
+    (count >= FSYNC_COUNT_MIN && mean >= MEAN_FSYNC_SECONDS_MAX).then(|| {
         let milliseconds = (mean * 1e3) as u64;
         finding(
             format!("slow disk: WAL fsync takes {milliseconds} ms on average"),
@@ -179,8 +186,8 @@ fn check_disk(page: &Metrics<'_>) -> Option<Finding> {
     })
 }
 
-fn check_cpu(page: &Metrics<'_>) -> Option<Finding> {
-    let waiting = |thread| page.value("quorate_processor_waiting_ratio", thread);
+fn check_cpu(metrics: &Metrics<'_>) -> Option<Finding> {
+    let waiting = |thread| metrics.value("quorate_processor_waiting_ratio", thread);
     let shares = [r#"thread="consensus""#, r#"thread="log""#].map(waiting);
     let worst = shares.into_iter().flatten().fold(0.0, f64::max);
     (worst >= CPU_WAIT_RATIO_MAX).then(|| {
@@ -196,10 +203,10 @@ fn check_cpu(page: &Metrics<'_>) -> Option<Finding> {
     })
 }
 
-/// Reports a client that dominates the member's CPU time. A member's only client is never reported,
-/// because it delays no other.
-fn check_noisy_client(page: &Metrics<'_>) -> Option<Finding> {
-    let clients = clients::by_cpu_usage(page);
+/// Reports a client that dominates the member's CPU time. If the member has only one client,
+/// nothing is reported, because there is no other client to delay.
+fn check_noisy_client(metrics: &Metrics<'_>) -> Option<Finding> {
+    let clients = clients::by_cpu_usage(metrics);
     let (first, others) = clients.split_first()?;
     let share = first.cpu / clients.iter().map(|client| client.cpu).sum::<f64>();
     let is_noisy = first.cpu >= CLIENT_CPU_MAX && share >= CLIENT_SHARE_MAX;
@@ -217,12 +224,12 @@ fn check_noisy_client(page: &Metrics<'_>) -> Option<Finding> {
     })
 }
 
-fn check_certificates(page: &Metrics<'_>, now: i64) -> Vec<Finding> {
+fn check_certificates(metrics: &Metrics<'_>, now: i64) -> Vec<Finding> {
     let sides = [("client", r#"side="client""#), ("peer", r#"side="peer""#)];
     let due = sides.into_iter().filter_map(|(side, label)| {
         let validity = Validity {
-            begins: page.value("quorate_certificate_begin_timestamp_seconds", label)? as i64,
-            ends: page.value("quorate_certificate_end_timestamp_seconds", label)? as i64,
+            begins: metrics.value("quorate_certificate_begin_timestamp_seconds", label)? as i64,
+            ends: metrics.value("quorate_certificate_end_timestamp_seconds", label)? as i64,
         };
         validity.is_renewal_due(now).then(|| {
             let state = match validity.ends - now {
@@ -239,9 +246,9 @@ fn check_certificates(page: &Metrics<'_>, now: i64) -> Vec<Finding> {
     due.collect()
 }
 
-fn check_open_files(page: &Metrics<'_>) -> Option<Finding> {
-    let open = page.value("process_open_fds", "")?;
-    let limit = page.value("process_max_fds", "")?;
+fn check_open_files(metrics: &Metrics<'_>) -> Option<Finding> {
+    let open = metrics.value("process_open_fds", "")?;
+    let limit = metrics.value("process_max_fds", "")?;
     (open >= limit * NEARLY_FULL_RATIO).then(|| {
         finding(
             format!(
@@ -254,8 +261,8 @@ fn check_open_files(page: &Metrics<'_>) -> Option<Finding> {
     })
 }
 
-fn check_backup(page: &Metrics<'_>) -> Option<Finding> {
-    let lag = page.value("quorate_backup_behind_seconds", "")?;
+fn check_backup(metrics: &Metrics<'_>) -> Option<Finding> {
+    let lag = metrics.value("quorate_backup_behind_seconds", "")?;
     (lag >= BACKUP_SECONDS_MAX).then(|| {
         finding(
             format!(
@@ -300,15 +307,15 @@ mod tests {
 
     #[test]
     fn healthy_member_has_no_findings() {
-        let page = "quorate_wal_sync_in_flight_seconds 0.001\nquorate_wal_sync_longest_seconds 0.02\n\
+        let metrics = "quorate_wal_sync_in_flight_seconds 0.001\nquorate_wal_sync_longest_seconds 0.02\n\
                     quorate_processor_waiting_ratio{thread=\"log\"} 0.2\nprocess_open_fds 20\nprocess_max_fds 1024\n";
-        assert_eq!(problems_in(page), "");
+        assert_eq!(problems_in(metrics), "");
         assert_eq!(problems_in(""), "");
     }
 
     #[test]
     fn slow_disk_and_cpu_starvation_are_distinguished() {
-        for (page, expected) in [
+        for (metrics, expected) in [
             (
                 "quorate_wal_sync_in_flight_seconds 7.5\nquorate_wal_sync_longest_seconds 7.5",
                 "slow disk: a WAL fsync has been running for 7 s and is blocking this member from \
@@ -329,13 +336,13 @@ mod tests {
                  for a CPU in the last minute",
             ),
         ] {
-            assert_eq!(problems_in(page), expected);
+            assert_eq!(problems_in(metrics), expected);
         }
     }
 
     #[test]
     fn noisy_client_is_reported() {
-        let page = |cpu: f64, other: f64| {
+        let metrics = |cpu: f64, other: f64| {
             let noisy = r#"{address="10.0.0.7",agent="a/1",user=""}"#;
             format!(
                 "quorate_client_processor_ratio{noisy} {cpu}\n\
@@ -344,13 +351,21 @@ mod tests {
             )
         };
         assert_eq!(
-            problems_in(&page(0.9, 0.1)),
+            problems_in(&metrics(0.9, 0.1)),
             "noisy client: 90% of the CPU time spent on clients goes to 10.0.0.7 (a/1), at 41000 \
              requests/s"
         );
-        assert_eq!(problems_in(&page(0.9, 0.5)), "", "the shares are fair");
-        assert_eq!(problems_in(&page(0.2, 0.01)), "", "total CPU usage is low");
-        let alone = page(0.9, 0.1).replace("\"root\"} 0.1", "\"root\"} x");
+        assert_eq!(
+            problems_in(&metrics(0.9, 0.5)),
+            "",
+            "no client has a dominant share of the CPU time"
+        );
+        assert_eq!(
+            problems_in(&metrics(0.2, 0.01)),
+            "",
+            "total CPU usage is low"
+        );
+        let alone = metrics(0.9, 0.1).replace("\"root\"} 0.1", "\"root\"} x");
         assert_eq!(problems_in(&alone), "", "there is only one client");
     }
 
@@ -366,20 +381,20 @@ mod tests {
 
     #[test]
     fn expiring_client_and_peer_certificates_are_reported() {
-        let page = |side: &str, end: i64| {
+        let metrics = |side: &str, end: i64| {
             format!(
                 "quorate_certificate_begin_timestamp_seconds{{side=\"{side}\"}} 0\n\
                  quorate_certificate_end_timestamp_seconds{{side=\"{side}\"}} {}\n",
                 end * DAY
             )
         };
-        let soon = page("client", 365) + &page("peer", 359);
+        let soon = metrics("client", 365) + &metrics("peer", 359);
         assert_eq!(
             problems_in(&soon),
             "the TLS certificate for client connections expires in 5 days; \
              the TLS certificate for peer connections has expired"
         );
-        assert_eq!(problems_in(&page("client", 720)), "");
+        assert_eq!(problems_in(&metrics("client", 720)), "");
     }
 
     #[test]

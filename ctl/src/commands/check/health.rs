@@ -28,7 +28,8 @@ struct Problem {
     remedy: String,
 }
 
-/// A cluster member and a client for it, or the reason why there is no client.
+/// A cluster member, with either a gRPC client that connects to it or the reason why none could be
+/// created.
 pub(in crate::commands) struct Member {
     pub(super) id: u64,
     pub(in crate::commands) name: String,
@@ -46,13 +47,13 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let session = context.open(CallTimeout::FromFlag).await?;
     let members = members(&session.client).await?;
     let states = join_all(members.iter().map(fetch_state)).await;
-    let statuses = states.iter().flatten().map(|states| &states.status);
+    let statuses = states.iter().flatten().map(|state| &state.status);
     let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
     let now = unix_now();
     let report: Vec<_> = members
         .iter()
         .zip(&states)
-        .map(|(member, states)| diagnose(member, states, committed, now))
+        .map(|(member, state)| diagnose(member, state, committed, now))
         .collect();
     session.printer.report(&report, || format_report(&report))?;
     Failure::silent_if(report.iter().any(|member| !member.problems.is_empty()))
@@ -64,8 +65,9 @@ pub(super) fn unix_now() -> i64 {
     since.map_or(0, |since| since.as_secs() as i64)
 }
 
-/// Lists all members, sorted by name, each with its own client. A member that serves one of the
-/// configured endpoints is contacted there; the others at their advertised client URLs.
+/// Lists all members, sorted by name, each with its own gRPC client. If one of the `--endpoints`
+/// belongs to a member, its client uses that endpoint. Otherwise it uses the member's advertised
+/// client URLs.
 pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>, Failure> {
     // Use a serializable read, so that a cluster without a leader can be diagnosed.
     let list = client.member_list(false).await.map_err(|error| {

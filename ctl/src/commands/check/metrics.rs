@@ -63,12 +63,12 @@ mod tests {
 
     #[test]
     fn label_values_may_contain_special_characters() {
-        let page =
+        let metrics =
             Metrics("a_b{x=\"9\"} 1\na{b=\"1\",c=\"} \\\"\\\\n\\n,\"} 2.5\na 3\na{b=\"cut 4\n");
         let expected = [("b", "1"), ("c", "} \"\\n\n,")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let series: Vec<_> = page.series("a").collect();
+        let series: Vec<_> = metrics.series("a").collect();
         assert_eq!(series, [(expected.to_vec(), 2.5), (Labels::new(), 3.0)]);
-        assert_eq!(page.value("a", "b=\"1\""), Some(2.5));
+        assert_eq!(metrics.value("a", "b=\"1\""), Some(2.5));
     }
 }

@@ -1,12 +1,9 @@
 //! The `check` commands. `health` diagnoses each member, `migration` plans a migration from etcd to
 //! Quorate, `perf` tests write throughput and latency, and `datascale` measures memory use.
 //!
-//! `perf` and `datascale` follow the same steps:
-//!
-//! ```text
-//!   check that the prefix is empty ─► connect ─► put keys ─► delete keys ─► compact, defragment
-//!                                                   └─► statistics ─► PASS or FAIL
-//! ```
+//! `perf` and `datascale` follow the same steps: verify that no key has the `--prefix`, write keys
+//! under that prefix while taking measurements, delete those keys, optionally compact and
+//! defragment, and print PASS or FAIL.
 
 mod clients;
 mod datascale;
@@ -37,8 +34,8 @@ use crate::globals::{CallTimeout, Context, Session};
 use crate::output::write;
 use crate::range::{prefix_range, prefix_request};
 
-/// Timeout for each RPC of a load check. It exceeds the server's own request timeout, so that the
-/// server's error is reported.
+/// Timeout for each RPC of `check perf` and `check datascale`. It exceeds the server's own request
+/// timeout, so that a slow request fails with the server's error and not with a client timeout.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
@@ -137,8 +134,8 @@ struct LoadCheck {
 }
 
 impl LoadCheck {
-    /// Connects to the cluster. Fails if any key has the prefix, because cleanup deletes all such
-    /// keys.
+    /// Connects to the cluster. Fails if any key already starts with `prefix`, because the cleanup
+    /// after the check deletes all keys with that prefix.
     async fn new(context: &Context, flags: Flags, prefix: OsString) -> Result<Self, Failure> {
         let session = context.open(CallTimeout::Fixed(RPC_TIMEOUT)).await?;
         // Connect first, so that an unreachable endpoint is reported immediately.

@@ -14,11 +14,11 @@ const SECONDS: u64 = 60;
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 1024;
 
-/// Fraction of the target write rate that the measured throughput must exceed.
+/// The check passes only if the measured throughput exceeds this fraction of the target write rate.
 const THROUGHPUT_MIN: f64 = 0.9;
-/// Maximum latency of a single put, in seconds.
+/// The check fails if any put takes longer than this many seconds.
 const SLOWEST_MAX: f64 = 0.5;
-/// Maximum standard deviation of put latency, in seconds.
+/// The check fails if the standard deviation of put latency exceeds this many seconds.
 const DEVIATION_MAX: f64 = 0.1;
 
 /// Runs the check. The first SIGINT or SIGTERM stops the writes and starts cleanup; a second one

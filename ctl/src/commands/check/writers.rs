@@ -12,8 +12,9 @@ use tokio::task::JoinSet;
 use super::LoadCheck;
 use crate::failure::{Failure, describe_error};
 
-/// Multiplier that scatters consecutive counter values across the key space (Fibonacci hashing). It
-/// is odd, so no two values produce the same key.
+/// Each key is derived from a counter multiplied by this constant, which scatters consecutive keys
+/// across the key space (Fibonacci hashing). The constant is odd, so no two counter values produce
+/// the same key.
 const KEY_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A pool of clients, each with its own connection and at most one put in flight.
@@ -46,8 +47,9 @@ pub(super) struct PutStats {
 }
 
 impl Writers {
-    /// Connects all clients up front, so that latencies exclude connection setup. The endpoint list
-    /// is rotated for each client to spread the load.
+    /// Connects all clients up front, so that latencies exclude connection setup. Each client
+    /// starts at a different position in the endpoint list, which spreads the load across the
+    /// endpoints.
     pub(super) async fn new(
         check: &LoadCheck,
         clients: usize,
@@ -58,7 +60,8 @@ impl Writers {
         let mut connecting = JoinSet::new();
         for _ in 0..clients {
             let client = check.session.client.with_endpoints(endpoints.clone())?;
-            // Connect concurrently: an unresponsive endpoint delays each attempt by seconds.
+            // Connect all clients concurrently, because an unresponsive endpoint can delay each of
+            // them by seconds.
             connecting.spawn(async move { client.channel().await.map(|_| client) });
             endpoints.rotate_left(1);
         }
@@ -78,7 +81,8 @@ impl Writers {
         })
     }
 
-    /// Starts a put of the next key, first waiting for an idle client if there is none.
+    /// Starts a put of the next key. If every client is busy, first waits for one of the puts in
+    /// flight to complete.
     pub(super) async fn put(&mut self) {
         while let Some(done) = self.in_flight.try_join_next() {
             self.record(done.expect("a put does not panic"));

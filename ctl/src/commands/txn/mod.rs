@@ -1,16 +1,17 @@
-//! The `txn` command, which reads a transaction from stdin in one of two forms.
+//! The `txn` command, which reads a transaction from stdin. A transaction has three blocks: the
+//! comparisons, the requests to run if they all succeed, and the requests to run otherwise.
 //!
-//! In etcdctl's form (left), an empty line ends each block. In the keyword form (right), empty
-//! lines are ignored and the `else` block is optional.
+//! In etcdctl's form (left), an empty line ends each block. In the keyword form (right), keywords
+//! delimit the blocks, empty lines are ignored, and the `else` block is optional.
 //!
 //! ```text
-//!   val("foo") = "bar"         if
-//!                              key "foo" = "bar"
-//!   put status updated         then
-//!                              put status updated
-//!   put status failed          else
-//!                              put status failed
-//!                              end
+//!   val("foo") = "bar"   |   if
+//!                        |   key "foo" = "bar"
+//!   put status updated   |   then
+//!                        |   put status updated
+//!   put status failed    |   else
+//!                        |   put status failed
+//!                        |   end
 //! ```
 
 mod operation;
@@ -64,8 +65,8 @@ impl Txn {
     }
 }
 
-/// Reads a transaction: in the keyword form if the first line is `if`, and otherwise in etcdctl's
-/// form.
+/// Reads a transaction. If the first line is `if`, its blocks are delimited by `then`, `else` and
+/// `end`. Otherwise each block ends with an empty line, as in etcdctl.
 fn read_txn(input: &mut impl BufRead, is_interactive: bool) -> Result<pb::TxnRequest, Failure> {
     let prompt = |text: &str| {
         if is_interactive {
@@ -110,7 +111,7 @@ fn read_block<T>(
     }
 }
 
-/// Reads the rest of a transaction in the keyword form, after its `if` line.
+/// Reads the rest of an `if`/`then`/`else`/`end` transaction, after its `if` line.
 fn read_keyword_form(input: &mut impl BufRead) -> Result<pb::TxnRequest, Failure> {
     let (compare, _) = read_until(input, &["then"], parse_condition)?;
     let (success, keyword) = read_until(input, &["else", "end"], parse_operation)?;

@@ -1,10 +1,8 @@
-//! Parses the lines of a transaction, which are comparisons or operations in etcdctl's syntax.
+//! Parses the lines of a transaction. Each line is one of the following:
 //!
-//! ```text
-//!   mod("key") > "0"              target("quoted key") operator "quoted value"
-//!   key "key" = "value"           value comparison, only in transactions that begin with `if`
-//!   put key "a value" --prev-kv   put, get or del, with that command's flags
-//! ```
+//! - A comparison in etcdctl's syntax, such as `mod("key") > "0"`.
+//! - A value comparison such as `key "foo" = "bar"`, only in a transaction that begins with `if`.
+//! - A `put`, `get` or `del` operation with its flags, such as `put foo "a value" --prev-kv`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -64,18 +62,20 @@ pub(super) fn parse_operation(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     })
 }
 
-/// Parses a comparison of the keyword form: either `key "key" operator "value"`, which compares the
-/// key's value, or any line that [`parse_compare`] accepts.
+/// Parses a comparison in an `if`/`then`/`else` transaction. It is either a line such as
+/// `key "foo" = "bar"`, which compares the value of the key `foo`, or any line that
+/// [`parse_compare`] accepts.
 pub(super) fn parse_condition(line: &[u8]) -> Result<pb::Compare, Failure> {
-    let written = line.strip_prefix(b"key").and_then(skip_required_whitespace);
-    let Some((key, after)) = written.and_then(|rest| Some((rest, unquote_prefix(rest)?.1))) else {
+    let after_keyword = line.strip_prefix(b"key").and_then(skip_required_whitespace);
+    let Some((key, after)) = after_keyword.and_then(|rest| Some((rest, unquote_prefix(rest)?.1)))
+    else {
         return parse_compare(line);
     };
     let key = &key[..key.len() - after.len()];
     build_compare(line, "value", &[key, b")", after].concat())
 }
 
-/// Parses `target("key") operator "value"`.
+/// Parses a comparison of the form `target("key") operator "value"`, such as `mod("foo") > "0"`.
 pub(super) fn parse_compare(line: &[u8]) -> Result<pb::Compare, Failure> {
     let Some(open) = line.iter().position(|&byte| byte == b'(') else {
         let line_text = String::from_utf8_lossy(line);
@@ -86,8 +86,8 @@ pub(super) fn parse_compare(line: &[u8]) -> Result<pb::Compare, Failure> {
     build_compare(line, &target, &line[open + 1..])
 }
 
-/// Builds a comparison from its target and `rest`, the text after the opening parenthesis. `line`
-/// is used only in error messages.
+/// Builds a comparison. For the line `mod("foo") > "0"`, `target` is `mod` and `rest` is the text
+/// after the opening parenthesis. `line` is used only in error messages.
 fn build_compare(line: &[u8], target: &str, rest: &[u8]) -> Result<pb::Compare, Failure> {
     let line_text = String::from_utf8_lossy(line);
     let invalid = |message: String| Failure::new(Exit::Input, message);
@@ -143,7 +143,8 @@ fn build_compare(line: &[u8], target: &str, rest: &[u8]) -> Result<pb::Compare, 
     })
 }
 
-/// The key, operator and value of a comparison. Fields after a syntax error keep their defaults.
+/// The key, operator and value of a comparison. Parsing stops at a syntax error, and leaves the
+/// remaining fields empty.
 #[derive(Default)]
 struct CompareParts {
     key: Vec<u8>,

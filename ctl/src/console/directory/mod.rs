@@ -1,14 +1,13 @@
-//! Lists the direct children of a key prefix, like a directory, with a skip scan that avoids
-//! reading the keys in subdirectories.
+//! Lists the direct children of a key prefix, like the entries of a directory.
 //!
-//! ```text
-//!   /fleet/a/1  /fleet/a/2  ...  /fleet/b/1  ...
-//!   └ read a page ┘  skip a/ ──► └ read a page
-//! ```
+//! The listing uses a skip scan to avoid reading the keys in subdirectories. For example, when a
+//! page of `/fleet/` ends at `/fleet/a/2`, the next request starts after all keys under
+//! `/fleet/a/`.
 //!
 //! etcd counts every key in a requested range, however few it returns, so wide ranges are slow.
 //! Each request therefore ends at a *horizon*: a key just past where the next entry is likely to
-//! be. The horizon moves further out each time a range is exhausted (galloping search).
+//! be. Whenever all keys up to the horizon have been read, the next horizon is placed further away
+//! (galloping search).
 
 use std::time::{Duration, Instant};
 
@@ -17,21 +16,25 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::range::{NO_END, prefix_end, prefix_request, range_start, read_batch};
 
-/// If at most this many keys remain, they are read in one request instead of with a skip scan.
+/// If at most this many keys remain in a directory, they are all read in one request, without
+/// skipping over subdirectories.
 const FULL_SCAN_KEYS_MAX: i64 = 20_000;
-/// Number of keys requested in the first page, and after a page that yielded few entries.
+/// The smallest `limit` of a range request. It is used for the first request, and after a response
+/// in which most keys were in the same few subdirectories.
 const PAGE_MIN: i64 = 32;
 const PAGE_MAX: i64 = 4096;
-/// Number of entries after which a listing is paginated. The last page read may exceed it.
+/// A listing stops, with `has_more` set, once it has this many directory entries. It can return
+/// more, because it keeps all entries from its last range response.
 const ENTRIES_MAX: usize = 10_000;
 /// Time after which a listing returns the entries found so far. The caller requests the rest
 /// separately.
 const TIME_BUDGET: Duration = Duration::from_millis(150);
-/// The time budget for the first part of a listing. It is shorter because the user has nothing to
-/// look at yet.
+/// Replaces `TIME_BUDGET` for the first page of a listing. It is shorter because the user sees
+/// nothing until that page arrives.
 const FIRST_TIME_BUDGET: Duration = Duration::from_millis(20);
-/// The successive increments added to one byte of the anchor key to form a horizon. After the last
-/// one, the preceding byte is incremented instead.
+/// The amounts added in turn to one byte of [`Cursor::anchor`] to compute ever more distant ends
+/// for range requests. After the last amount, the sequence restarts on the preceding byte of the
+/// key.
 const HORIZON_WIDTHS: [u8; 4] = [2, 8, 32, 255];
 /// Number of count requests per transaction, below etcd's default limit of 128 operations.
 const COUNTS_PER_TXN: usize = 64;
@@ -42,12 +45,13 @@ pub(crate) struct ListRequest {
     pub(crate) prefix: Vec<u8>,
     /// The byte string that separates path segments. Must not be empty.
     pub(crate) separator: Vec<u8>,
-    /// The last entry of the previous listing, when continuing from it.
+    /// To continue a listing that returned `has_more`, the last entry of that listing.
     pub(crate) after: Option<Vec<u8>>,
     /// The revision to read at; 0 means the latest.
     pub(crate) revision: i64,
-    /// The directory's first key at this revision, if known from [`Listing::first`]. It avoids the
-    /// first request, which is slow in a very large directory.
+    /// The directory's first key at this revision, if an earlier listing returned it in
+    /// [`Listing::first`]. Supplying it avoids an initial range request over the whole directory,
+    /// which is slow if the directory is very large.
     pub(crate) first: Option<Vec<u8>>,
 }
 
@@ -59,7 +63,8 @@ pub(crate) struct Listing {
     /// any other is a key. An empty name is the key equal to the prefix.
     pub(crate) entries: Vec<Vec<u8>>,
     pub(crate) has_more: bool,
-    /// The directory's first key, set if the directory is so large that the caller should cache it.
+    /// The directory's first key. It is set only for a very large directory, and the caller should
+    /// then cache it and pass it as [`ListRequest::first`] to speed up later listings.
     pub(crate) first: Option<Vec<u8>>,
 }
 
@@ -109,8 +114,8 @@ pub(crate) async fn list(client: &Client, request: &ListRequest) -> Result<Listi
             // Pin the revision, so that later pages are consistent with this one.
             listing.revision = page.header.map_or(0, |header| header.revision);
         }
-        let before = listing.entries.len();
-        let is_first_page = before == 0 && request.after.is_none();
+        let entries_before = listing.entries.len();
+        let is_first_page = entries_before == 0 && request.after.is_none();
         if is_first_page && horizon.is_none() && page.count > FULL_SCAN_KEYS_MAX {
             listing.first = page.kvs.first().map(|kv| kv.key.to_vec());
         }
@@ -120,7 +125,7 @@ pub(crate) async fn list(client: &Client, request: &ListRequest) -> Result<Listi
                 listing.entries.push(entry.to_vec());
             }
         }
-        let found = listing.entries.len() - before;
+        let found = listing.entries.len() - entries_before;
         match (page.more, horizon) {
             (false, None) => return Ok(listing),
             (false, Some(horizon)) => cursor.advance_to(horizon),
@@ -148,8 +153,8 @@ pub(crate) async fn list(client: &Client, request: &ListRequest) -> Result<Listi
             None => FIRST_TIME_BUDGET,
             Some(_) => TIME_BUDGET,
         };
-        // Do not return early with a single entry, or when the next request reads to the end of the
-        // directory.
+        // The time budget does not stop a listing that has at most one entry, or one whose next
+        // range request extends to the end of the directory.
         let may_return_early = listing.entries.len() > 1 && cursor.horizons_left > 0;
         let is_over_budget = may_return_early && start.elapsed() > time_budget;
         if listing.entries.len() >= ENTRIES_MAX || is_over_budget {
@@ -178,8 +183,9 @@ pub(crate) async fn counts(
     Ok(counts)
 }
 
-/// Returns the directory entry for `rest`, a key without its prefix: everything up to and including
-/// the first separator, or all of `rest` if it has none.
+/// Returns the name of the directory entry that contains a key. `rest` is the key without the
+/// directory's prefix. The name is `rest` up to and including the first separator, or all of `rest`
+/// if it has no separator.
 fn child_entry<'k>(rest: &'k [u8], separator: &[u8]) -> &'k [u8] {
     let mut windows = rest.windows(separator.len());
     match windows.position(|window| window == separator) {
@@ -198,19 +204,21 @@ fn key_after(mut key: Vec<u8>, is_directory: bool) -> Option<Vec<u8>> {
     Some(key)
 }
 
-/// The position of a skip scan, and the state that determines the end (horizon) of its next range
-/// request.
+/// The position of a directory scan, and the state from which the *horizon* is computed. The
+/// horizon is the end of the next range request, and is kept close because etcd counts every key in
+/// the range.
 #[derive(Debug)]
 struct Cursor {
     /// The start of the next range request.
     from: Vec<u8>,
-    /// The first possible key after the last entry found. Horizons are computed from it.
+    /// The first possible key after the last directory entry found. The end of each range request
+    /// is computed by incrementing one of its bytes.
     anchor: Vec<u8>,
-    /// Number of times that the horizon has been widened. A higher value puts it further from
-    /// `anchor`.
+    /// Number of times that the range has been widened. A higher value puts the end of the next
+    /// range request further from `anchor`.
     widening: usize,
-    /// Number of further range requests that may end at a horizon. At 0, the next request extends
-    /// to the end of the directory.
+    /// Number of further range requests that may end at a horizon, short of the end of the
+    /// directory. At 0, the next request extends to the end of the directory.
     horizons_left: usize,
 }
 
@@ -244,10 +252,12 @@ impl Cursor {
         }
     }
 
-    /// Returns a cursor at `to` that tries one horizon and then reads to the end of the directory.
+    /// Returns a cursor at `to` that makes one narrow range request and then reads to the end of
+    /// the directory.
     ///
-    /// It is used after the first entry, which may be the only one or the first of very many. One
-    /// probe for names that differ in the last character is cheap, but many probes would be slow
+    /// It is used after the directory's first entry, which may be the only entry or the first of
+    /// very many. The narrow request cheaply finds names that differ from that entry only in the
+    /// last character. Widening the range step by step would take many round trips, which is slow
     /// over a high-latency link.
     fn probe_once(&self, to: Vec<u8>) -> Self {
         Self {

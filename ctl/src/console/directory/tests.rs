@@ -1,5 +1,5 @@
-//! Tests of directory listing against a mock KV server. The mock can inflate its key counts, so
-//! that a small key set exercises the skip scan.
+//! Tests of directory listing against a mock KV server. The mock can inflate the key counts that it
+//! reports, so that a small set of keys exercises the code for very large directories.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -24,7 +24,8 @@ async fn list_all(client: &Client, prefix: &[u8], separator: &[u8]) -> Vec<Vec<u
         ..ListRequest::default()
     };
     let mut entries = Vec::new();
-    // Passing the cached first key must not change the result.
+    // List once to obtain the directory's first key, which a large directory returns for caching.
+    // The listing below passes that key back, which must not change its result.
     let initial = list(client, &request).await.unwrap();
     request.first = initial.first;
     loop {
@@ -41,7 +42,8 @@ async fn list_all(client: &Client, prefix: &[u8], separator: &[u8]) -> Vec<Vec<u
 
 #[tokio::test]
 async fn listing_matches_the_model_for_random_keys() {
-    // The separator, its neighboring bytes, and the boundary bytes 0x00 and 0xff.
+    // Build keys from bytes that are likely to hit edge cases: the separator `/`, the adjacent
+    // bytes `.` and `0`, two letters, and the extremes 0x00 and 0xff.
     let alphabet = b"//ab0./\xff\0";
     let mut state = 11_u64;
     let mut sample = |bound: usize| {
@@ -57,8 +59,8 @@ async fn listing_matches_the_model_for_random_keys() {
                 .collect()
         };
         let count_inflation = if round % 2 == 0 { 0 } else { 1 << 20 };
-        let keys = MockKv::new((0..40 << (round % 4)).map(key), count_inflation);
-        let client = keys.serve().await;
+        let mock = MockKv::new((0..40 << (round % 4)).map(key), count_inflation);
+        let client = mock.serve().await;
         for (prefix, separator) in [
             (&b""[..], &b"/"[..]),
             (b"/", b"/"),
@@ -68,12 +70,12 @@ async fn listing_matches_the_model_for_random_keys() {
             (b"", b"\xff"),
             (b"", b"//"),
         ] {
-            let expected = model_entries(&keys, prefix, separator);
+            let expected = model_entries(&mock, prefix, separator);
             let found = list_all(&client, prefix, separator).await;
             assert_eq!(
                 found, expected,
                 "prefix {prefix:?}, separator {separator:?}, keys {:?}",
-                keys.keys
+                mock.keys
             );
         }
     }
@@ -85,14 +87,14 @@ async fn large_subdirectories_are_skipped() {
         let (region, device) = (number / 100, number % 100);
         format!("/fleet/region-{region:03}/device-{device:05}").into_bytes()
     };
-    let keys = MockKv::new((0..10_000).map(key), 1 << 20);
-    let client = keys.serve().await;
+    let mock = MockKv::new((0..10_000).map(key), 1 << 20);
+    let client = mock.serve().await;
     let entries = list_all(&client, b"/fleet/", b"/").await;
     assert_eq!(entries.len(), 100);
     assert_eq!(entries[99], b"region-099/");
-    // With a cached first key, no request may span the whole directory, because the server would
-    // count all of its keys.
-    keys.widest_range.store(0, Ordering::Relaxed);
+    // When the request supplies the directory's first key, no range request may span the whole
+    // directory, because the server would have to count all 10,000 keys.
+    mock.widest_range.store(0, Ordering::Relaxed);
     let request = ListRequest {
         prefix: b"/fleet/".to_vec(),
         separator: b"/".to_vec(),
@@ -101,7 +103,7 @@ async fn large_subdirectories_are_skipped() {
     };
     let listing = list(&client, &request).await.unwrap();
     assert_eq!(listing.entries[..2], entries[..2]);
-    let widest = keys.widest_range.load(Ordering::Relaxed);
+    let widest = mock.widest_range.load(Ordering::Relaxed);
     assert!(widest < 1000, "{widest} keys in one range");
 }
 

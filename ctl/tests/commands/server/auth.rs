@@ -8,8 +8,9 @@ use tonic::{Request, Response, Status};
 
 use super::{MockServer, Reply, header};
 
-/// Implements the `Auth` service. The RPCs in braces record the request and return only a header;
-/// the remaining methods are written out in full.
+/// Implements the `Auth` service for the mock. For each RPC listed in the first pair of braces, it
+/// generates a method that records the request and returns only a header. The methods after the
+/// braces are copied unchanged.
 macro_rules! service {
     ({ $($name:ident($request:ident) -> $response:ident;)* } $($others:tt)*) => {
         #[tonic::async_trait]

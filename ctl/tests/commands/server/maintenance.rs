@@ -1,5 +1,5 @@
-//! The mock maintenance service and metrics endpoint. The reported memory grows by 3.5 MiB after
-//! the first put.
+//! The mock maintenance service and metrics endpoint. The reported resident memory grows by 3.5 MiB
+//! after the first put, for the tests of `check datascale`.
 
 use std::io;
 
@@ -12,8 +12,8 @@ use tonic::{Request, Response, Status};
 
 use super::{MockServer, Reply, header};
 
-/// Metrics of two clients. One has a user agent with an escape sequence that would clear the
-/// terminal.
+/// Per-client metrics for two clients. One client's user agent contains an escape sequence that
+/// would clear the terminal if `top` printed it unescaped.
 const CLIENT_METRICS: &str = "\
 quorate_client_processor_ratio{address=\"\",agent=\"\",user=\"root\"} 0.01
 quorate_client_processor_ratio{address=\"10.0.0.7\",agent=\"\u{1b}[2J\\\"\",user=\"\"} 0.25
@@ -21,8 +21,8 @@ quorate_client_requests_per_second{address=\"10.0.0.7\",agent=\"\u{1b}[2J\\\"\",
 quorate_client_sent_bytes_per_second{address=\"\",agent=\"\",user=\"root\"} 1.5e+06
 ";
 
-/// Accepts connections and yields those that speak gRPC. An HTTP GET for any path is served the
-/// metrics instead.
+/// Accepts connections and yields those that speak gRPC. A connection that sends an HTTP/1 GET, for
+/// any path, receives the metrics and is not yielded.
 pub(super) fn grpc_connections(
     listener: TcpListener,
     mock: MockServer,
@@ -63,8 +63,9 @@ async fn serve_metrics(stream: TcpStream, mock: &MockServer) -> io::Result<()> {
     stream.write_all((head + &body).as_bytes()).await
 }
 
-/// Implements the `Maintenance` service. The RPCs in braces, which no test needs, return
-/// `Unimplemented`.
+/// Implements the `Maintenance` service for the mock. For each RPC listed in the first pair of
+/// braces, which no test needs, it generates a method that returns `Unimplemented`. The items after
+/// the braces are copied unchanged.
 macro_rules! service {
     ({ $($name:ident($request:ident) -> $response:ident;)* } $($others:tt)*) => {
         #[tonic::async_trait]

@@ -1,5 +1,5 @@
-//! A mock etcd server. Its canned responses are those that etcd 3.7.1 returned when the expected
-//! outputs were captured.
+//! A mock etcd server. Its canned responses are those that a real etcd 3.7.1 returned when the
+//! tests' expected outputs were captured from etcdctl.
 
 mod auth;
 mod cluster;
@@ -40,7 +40,8 @@ impl RequestLog {
         self.0.0.lock().unwrap().clone()
     }
 
-    /// Blocks until a recorded request starts with `request`. Panics on timeout.
+    /// Blocks until the server has recorded a request whose `Debug` text starts with `request`.
+    /// Panics on timeout.
     pub(crate) fn wait_for(&self, request: &str) {
         let (requests, condvar) = &*self.0;
         let requests = requests.lock().unwrap();
@@ -61,7 +62,8 @@ fn contains_prefix(requests: &[String], request: &str) -> bool {
     requests.iter().any(|text| text.starts_with(request))
 }
 
-/// Starts a mock server that runs until the process exits. Returns its address and its request log.
+/// Starts a mock server that runs until the process exits. Returns its address and a handle to the
+/// requests that it records.
 pub(crate) fn start() -> (SocketAddr, RequestLog) {
     let mock = MockServer::default();
     let requests = mock.requests.clone();
@@ -291,8 +293,8 @@ impl Lease for MockServer {
 impl Watch for MockServer {
     type WatchStream = ReceiverStream<Result<pb::WatchResponse, Status>>;
 
-    /// Sends a put and a delete, then cancels the watch. A watch that starts at revision 1 is
-    /// canceled as compacted.
+    /// Sends a put event and a delete event, then cancels the watch. A watch that starts at
+    /// revision 1 gets no events and is canceled because that revision is compacted.
     async fn watch(
         &self,
         request: Request<Streaming<pb::WatchRequest>>,

@@ -86,7 +86,8 @@ impl DirectoryTarget {
                     "" => name.to_owned(),
                     directory => format!("{directory}/{name}"),
                 };
-                // Follows symlinks. The depth limit keeps a cycle finite.
+                // `metadata` follows symlinks. A symlink cycle cannot cause an endless walk,
+                // because `may_hold_objects` limits the depth.
                 match std::fs::metadata(entry.path()) {
                     Ok(file) if !file.is_dir() => visit(path, file)?,
                     Ok(_) if may_hold_objects(&path) => pending.push(path),
@@ -119,9 +120,9 @@ impl DirectoryTarget {
         // Retry on a name collision: another member may be writing the same object, and in a
         // container it can have the same process ID.
         loop {
-            let (process, number) = (std::process::id(), UPLOADS.fetch_add(1, Ordering::Relaxed));
+            let (pid, number) = (std::process::id(), UPLOADS.fetch_add(1, Ordering::Relaxed));
             let mut temp_path = path.clone().into_os_string();
-            temp_path.push(format!(".{process}-{number}{TEMP_SUFFIX}"));
+            temp_path.push(format!(".{pid}-{number}{TEMP_SUFFIX}"));
             let temp_path = PathBuf::from(temp_path);
             match options.open(&temp_path) {
                 Ok(file) => {
@@ -171,7 +172,7 @@ impl DirectoryTarget {
             }
             _ => {}
         }
-        // Remove the timeline's directory if this was its last object. The call fails harmlessly
+        // Remove the parent directory if this was its last object. The call fails harmlessly
         // otherwise.
         if let Some(directory) = path.parent() {
             let _ = std::fs::remove_dir(directory);
@@ -218,7 +219,8 @@ impl FileUpload {
 impl Drop for FileUpload {
     fn drop(&mut self) {
         if !self.is_finished {
-            // If the disk has failed, a later `remove_stale_uploads` deletes the file.
+            // Ignore a failure to delete, as on a failed disk: a later `remove_stale_uploads`
+            // deletes the file.
             let _ = std::fs::remove_file(&self.temp_path);
         }
     }
@@ -236,8 +238,8 @@ fn create_durably(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether `directory` could belong to a cluster or a timeline. Other directories, such as
-/// `lost+found`, are never opened.
+/// Returns whether `directory` has the form `<cluster ID>` or `<cluster ID>/<name>`. Other
+/// directories, such as `lost+found`, are never opened.
 fn may_hold_objects(directory: &str) -> bool {
     let mut names = directory.split('/');
     let cluster = names.next().unwrap_or_default();

@@ -13,8 +13,8 @@ use self::directory::DirectoryTarget;
 use crate::catalog::{Catalog, cluster_path};
 use crate::head::{self, Heads};
 
-/// The maximum number of times to list the heads, if a listed head keeps being deleted before it is
-/// read.
+/// The maximum number of times that [`BackupTarget::heads`] lists its directory. It lists again
+/// whenever a listed object is deleted before it can be read.
 const LISTINGS_MAX: u32 = 3;
 
 /// A directory or S3 bucket that stores backup objects. Each object is written atomically.
@@ -61,7 +61,7 @@ impl BackupTarget {
                 "the backup target is empty; give a directory or s3://BUCKET/PREFIX".to_owned(),
             );
         }
-        let kind = match address.split_once("://") {
+        let backend = match address.split_once("://") {
             None => Backend::Directory(DirectoryTarget::new(address.into())),
             Some(("s3", bucket)) => {
                 Backend::Bucket(Bucket::new(bucket, |name| std::env::var(name).ok())?)
@@ -73,7 +73,7 @@ impl BackupTarget {
                 ));
             }
         };
-        Ok(Self(kind))
+        Ok(Self(backend))
     }
 
     /// Lists the backups of one cluster, or of all clusters if `cluster` is `None`.
@@ -92,10 +92,11 @@ impl BackupTarget {
         }
     }
 
-    /// Reads a cluster's heads, without listing its snapshots and segments.
+    /// Reads the progress records (heads) of a cluster's leaders, without listing its snapshots and
+    /// segments.
     ///
     /// # Errors
-    /// Fails if the target cannot be listed, or a head cannot be read.
+    /// Fails if the target cannot be listed, or a record cannot be read.
     pub async fn heads(&self, cluster: u64) -> Result<Heads, BackupTargetError> {
         let prefix = format!("{}/{}", cluster_path(cluster), head::DIRECTORY);
         let mut listings = 0;
@@ -108,8 +109,8 @@ impl BackupTarget {
                 }
                 match self.read(&path).await {
                     Ok(content) => objects.push((path, content)),
-                    // A newer leader has deleted this head. List again, because that leader's own
-                    // head may be missing from this listing.
+                    // A newer leader has deleted this progress record since the listing. List
+                    // again, because that leader's own record may be missing from the listing.
                     Err(_) if listings < LISTINGS_MAX && !self.contains(&path).await? => {
                         continue 'listing;
                     }

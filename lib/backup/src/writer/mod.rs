@@ -1,15 +1,13 @@
 //! The backup writer, as a sans-IO state machine. See `docs/internals/backups.md`.
 //!
-//! ```text
-//!   follower ──► TimelineSearch: read the heads, confirm leadership, match the local log
-//!                   └──► Session: announce, check for other writers, upload; repeat
-//!                           ├──► SnapshotScheduler: take and upload full snapshots
-//!                           └──► Upkeep: look for missing objects, apply retention
-//! ```
+//! A follower writes nothing. A new leader first runs a `TimelineSearch` to select a timeline,
+//! which is the directory that holds the backup of one Raft log. It then runs a `Session`, which
+//! uploads Raft entries to that timeline. The session has two helpers: `SnapshotScheduler` takes
+//! and uploads full snapshots, and `Upkeep` looks for missing objects and applies retention.
 //!
-//! A driver reports the member's status to [`Writer::observe`] and executes the actions from
-//! [`Writer::poll`]. Any action may fail, or take effect arbitrarily late. This module never reads
-//! a clock or accesses the backup target.
+//! The caller, called the driver here, reports the member's status to [`Writer::observe`] and
+//! executes the actions from [`Writer::poll`]. Any action may fail, or take effect arbitrarily
+//! late. This module never reads a clock or accesses the backup target.
 
 mod search;
 mod seek;
@@ -37,13 +35,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The smallest jump of the wall clock that is reported as [`Notice::ClockStep`].
 const CLOCK_STEP_MIN_MS: u64 = 2_000;
 
-/// The identity and the backup flags of a member.
+/// The identity of a member, and the backup settings from its command line.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The cluster id.
+    /// The cluster ID.
     pub cluster: u64,
-    /// The member id.
+    /// The member ID.
     pub member: u64,
     /// A random writer ID, which must be different for each process.
     pub writer: u64,
@@ -60,15 +58,16 @@ pub struct Settings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Lane {
-    /// Reads and writes heads and log segments.
+    /// Reads and writes Raft log segments and heads (the leaders' progress records).
     Log,
     /// Takes and uploads full snapshots.
     Image,
-    /// Audits the backup target and deletes expired objects.
+    /// Checks the backup target for missing objects, and deletes expired objects.
     Upkeep,
 }
 
-/// An operation for the driver. Its result is [`Outcome::Done`] unless stated otherwise.
+/// An IO operation that the caller of [`Writer::poll`] must execute. Its result is
+/// [`Outcome::Done`] unless stated otherwise.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Action {
@@ -81,13 +80,15 @@ pub enum Action {
         /// Stop after about this many bytes.
         bytes_max: u64,
     },
-    /// Pin the store's current state for a full snapshot. Results in [`Outcome::Taken`].
+    /// Pin the store's current state, so that it can be uploaded later as a full snapshot. Results
+    /// in [`Outcome::Taken`].
     TakeImage,
-    /// Upload the pinned snapshot to this path, then release it. Results in [`Outcome::Uploaded`].
+    /// Upload the snapshot that [`Action::TakeImage`] pinned to this path, then release the
+    /// snapshot. Results in [`Outcome::Uploaded`].
     UploadImage(String),
-    /// Release the pinned snapshot without uploading it.
+    /// Release the snapshot that [`Action::TakeImage`] pinned, without uploading it.
     DiscardImage,
-    /// Read the cluster's heads. Results in [`Outcome::Heads`].
+    /// Read the progress records (heads) of the cluster's leaders. Results in [`Outcome::Heads`].
     ReadHeads,
     /// List all of the cluster's objects. Results in [`Outcome::Catalog`].
     List,
@@ -95,7 +96,7 @@ pub enum Action {
     Read(String),
     /// Check whether the object at this path exists. Results in [`Outcome::Exists`].
     Probe(String),
-    /// Write an object.
+    /// Write these bytes to the object at this path.
     Put(String, Bytes),
     /// Delete objects in this order, and stop at the first failure.
     Remove(Vec<String>),
@@ -109,7 +110,7 @@ pub enum Outcome {
     Done,
     /// The entries read from the WAL. Empty if the first requested entry has been purged.
     Entries(Vec<Entry>),
-    /// The store's state has been pinned for a full snapshot.
+    /// The store's state has been pinned, so that it can be uploaded as a full snapshot.
     Taken {
         /// The index of the last Raft entry applied to the snapshot.
         index: u64,
@@ -120,7 +121,7 @@ pub enum Outcome {
     },
     /// The size of the uploaded snapshot, in bytes.
     Uploaded(u64),
-    /// The cluster's heads, as read from the backup target.
+    /// The progress records of the cluster's leaders, as read from the backup target.
     Heads(Heads),
     /// The listing of the cluster's objects.
     Catalog(Catalog),
@@ -130,33 +131,35 @@ pub enum Outcome {
     Exists(bool),
 }
 
-/// An event for the member's log and metrics.
+/// An event that the member should report in its log output and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Notice {
-    /// This leader started a new timeline. Holds the timeline's path and the next Raft index to
-    /// upload.
+    /// This leader started a new timeline (the backup of one Raft log). Holds the timeline's path
+    /// and the next Raft index to upload.
     Started(String, u64),
     /// This leader resumed an existing timeline. Holds the timeline's path and the next Raft index
     /// to upload.
     Resumed(String, u64),
     /// A full snapshot was uploaded. Holds its time and its size in bytes.
     ImageStored(Moment, u64),
-    /// Retention deleted this many objects.
+    /// This many objects were deleted because their retention period had passed.
     Removed(usize),
-    /// Retention will never delete these timelines, because they may hold another cluster's data.
+    /// The timelines with these paths will never be deleted as expired, because they may hold
+    /// another cluster's data.
     Foreign(Vec<String>),
     /// An action failed and will be retried.
     Failed(String),
     /// A deletion failed and will be retried.
     RemoveFailed(String),
-    /// Log backup has resumed after a failure.
+    /// The backup of the Raft log has resumed after a failure.
     Recovered,
     /// Some states within the retention period can no longer be restored. Holds the reason.
     Lost(String),
-    /// Another cluster with the same id has written to the timeline with this path.
+    /// Another cluster with the same ID has written to the timeline with this path.
     Conflict(String),
-    /// The wall clock jumped by this many milliseconds, and so do the timestamps of the entries.
+    /// The wall clock jumped by this many milliseconds. The timestamps of later entries in the
+    /// backup are shifted by the same amount.
     ClockStep(i64),
 }
 
@@ -166,11 +169,13 @@ pub enum Notice {
 pub struct Writer {
     context: Context,
     role: Role,
-    /// For each lane, the `epoch` of the role that issued the running action. Results from an
-    /// earlier epoch are dropped.
+    /// For each [`Lane`] with a running action, the value of `epoch` when the action was issued.
+    /// `epoch` is incremented whenever `role` changes, and results from an earlier epoch are
+    /// dropped.
     running: [Option<u64>; 3],
     epoch: u64,
-    /// Whether the driver holds a pinned snapshot from an earlier role, which must be released.
+    /// Whether the caller still holds a snapshot that was pinned before `role` last changed. It
+    /// must be released with [`Action::DiscardImage`].
     must_discard: bool,
     retry_at: Option<Duration>,
 }
@@ -182,7 +187,8 @@ enum Role {
     Writing(Box<Session>),
 }
 
-/// The writer's state that persists across role changes.
+/// The part of the writer's state that is kept when the member gains or loses leadership, or moves
+/// to another timeline.
 #[derive(Debug, Default)]
 struct Context {
     settings: Settings,
@@ -198,7 +204,8 @@ struct Context {
     clock_offset: i64,
     /// The wall clock minus the monotonic clock at the last observation.
     wall_offset: Option<i64>,
-    /// The value of `confirmed` on the hybrid logical clock, in milliseconds.
+    /// The time in `confirmed`, converted to milliseconds on the hybrid logical clock. The leader
+    /// writes it to the backup target as its heartbeat.
     heartbeat: i64,
     /// The applied index when the member began to shut down.
     stop_at: Option<u64>,
@@ -222,8 +229,9 @@ impl Writer {
         }
     }
 
-    /// Records the member's Raft status. Every member must report each change within milliseconds,
-    /// and a status confirmed by a linearizable read several times per second.
+    /// Records the member's Raft status. Every member must call this within milliseconds of each
+    /// status change. It must also report, several times per second, a status that a linearizable
+    /// read has confirmed.
     pub fn observe(&mut self, observation: &Observation) {
         let context = &mut self.context;
         context.timestamps.record(observation);
@@ -244,8 +252,9 @@ impl Writer {
         }
     }
 
-    /// Returns the next action to start. Call this until it returns `None`, after each input and at
-    /// least several times per second.
+    /// Returns the next action to start. Call this repeatedly until it returns `None`. Do so after
+    /// each call of [`Writer::observe`] or [`Writer::complete`], and at least several times per
+    /// second.
     pub fn poll(&mut self, now: ClockReading) -> Option<(Lane, Action)> {
         self.context.now = now;
         for lane in [Lane::Log, Lane::Image, Lane::Upkeep] {
@@ -253,7 +262,8 @@ impl Writer {
                 continue;
             }
             if lane == Lane::Image && std::mem::take(&mut self.must_discard) {
-                // `u64::MAX` matches no epoch, so the result of the discard is ignored.
+                // `complete` ignores a result unless this value equals `self.epoch`, so `u64::MAX`
+                // makes it ignore the result of the discard.
                 self.running[lane as usize] = Some(u64::MAX);
                 return Some((lane, Action::DiscardImage));
             }
@@ -306,8 +316,8 @@ impl Writer {
             }
             (Lane::Log, Role::Writing(session), Ok(outcome)) => {
                 let since = session.behind_since(context).unwrap_or(now.monotonic);
-                if let Some(origin) = session.complete(context, outcome) {
-                    self.become_role(Role::Searching(TimelineSearch::new(origin, since)));
+                if let Some(reason) = session.complete(context, outcome) {
+                    self.become_role(Role::Searching(TimelineSearch::new(reason, since)));
                 } else if session.is_between_rounds() && self.retry_at.take().is_some() {
                     context.notices.push(Notice::Recovered);
                 }
@@ -386,7 +396,8 @@ impl Context {
         self.heartbeat = self.clock_offset.saturating_add(millis(at));
     }
 
-    /// Advances the hybrid logical clock, if necessary, so that it is later than `time` at `now`.
+    /// Advances the hybrid logical clock, if necessary, so that its reading at the instant `now` is
+    /// later than `time`.
     fn advance_clock(&mut self, time: i64, now: ClockReading) {
         let offset = time.saturating_sub(millis(now)).saturating_add(1);
         self.clock_offset = self.clock_offset.max(offset);

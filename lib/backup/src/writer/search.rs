@@ -1,10 +1,13 @@
-//! Selects the timeline that a leader writes to, fencing off deposed leaders and clones of the
-//! cluster.
+//! Selects the timeline (the backup of one Raft log) that a leader writes to. The selection fences
+//! off deposed leaders, and clones: other clusters with the same ID.
 //!
-//! A leader continues a timeline only if its own Raft log contains every position that earlier
-//! writers announced in that timeline's heads. Otherwise, it starts a new timeline. Both decisions
-//! wait for a linearizable read that began after the backup target was read. Without that read, a
-//! deposed leader would mistake its successor's entries for those of another cluster.
+//! Before uploading, each writer announces its Raft log position in its head, a progress record in
+//! the backup target. A leader continues a timeline only if its own Raft log contains every
+//! position announced for that timeline. Otherwise, it starts a new timeline.
+//!
+//! Either decision waits for a linearizable read that began after the backup target was read.
+//! Without that read, a deposed leader would mistake its successor's entries for those of another
+//! cluster.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -21,23 +24,25 @@ use crate::moment::Moment;
 use crate::object::{Kind, Object};
 use crate::segment::Segment;
 
-/// The maximum number of timelines without a current head to examine. [`SEGMENTS_MAX`] limits the
-/// segments read from each.
+/// The maximum number of [`HeadlessTimeline`]s (backups last written by version 0.1.0) that a
+/// search examines. [`SEGMENTS_MAX`] limits the segments read from each.
 const HEADLESS_MAX: usize = 3;
 const SEGMENTS_MAX: usize = 16;
 
-/// The reason why a leader needs to select a timeline.
+/// The reason why a leader needs to select a timeline to back up its Raft log to.
 #[derive(Debug)]
 pub(super) enum SearchReason {
     /// The leader was just elected, and may continue an existing timeline.
     Elected,
-    /// The entries that follow this head have been purged from the WAL.
+    /// The next entries to upload have been purged from the WAL. Holds this leader's progress
+    /// record for the timeline that it has to leave.
     Gap(Head),
-    /// Another writer with the same or a later term has taken over this head's timeline. If a
+    /// Another writer with the same or a later term has taken over this leader's timeline. If a
     /// quorum still confirms this leader afterward, the other writer belongs to a clone of the
-    /// cluster.
+    /// cluster. Holds this leader's progress record and the point of divergence.
     Overtaken(Head, Fork),
-    /// This cluster is a clone: the original cluster has reclaimed the timeline with this path.
+    /// This cluster is a clone of another cluster with the same ID, and that original cluster has
+    /// reclaimed the timeline with this path.
     Cloned(String),
 }
 
@@ -50,7 +55,8 @@ pub(super) struct TimelineSearch {
     heads: Heads,
     /// The monotonic time of the last read from the backup target.
     read_at: Duration,
-    /// The timelines that this leader might continue, with the most recently written last.
+    /// The timelines that this leader might continue, ordered so that the most recently written
+    /// timeline is last.
     candidates: Vec<Candidate>,
     headless: Vec<HeadlessTimeline>,
     has_listed: bool,
@@ -68,14 +74,15 @@ enum Step {
 
 #[derive(Debug)]
 struct Candidate {
-    /// The head to continue from.
+    /// The progress record of the timeline's latest writer, from which this leader would continue.
     head: Head,
-    /// The announced positions that have not yet been verified against the local Raft log.
+    /// The Raft log positions that earlier writers announced for the timeline, and that have not
+    /// yet been verified against the local Raft log.
     unchecked: Vec<Position>,
 }
 
-/// A timeline last written by version 0.1.0, which writes no heads. Its log position is recovered
-/// from its segments.
+/// A timeline last written by version 0.1.0, which writes no progress records (heads). The Raft log
+/// position that it reached is recovered from its segments.
 #[derive(Debug)]
 struct HeadlessTimeline {
     head: Head,
@@ -284,8 +291,9 @@ impl TimelineSearch {
             SearchReason::Overtaken(old, fork) => {
                 context.notices.push(Notice::Conflict(old.timeline.clone()));
                 head.fork = Some(fork.clone());
-                // If the clone has already started a later timeline in this lineage, leave the
-                // lineage to the clone.
+                // The new timeline normally inherits the old timeline's lineage, which marks the
+                // two as backups of the same Raft log. If the other cluster has already started a
+                // later timeline in that lineage, start a new lineage instead.
                 let mut heads = self.heads.valid.iter();
                 let moved = heads.any(|it| it.lineage == old.lineage && it.timeline > old.timeline);
                 Some(old).filter(|_| !moved)
@@ -302,8 +310,9 @@ impl TimelineSearch {
     }
 }
 
-/// Returns whether this leader may write to `timeline`, provided that its Raft log matches: the
-/// timeline has not forked, and no other writer has the same or a later term.
+/// Returns whether this leader may write to `timeline`, provided that its Raft log matches. That
+/// requires that no clone of the cluster has taken the timeline over, and that no other writer of
+/// the timeline has the same or a later term.
 fn may_write_to(heads: &Heads, timeline: &str, context: &Context) -> bool {
     let is_earlier = |head: &Head| {
         head.term < context.term()
@@ -320,8 +329,8 @@ fn candidates(heads: &Heads, context: &Context) -> Vec<Candidate> {
         {
             continue;
         }
-        // The latest writer has already verified the positions before its `end`, so only the rest
-        // need checking.
+        // Check only the announced positions from `head.end` onward. The timeline's latest writer
+        // has already verified the earlier positions.
         let announced = heads.for_timeline(&head.timeline).map(|it| it.announced);
         candidates.push(Candidate {
             head: head.clone(),

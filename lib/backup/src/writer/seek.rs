@@ -1,12 +1,13 @@
-//! Computes a [`Position`] in the local Raft log by scanning backward to the last non-empty entry.
+//! Computes the [`Position`] of an index in the local Raft log. A position includes a hash of the
+//! last non-empty entry, so this scans backward from the index until it finds such an entry.
 
 use quorate_proto::raftpb::Entry;
 
 use super::Action;
 use crate::head::{Position, fingerprint};
 
-/// The maximum number of consecutive empty entries to scan before leaving the fingerprint unknown.
-/// Each election appends one empty entry.
+/// The maximum number of consecutive empty entries to scan. After that, [`Position::fingerprint`]
+/// is left unknown. Each election appends one empty entry.
 const EMPTY_ENTRIES_MAX: u64 = 4096;
 
 #[derive(Debug)]

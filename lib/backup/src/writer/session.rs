@@ -1,8 +1,13 @@
-//! Uploads the Raft log to one timeline in rounds, with fencing against concurrent writers.
+//! Uploads the Raft log to one timeline (a directory in the backup target), with fencing against
+//! concurrent writers.
 //!
-//! ```text
-//!   announce a position in our head ─► read all heads ─► upload up to it ─► record the new end
-//! ```
+//! Each writer has a progress record in the backup target, called its head. It uploads in rounds of
+//! four steps:
+//!
+//! 1. Announce in its head the Raft log position up to which it will upload.
+//! 2. Read all heads, and leave the timeline if another writer has taken it over.
+//! 3. Upload the entries up to the announced position.
+//! 4. Record the last uploaded index in its head.
 //!
 //! Every writer publishes its own head before it reads the other heads, as in Dekker's algorithm.
 //! Of two concurrent writers, at least one therefore sees the other. Entries from diverged logs
@@ -22,17 +27,17 @@ use crate::moment::Moment;
 use crate::object::segment_path;
 use crate::segment::Builder;
 
-/// An upload round starts when an entry has waited this long, or when the segment reaches
-/// [`SEGMENT_BYTES`].
+/// An upload starts when an applied entry has waited this long to be backed up, or when the
+/// buffered entries reach [`SEGMENT_BYTES`].
 const SEGMENT_AGE: Duration = Duration::from_secs(3);
 const SEGMENT_BYTES: usize = 8 << 20;
 
-/// The interval at which an idle leader rewrites its head, to show that the backup is still
-/// complete.
+/// The interval at which an idle leader rewrites its progress record in the backup target, to show
+/// that the backup is still complete.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Limits the segments uploaded in one round, so that heartbeats continue while the backup catches
-/// up.
+/// The maximum number of segments uploaded between two writes of the leader's progress record. The
+/// record also carries the leader's heartbeat, which must continue while the backup catches up.
 const SEGMENTS_PER_ROUND: usize = 16;
 
 /// The approximate size limit of one WAL read. It is small because the WAL thread does nothing else
@@ -41,15 +46,16 @@ const COPY_BYTES: u64 = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct Session {
-    /// This writer's head, as it will next be written to the backup target.
+    /// This writer's progress record, as it will next be written to the backup target.
     head: Head,
-    /// Set while this writer is still claiming the timeline. Holds the positions of earlier writers
-    /// that were verified against the local log. The claim succeeds if the heads, read again after
-    /// this writer's first head was written, show no other position.
+    /// `Some` until this writer has established that it may write to the timeline. Holds the Raft
+    /// log positions that earlier writers announced and that were verified against the local log.
+    /// The writer publishes `head` and then reads all heads again. The claim succeeds if they show
+    /// no position besides these.
     claim: Option<Vec<Position>>,
     is_new: bool,
-    /// The highest Raft index that may be uploaded: it has been announced, and a later read of the
-    /// heads found no competing writer.
+    /// The highest Raft index that may be uploaded. This writer has announced the index in `head`,
+    /// and found no competing writer when it read the other writers' heads afterward.
     upload_limit: u64,
     step: Step,
     /// The index of the first entry that has been neither uploaded nor added to `segment`.
@@ -58,8 +64,8 @@ pub(super) struct Session {
     /// Whether the entry at `next_index` has been purged from the WAL.
     has_gap: bool,
     uploads: usize,
-    /// The monotonic time at which the last round ended. Before the first round, the time at which
-    /// the backup began to lag.
+    /// The monotonic time at which the last round of uploads ended. Before the first round, the
+    /// time at which the backup began to lag.
     last_round: Duration,
     is_round_due: bool,
     /// The value of [`Head::end`] that was last written to the backup target.
@@ -70,8 +76,8 @@ pub(super) struct Session {
 
 #[derive(Debug)]
 enum Step {
-    /// No round is running. Entries are copied into the segment in advance, before a checkpoint can
-    /// purge them from the WAL.
+    /// No upload is in progress. Applied entries are already copied into the next segment, before a
+    /// checkpoint can purge them from the WAL.
     Idle,
     LookUpPosition(PositionLookup),
     Announce,
@@ -113,7 +119,7 @@ impl Session {
         })
     }
 
-    /// Abandons the round after a failure.
+    /// Abandons the current round of uploads after a failure, and makes a new round due.
     pub(super) fn restart(&mut self) {
         self.step = Step::Idle;
         self.is_round_due = true;
@@ -128,8 +134,9 @@ impl Session {
         if matches!(self.step, Step::Idle) && self.is_due(context) {
             self.uploads = 0;
             self.step = if self.claim.is_some() {
-                // While claiming the timeline, announce no new position, in case the timeline turns
-                // out to belong to a clone.
+                // This writer has not yet established that it may write to the timeline, which
+                // could belong to another cluster with the same ID. Write its progress record
+                // without advancing the announced position.
                 Step::Announce
             } else if applied > self.head.announced.index {
                 Step::LookUpPosition(PositionLookup::new(applied))
@@ -213,8 +220,8 @@ impl Session {
         )
     }
 
-    /// Handles the outcome of an action on the log lane. Returns a reason if the leader must leave
-    /// this timeline and search for another.
+    /// Handles the outcome of an action from [`Self::poll`]. Returns a reason if the leader must
+    /// stop writing to this timeline and search for another.
     pub(super) fn complete(
         &mut self,
         context: &mut Context,
@@ -252,11 +259,12 @@ impl Session {
             self.has_gap = true;
             return;
         }
-        let floor = Moment(self.head.complete_until);
+        let lower_bound = Moment(self.head.complete_until);
         for entry in entries {
-            let (time, since) = context
-                .timestamps
-                .time_bounds(entry.index, entry.term, floor);
+            let (time, since) =
+                context
+                    .timestamps
+                    .time_bounds(entry.index, entry.term, lower_bound);
             self.segment.add_with_time(entry, time, since);
             self.next_index = entry.index + 1;
         }
@@ -264,15 +272,15 @@ impl Session {
 
     fn check(&mut self, context: &mut Context, heads: Heads) -> Option<SearchReason> {
         context.observe_heads(&heads);
-        let own = &self.head;
-        let is_own = |head: &Head| (head.term, head.writer) == (own.term, own.writer);
+        let own_head = &self.head;
+        let is_own = |head: &Head| (head.term, head.writer) == (own_head.term, own_head.writer);
         let others = || {
             heads
-                .for_timeline(&own.timeline)
+                .for_timeline(&own_head.timeline)
                 .filter(|head| !is_own(head))
         };
-        let is_forked = heads.fork_of(&own.timeline).is_some();
-        let is_overtaken = others().any(|head| head.term >= own.term);
+        let is_forked = heads.fork_of(&own_head.timeline).is_some();
+        let is_overtaken = others().any(|head| head.term >= own_head.term);
         if let Some(checked) = &self.claim {
             let is_checked = |head: &Head| checked.contains(&head.announced);
             if is_forked || is_overtaken || !others().all(is_checked) {
@@ -280,21 +288,21 @@ impl Session {
             }
         } else if is_overtaken {
             let fork = Fork {
-                timeline: own.timeline.clone(),
+                timeline: own_head.timeline.clone(),
                 last_shared: self.upload_limit,
-                end: own.end,
-                complete_until: own.complete_until,
-                heartbeat: own.heartbeat,
+                end: own_head.end,
+                complete_until: own_head.complete_until,
+                heartbeat: own_head.heartbeat,
             };
-            return Some(SearchReason::Overtaken(own.clone(), fork));
+            return Some(SearchReason::Overtaken(own_head.clone(), fork));
         } else if is_forked {
-            return Some(SearchReason::Cloned(own.timeline.clone()));
+            return Some(SearchReason::Cloned(own_head.timeline.clone()));
         }
-        let is_missing = !heads.for_timeline(&own.timeline).any(is_own);
-        self.upkeep.on_heads(context, own, heads, is_missing);
-        self.upload_limit = own.announced.index;
+        let is_missing = !heads.for_timeline(&own_head.timeline).any(is_own);
+        self.upkeep.on_heads(context, own_head, heads, is_missing);
+        self.upload_limit = own_head.announced.index;
         if self.claim.take().is_some() {
-            let (path, next) = (own.timeline.clone(), own.end + 1);
+            let (path, next) = (own_head.timeline.clone(), own_head.end + 1);
             context.notices.push(if self.is_new {
                 Notice::Started(path, next)
             } else {
@@ -316,8 +324,8 @@ impl Session {
         if self.next_index <= self.upload_limit && self.uploads < SEGMENTS_PER_ROUND {
             self.step = Step::Fill;
         } else if is_busy && !self.has_gap && context.stop_at.is_none() {
-            // Skip the head write: another round will start soon, and its announcement records the
-            // new end.
+            // Skip `Step::Record`. More entries are waiting, so another round starts soon, and its
+            // `Step::Announce` writes the new `head.end` anyway.
             self.end_round(context);
         } else {
             self.step = Step::Record;
@@ -330,7 +338,7 @@ impl Session {
         self.is_round_due = false;
     }
 
-    /// Returns whether the last round succeeded and the next round has not started.
+    /// Returns whether the last round of uploads succeeded and the next round has not started.
     pub(super) fn is_between_rounds(&self) -> bool {
         matches!(self.step, Step::Idle) && !self.is_round_due
     }
@@ -340,8 +348,9 @@ impl Session {
     }
 
     pub(super) fn behind_since(&self, context: &Context) -> Option<Duration> {
-        // Treat an overdue heartbeat as lag, so that a hanging or failing target is reported even
-        // on an idle cluster.
+        // Even an idle leader writes to the backup target every `HEARTBEAT_INTERVAL`. Treat an
+        // overdue write as lag, so that a hanging or failing target is reported on an idle cluster
+        // too.
         let is_overdue = context.now.monotonic > self.last_round + 2 * HEARTBEAT_INTERVAL;
         let stalled = (is_overdue || self.claim.is_some()).then_some(self.last_round);
         let reasons = [

@@ -1,13 +1,14 @@
-//! Schedules a leader's full snapshots by age and by log growth, with exponential backoff after
-//! failures.
+//! Schedules the full snapshots that a leader uploads, based on the age of the last snapshot and
+//! the growth of the Raft log. Failed attempts are retried with exponential backoff.
 
 use std::time::Duration;
 
 use super::{Action, Context, Notice, Outcome, RETRY_INTERVAL, unexpected};
 use crate::object::{Kind, Object, snapshot_path};
 
-/// A new snapshot is due when the log since the last snapshot is this many times that snapshot's
-/// size, and at least [`LOG_BYTES_MIN`]. This limits how much log a restore must replay.
+/// A new snapshot is due when the Raft log segments uploaded since the last snapshot total this
+/// many times that snapshot's size, and at least [`LOG_BYTES_MIN`]. This limits how many entries a
+/// restore must replay.
 const LOG_TO_SNAPSHOT_RATIO: u64 = 4;
 const LOG_BYTES_MIN: u64 = 1 << 30;
 
@@ -17,7 +18,8 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct SnapshotScheduler {
     step: Step,
-    /// The timeline's newest snapshot. After a leader change, it is unknown until the first audit.
+    /// The newest snapshot in the backup. After a leader change, it is unknown until the new leader
+    /// has listed the backup target.
     newest: Option<Object>,
     /// The size of the log segments uploaded since the newest snapshot, in bytes.
     log_bytes: u64,
@@ -33,8 +35,8 @@ enum Step {
     #[default]
     Idle,
     Take,
-    /// The driver keeps the snapshot pinned until its index has been announced in this leader's
-    /// head.
+    /// The snapshot has been taken, and the store keeps its state pinned. The upload waits until
+    /// this leader has announced the snapshot's Raft index to other writers in the backup target.
     Pinned(Object),
     Upload(Object),
     Discard,
@@ -67,7 +69,8 @@ impl SnapshotScheduler {
         self.needed_since
     }
 
-    /// Returns the Raft index of the pinned snapshot that is waiting to be uploaded, if any.
+    /// Returns the Raft index of the snapshot that has been taken and is waiting to be uploaded, if
+    /// any.
     pub(super) fn pinned_index(&self) -> Option<u64> {
         match &self.step {
             Step::Pinned(snapshot) => Some(snapshot.last()),
@@ -103,8 +106,8 @@ impl SnapshotScheduler {
                 });
                 Some(Action::UploadImage(path))
             }
-            // Release the snapshot while uploads are failing, because a pinned snapshot blocks
-            // compaction.
+            // Release the snapshot while uploads are failing. It pins the store's state, which
+            // blocks compaction.
             Step::Pinned(_) if is_failing => {
                 self.step = Step::Discard;
                 Some(Action::DiscardImage)
@@ -116,8 +119,8 @@ impl SnapshotScheduler {
     fn is_due(&self, context: &Context) -> bool {
         let is_old = |snapshot: &Object| {
             let now = context.now.wall;
-            // A snapshot with a future timestamp is replaced too. Otherwise, a clock jump would
-            // suspend retention.
+            // A timestamp in the future counts as age too, so such a snapshot is also replaced.
+            // Otherwise, a clock jump would stop new snapshots, and old backups would not expire.
             let age = now.since(snapshot.time).max(snapshot.time.since(now));
             let log_bytes_max = snapshot
                 .bytes

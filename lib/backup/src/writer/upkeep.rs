@@ -1,8 +1,8 @@
-//! Backup audits and retention: the leader verifies that the target still holds the uploaded
-//! objects, and deletes expired objects.
+//! Backup audits and retention. In an audit, the leader lists the backup target to verify that it
+//! still holds the uploaded objects. The leader then deletes expired objects.
 //!
-//! Retention deletes only objects in the leader's own lineage that precede a snapshot in the same
-//! listing. Such a deletion stays safe however long it is delayed.
+//! An object is deleted only if it comes from the leader's own Raft log and precedes a snapshot
+//! found in the same listing. Such a deletion stays safe however long it is delayed.
 
 use std::time::Duration;
 
@@ -14,42 +14,47 @@ use crate::inventory::{CONCURRENT_MS, Inventory, Summary};
 use crate::object::Object;
 
 /// The interval for checking that the newest snapshot exists. It is also the minimum interval
-/// between audits.
+/// between audits, which list all of the cluster's objects.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The delay between audits, per listed segment. On average, audits then request one page of 1,000
-/// objects every five seconds.
+/// Each segment in the backup adds this much to the delay between two audits (full listings). On
+/// average, audits then request one page of 1,000 objects every five seconds.
 const AUDIT_INTERVAL_PER_OBJECT: Duration = Duration::from_millis(5);
 
-/// The grace period during which a new writer deletes nothing. If the writer belongs to a clone of
-/// the cluster, the original cluster reclaims the timeline in this time.
+/// The grace period during which a new writer deletes nothing. If the writer belongs to a copy of
+/// the cluster, this gives the original cluster time to notice and reclaim its backup.
 const RETENTION_DELAY: Duration = Duration::from_secs(20);
 
 /// The delay before retrying a failed deletion. It is long because the usual cause is a missing
 /// permission.
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// How long another cluster counts as running after its last heartbeat was seen.
+/// How long another cluster with the same ID counts as running after its last heartbeat was seen in
+/// the backup target.
 const CONFLICT_DURATION: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     step: Step,
-    /// The heads that the last upload round read from the backup target.
+    /// The progress records of all leaders, as last read from the backup target.
     heads: Heads,
     check_at: Duration,
     audit_at: Duration,
     remove_at: Duration,
-    /// The paths that the last audit found to be expired, and that are waiting to be deleted.
+    /// The paths of the expired objects that the last listing found, and that are waiting to be
+    /// deleted.
     expired: Vec<String>,
-    /// The oldest snapshot that the last audit found.
+    /// The oldest snapshot that the last listing found.
     oldest: Option<Object>,
-    /// The first missing Raft index that the last audit found, kept to avoid reporting it again.
+    /// The first Raft index that was missing from the last listing, kept to avoid reporting it
+    /// again.
     missing: Option<u64>,
     has_audited: bool,
-    /// The monotonic time at which a new heartbeat from another cluster was last seen.
+    /// The monotonic time at which a new heartbeat from another cluster with the same ID was last
+    /// seen.
     conflict_seen_at: Option<Duration>,
-    /// Whether a restore without `--timeline` would select another lineage, or fail as ambiguous.
+    /// Whether a restore without `--timeline` would select another cluster's backup, or fail as
+    /// ambiguous.
     is_shadowed: bool,
 }
 
@@ -58,8 +63,8 @@ enum Step {
     #[default]
     Idle,
     Probe,
-    /// A listing is running. The fields hold the state from before it began, because the listing
-    /// may omit later uploads.
+    /// The backup target is being listed. The fields hold the writer's state from before the
+    /// listing began, because the listing may omit later uploads.
     List {
         end: u64,
         snapshot: Option<Object>,
@@ -158,8 +163,8 @@ impl Upkeep {
                 },
                 Ok(Outcome::Catalog(catalog)),
             ) => {
-                // Skip the audit if a snapshot was uploaded during the listing, because the listing
-                // may omit it.
+                // Check the listing only if no snapshot was uploaded while it ran. The listing may
+                // omit such a snapshot, which would then look lost.
                 if snapshot.as_ref() == snapshots.newest() {
                     let id = context.settings.cluster;
                     let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
@@ -187,12 +192,12 @@ impl Upkeep {
         inventory: &Inventory,
     ) {
         let (now, all) = (context.now.monotonic, inventory.timelines());
-        let objects = all
+        let segment_count = all
             .iter()
             .map(|listed| listed.timeline.segments.len())
             .sum::<usize>();
-        let objects = u32::try_from(objects).unwrap_or(u32::MAX);
-        self.audit_at = now + AUDIT_INTERVAL_PER_OBJECT * objects;
+        let segment_count = u32::try_from(segment_count).unwrap_or(u32::MAX);
+        self.audit_at = now + AUDIT_INTERVAL_PER_OBJECT * segment_count;
         let is_foreign =
             |listed: &&Summary| listed.lineage != own_head.lineage || listed.is_forked();
         let others = all.iter().filter(is_foreign);
@@ -243,8 +248,9 @@ impl Upkeep {
         let oldest = timeline.images.first();
         let missing = oldest.and_then(missing_after);
         let lost_snapshot = self.oldest.take().or_else(|| snapshots.newest().cloned());
-        // A missing snapshot is not a loss if retention deleted it. Retention, by this leader or a
-        // deposed one, always leaves a snapshot older than the retention period.
+        // Do not report a missing snapshot as lost if it may have been deleted as expired, by this
+        // leader or a deposed one. Such a deletion always leaves a snapshot that is older than the
+        // retention period.
         let retention = context.settings.retention.unwrap_or(Duration::MAX);
         let is_too_new = |snapshot: &Object| context.now.wall.since(snapshot.time) < retention;
         let lost_snapshot = lost_snapshot
@@ -282,8 +288,9 @@ impl Upkeep {
         timeline: &Timeline,
         all: &Inventory,
     ) {
-        // Skip earlier timelines that have forked or are still being written, because they also
-        // hold a clone's entries.
+        // Expire objects only in this timeline and in earlier timelines of the same Raft log. Skip
+        // a timeline that a clone of the cluster has taken over or is still writing, because it
+        // also holds the clone's entries.
         let started = Timeline::start_time(&own_head.timeline)
             .unwrap_or_default()
             .0;
@@ -309,8 +316,9 @@ impl Upkeep {
         let objects = objects.unwrap_or_default();
         self.expired = objects.iter().map(|it| it.path.clone()).collect();
 
-        // Delete a head only after its timeline's objects, which would otherwise look like another
-        // lineage. Delete a head that records a fork only after the forked timeline's objects.
+        // Delete a timeline's heads (progress records) only once its objects are gone. Without
+        // heads, those objects would look like another cluster's backup. Likewise, keep a head that
+        // records a clone's takeover of a timeline until that timeline is empty.
         let emptied = lineage.iter().take_while(|it| it.newest().is_none());
         let has_objects = |path: &str| {
             let mut timelines = all.timelines().iter().map(|it| &it.timeline);

@@ -144,7 +144,8 @@ mod tests {
             journal.write(&line("info", "one too many\n")).unwrap();
             started.elapsed() >= WRITE_TIMEOUT
         };
-        // The socket's queue fills up after a few hundred lines.
+        // Nothing reads the socket, so its queue fills up after a few hundred lines, and the next
+        // write must time out.
         assert!((0..10_000).any(is_late));
     }
 

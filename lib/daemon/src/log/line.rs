@@ -6,8 +6,8 @@ use jiff::{Timestamp, ZonedDateTime};
 use tracing::Event;
 use tracing::field::{Field, Visit};
 
-/// The name of a special field that holds a JSON object. The object's members are logged as
-/// top-level fields.
+/// The name of a special `tracing` field whose value is a JSON object. The object's properties are
+/// logged as top-level fields.
 const EXTRA_FIELDS: &str = "more";
 
 /// Returns the current local time in etcd's log format: microsecond precision, with `Z` for UTC.
@@ -40,8 +40,8 @@ impl Line {
         self.level == "fatal"
     }
 
-    /// Formats one of the logger's own messages, with a single field, into `text`. `message` must
-    /// need no escaping, and `value` must be valid JSON.
+    /// Formats a message from the logger itself, with a single field, into `self.text`. `message`
+    /// must need no escaping, and `value` must be valid JSON.
     fn fill(
         mut self,
         time: impl fmt::Display,
@@ -79,8 +79,8 @@ pub(super) fn spare() -> Line {
     }
 }
 
-/// Formats the out-of-memory message into `spare` without allocating. The time is UTC, because a
-/// time zone lookup may allocate.
+/// Formats the out-of-memory message into the preallocated line `spare`, without allocating. The
+/// time is UTC, because a time zone lookup may allocate.
 pub(super) fn out_of_memory(spare: Line, console: bool) -> Line {
     let message = "out of memory: an allocation failed";
     let remedy = r#""raise the memory limit (ulimit -d, ulimit -v) or add memory""#;
@@ -167,7 +167,8 @@ fn quoted(text: &str) -> String {
     serde_json::to_string(text).expect("serializing a string cannot fail")
 }
 
-/// Collects an event's message and the JSON of its other fields.
+/// A `tracing` visitor that collects an event's message, and encodes the event's other fields as
+/// JSON.
 struct Fields {
     message: String,
     fields: String,

@@ -43,13 +43,14 @@ use self::sink::Sink;
 /// The `tracing` target for events that report why the process is exiting.
 pub const FATAL: &str = "fatal";
 
-/// How long a flush waits for a stalled output.
+/// How long [`flush`] waits for a stalled log output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The additional time that a flush waits for a fatal line, after dropping the other queued lines.
+/// The additional time that [`flush`] waits for a `fatal` log line to be written, after dropping
+/// the other queued lines.
 const FATAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The queues of the logger that [`init`] installed.
+/// The line queues of the logger that [`init`] installed, one per log output.
 static QUEUES: OnceLock<Vec<Arc<Queue>>> = OnceLock::new();
 
 /// Installs the global logger with the level, format and outputs in `config`.
@@ -64,12 +65,12 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until all lines are written, but no more than a few seconds. Does not allocate.
+/// Waits until all queued log lines are written, but no more than a few seconds. Does not allocate.
 pub fn flush() {
     flush_queues(QUEUES.get().map_or(&[], Vec::as_slice));
 }
 
-/// Logs that an allocation failed and flushes, without allocating.
+/// Logs that an allocation failed, and flushes the log. Does not allocate.
 pub fn out_of_memory() {
     for queue in QUEUES.get().into_iter().flatten() {
         queue.push_out_of_memory();
@@ -127,7 +128,7 @@ struct Logger {
     console: bool,
     queues: Vec<Arc<Queue>>,
     /// Held while a line is queued, so that all outputs get the lines in the same order.
-    order: Mutex<()>,
+    push_lock: Mutex<()>,
     /// A channel that receives a copy of each line, for tests. See [`captured`].
     captured: Option<Sender<String>>,
 }
@@ -159,7 +160,7 @@ impl Logger {
             fatal_only,
             console: config.console,
             queues: Vec::new(),
-            order: Mutex::new(()),
+            push_lock: Mutex::new(()),
             captured: None,
         }
     }
@@ -214,11 +215,14 @@ impl Subscriber for Logger {
 
     fn event(&self, event: &Event<'_>) {
         let line = line::format(event, &line::timestamp(), self.console);
-        let order = self.order.lock().unwrap_or_else(PoisonError::into_inner);
+        let guard = self
+            .push_lock
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         for queue in &self.queues {
             queue.push(line.clone());
         }
-        drop(order);
+        drop(guard);
         if line.is_fatal() {
             flush_queues(&self.queues);
         }

@@ -2,7 +2,7 @@
 //!
 //! Logging never waits for an output, and a stalled output does not affect the others. Lines that
 //! do not fit or cannot be written are dropped and counted, and the count is logged when the output
-//! recovers. Fatal lines displace older ones.
+//! recovers. A line with level `fatal` always enters a full queue, by evicting the oldest lines.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,7 +20,8 @@ const BYTES_MAX: usize = 2 << 20;
 /// under its lock.
 const LINES_MAX: usize = 8192;
 
-/// The minimum interval between reports of dropped lines to an output that still has a backlog.
+/// While an output still has a backlog, the warning about dropped lines is written to it at most
+/// this often.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 static DROPPED: AtomicU64 = AtomicU64::new(0);
@@ -36,7 +37,7 @@ pub(super) struct Queue {
     state: Mutex<State>,
     /// Signaled when a line arrives or the queue is closed.
     has_work: Condvar,
-    /// Signaled when the writer has nothing left to write.
+    /// Signaled when the writer thread has nothing left to write.
     is_idle: Condvar,
 }
 
@@ -47,7 +48,7 @@ struct State {
     is_closed: bool,
     /// The number of dropped lines that have not yet been reported in this output.
     unreported: u64,
-    /// Preallocated for [`Queue::push_out_of_memory`].
+    /// An empty line, preallocated so that [`Queue::push_out_of_memory`] does not have to allocate.
     spare: Option<Line>,
 }
 
@@ -206,8 +207,8 @@ mod tests {
         }
     }
 
-    /// Returns a queue whose writer thread is blocked in its first write until the returned sender
-    /// is dropped.
+    /// Returns a queue whose writer thread is blocked in its first write, a sender that unblocks
+    /// the thread when dropped, and a receiver of the written lines.
     fn stalled() -> (Arc<Queue>, Sender<()>, Receiver<String>) {
         let (resume, resumed) = channel::<()>();
         let (output, written) = channel();
@@ -222,7 +223,8 @@ mod tests {
         (queue, resume, written)
     }
 
-    /// Closes the queue. Returns the lines written, and the sum of the counts in drop reports.
+    /// Closes the queue. Returns the ordinary lines that were written, and the total number of
+    /// lines that the queue reported as dropped.
     fn finish(queue: &Queue, written: &Receiver<String>) -> (Vec<String>, u64) {
         queue.close();
         let (reports, lines): (Vec<_>, Vec<_>) = written

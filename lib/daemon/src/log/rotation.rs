@@ -74,7 +74,8 @@ impl RotatingFile {
             .name("log-files".to_owned())
             .spawn(move || {
                 while triggers.recv().is_ok() {
-                    // The logger has nowhere to report its own errors. The next cleanup retries.
+                    // Ignore errors, because the logger has nowhere to report its own failures. The
+                    // next cleanup retries.
                     let _ = cleanup_files.clean_up(&cleanup_files.now());
                 }
             })?;
@@ -115,14 +116,15 @@ impl RotatingFile {
             }
         }
         self.bytes = 0;
-        // If the channel is full, the pending cleanup has not started yet and will see the rotated
-        // file.
+        // Wake the cleanup thread. If the channel is full, a cleanup is already pending, and it
+        // will see the newly rotated file.
         let _ = self.cleanup_trigger.try_send(());
         Ok(())
     }
 }
 
-/// Creates an empty file with the mode of `other` and, if permitted, its owner.
+/// Creates an empty file with the mode in `other`. Also copies the owner from `other`, if the
+/// process is permitted to.
 fn create_like(path: &Path, other: &Metadata) -> io::Result<File> {
     let file = OpenOptions::new()
         .create(true)

@@ -1,4 +1,5 @@
-//! Opens log outputs and writes to them. Writes may block, so only writer threads make them.
+//! Opens log outputs and writes to them. Writes may block, so they are made only by each output's
+//! dedicated writer thread.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -13,7 +14,7 @@ use super::whole_lines::WholeLines;
 use super::{LogOutput, Rotation};
 use crate::http_endpoints::query;
 
-/// One open output.
+/// An open log output.
 pub(super) enum Sink {
     File(WholeLines<File>),
     /// A FIFO that is not open yet, because opening it blocks until it has a reader.
@@ -97,7 +98,7 @@ fn path_of(name: &Path) -> io::Result<PathBuf> {
         return Ok(name.to_owned());
     };
     let without_host = url.strip_prefix("//localhost").or(url.strip_prefix("//"));
-    // Unlike in a query, a plus sign in a path is literal.
+    // `form_decode` turns `+` into a space, but in a path `+` is literal, so escape it first.
     let path = query::form_decode(&without_host.unwrap_or(url).replace('+', "%2B"));
     let path = path.filter(|path| path.starts_with('/')).map(PathBuf::from);
     let advice = "a file URL must look like file:///var/log/etcd.log";

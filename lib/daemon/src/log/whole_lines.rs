@@ -3,11 +3,12 @@
 use std::io::{self, ErrorKind, Write};
 use std::time::Duration;
 
-/// Poll interval for a full pipe that the parent process left in non-blocking mode.
+/// The delay before retrying a write that would block. That happens if the output is a full pipe
+/// that the parent process left in non-blocking mode.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// A writer that terminates a partially written line, as on a full disk, so that it does not
-/// corrupt the next line.
+/// A writer that keeps a partially written line, as on a full disk, from corrupting the next line.
+/// It writes the missing newline before the next line.
 pub(super) struct WholeLines<W> {
     pub(super) writer: W,
     is_mid_line: bool,
@@ -52,8 +53,8 @@ impl<W: Write> WholeLines<W> {
 mod tests {
     use super::*;
 
-    /// A scripted writer. Each write takes the next script entry, and either accepts that many
-    /// bytes or fails.
+    /// A fake writer. Each write takes the next result from the first field, and either fails or
+    /// appends that many bytes to the second field.
     struct Scripted(Vec<Result<usize, ErrorKind>>, Vec<u8>);
 
     impl Write for Scripted {

@@ -46,7 +46,7 @@ pub(super) fn profile(samples: &[Sample], timing: &ProfileTiming) -> Profile {
     let mut profile = Profile {
         period_type: sample_type.last().cloned(),
         sample_type,
-        // This mapping tells pprof that the profile is already symbolized.
+        // The `has_*` flags tell pprof that the profile is already symbolized.
         mapping: vec![Mapping {
             id: 1,
             file: strings.intern("quorate"),

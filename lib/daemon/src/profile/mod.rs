@@ -2,12 +2,8 @@
 //!
 //! Only one profile can run at a time, and the profiler is inactive between requests. During a
 //! profile, a kernel timer interrupts the running thread 100 times per second of CPU time and
-//! records its stack. A dedicated thread symbolizes the stacks at the end.
-//!
-//! ```text
-//! request ─► thread "profile" ─► sample ─► symbolize ─► protobuf, gzip ─► response
-//!    └── canceled ──────────────► stop early
-//! ```
+//! records its stack. At the end, a dedicated thread symbolizes the stacks and encodes them as a
+//! gzipped protobuf. Canceling the request stops the profiler early.
 
 mod message;
 
@@ -26,8 +22,8 @@ use self::message::{Function, ProfileTiming, Sample};
 /// The sampling frequency, which matches Go's profiler.
 const SAMPLES_PER_SECOND: i32 = 100;
 
-/// Libraries in which stack unwinding is unreliable, so samples are skipped: code without usable
-/// unwind tables, and the unwinder itself.
+/// Samples taken inside these libraries are skipped, because stack unwinding is unreliable there.
+/// They either lack usable unwind tables or contain the unwinder itself.
 const UNWIND_BLOCKLIST: [&str; 3] = ["vdso", "libgcc", "ld-linux"];
 
 /// Prefixes of function names that belong to the sampler's signal handler rather than to the

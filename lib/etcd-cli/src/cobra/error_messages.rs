@@ -48,7 +48,7 @@ pub fn not_one_argument(given: usize) -> String {
 }
 
 /// Returns the message for a positional argument that is not an allowed value. `command` is the
-/// full command path, such as `tool script`.
+/// binary's name followed by the subcommand names, separated by spaces.
 pub fn bad_argument(argument: &str, command: &str) -> String {
     let argument = quote(argument.as_bytes());
     format!("invalid argument {argument} for \"{command}\"")

@@ -1,14 +1,9 @@
 //! A command-line parser compatible with cobra and pflag, the Go libraries that etcd uses. Flags
 //! may appear anywhere, repeated list flags accumulate, and errors come with the usage text.
 //!
-//! ```text
-//!   CliSpec ─┬─ parse ─► Help, Misused, or Run with Arguments
-//!            ├─ usage       the text for --help
-//!            └─ completion  shell completion scripts
-//! ```
-//!
-//! A binary declares its interface as a tree of [`Command`]s. This module only parses; the caller
-//! runs the selected command.
+//! A binary declares its interface as a [`CliSpec`], which holds a tree of [`Command`]s.
+//! [`CliSpec::parse`] parses a command line, and [`CliSpec::completion`] generates shell completion
+//! scripts. This module only parses; the caller runs the selected command.
 
 pub mod completion;
 pub mod error_messages;
@@ -202,7 +197,8 @@ pub enum Parsed<R> {
     Misused {
         /// The error message.
         message: String,
-        /// The usage text, or a pointer to `--help`, to print after the error message.
+        /// The text to print after the error message: either the usage text or a hint to run
+        /// `--help`.
         usage: String,
     },
     /// The caller should run this handler with these arguments.
@@ -226,7 +222,8 @@ impl Arguments {
         &self.values[flag]
     }
 
-    /// Returns the value of a [`Kind::Bool`] flag.
+    /// Returns the value of a [`Kind::Bool`] flag. Despite the name, this does not report whether
+    /// the flag was given: it returns `false` for `--flag=false`.
     pub fn is_set(&self, flag: &str) -> bool {
         parse_bool(self.text(flag)).expect(VALIDATED)
     }

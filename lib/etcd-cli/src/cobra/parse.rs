@@ -67,8 +67,9 @@ impl<R: Copy> CliSpec<R> {
                 Some(flag) if flag.contains('=') => false,
                 Some(flag) => match flag.strip_prefix('-') {
                     Some(name) => !is_bool_flag(&|flag| flag.name == name),
-                    // Several letters after one dash are boolean flags or include their value, so
-                    // they never consume the next argument.
+                    // Only a single-letter flag can consume the next argument. Several letters
+                    // after one dash are either boolean flags or a flag with its value attached, as
+                    // in `-wjson`.
                     None => {
                         let mut letters = flag.chars();
                         let letter = letters.next();
@@ -145,8 +146,8 @@ impl<R: Copy> CliSpec<R> {
         Ok((arguments, false))
     }
 
-    /// Parses a group of shorthand flags: `-w json`, `-wjson` or `-w=json`, optionally preceded by
-    /// boolean letters. Returns whether help was requested.
+    /// Parses a group of shorthand flags: `-w json`, `-wjson` or `-w=json`, where the letters of
+    /// boolean flags may precede the `w`. Returns whether help was requested.
     fn parse_shorthands<'a>(
         &self,
         command: &Command<R>,

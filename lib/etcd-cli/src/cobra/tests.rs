@@ -113,7 +113,8 @@ fn commands_are_found_after_flags_and_by_prefix() {
     ] {
         assert_eq!(arguments(line).0, run, "{line}");
     }
-    // A group prints its usage if no subcommand is selected.
+    // None of these lines selects a subcommand of the group `thing`, so each yields the group's
+    // usage text.
     for line in ["thing stop start", "thing -- start", "thing"] {
         assert!(
             usage(line).starts_with("Usage:\n  tool thing [command]\n"),

@@ -37,14 +37,14 @@ impl<R> CliSpec<R> {
             }
         }
         let help = format!("help for {}", command.name);
-        let mut own: Vec<_> = command.flags.iter().map(flag_row).collect();
-        own.push(("  -h, --help".to_owned(), help));
+        let mut local: Vec<_> = command.flags.iter().map(flag_row).collect();
+        local.push(("  -h, --help".to_owned(), help));
         let global: Vec<_> = self.global.iter().map(flag_row).collect();
         if is_root {
-            own.extend(global);
-            text += &flag_section("Flags", own);
+            local.extend(global);
+            text += &flag_section("Flags", local);
         } else {
-            text += &flag_section("Flags", own);
+            text += &flag_section("Flags", local);
             if !global.is_empty() {
                 text += &flag_section("Global Flags", global);
             }
@@ -87,8 +87,8 @@ fn flag_row(flag: &Flag) -> FlagRow {
     (format!("{left}{kind}"), format!("{}{default}", flag.usage))
 }
 
-/// Renders a titled list of flags, sorted by long name. The first six columns, which hold the
-/// shorthand, are ignored for sorting.
+/// Renders a titled list of flags, sorted by long name. The first six characters of a row hold the
+/// shorthand, such as `-w,`, and are ignored for sorting.
 fn flag_section(title: &str, mut lines: Vec<FlagRow>) -> String {
     lines.sort_by(|(left, _), (right, _)| left[6..].cmp(&right[6..]));
     let width = lines.iter().map(|(left, _)| left.len()).max().unwrap_or(0);

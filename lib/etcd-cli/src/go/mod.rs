@@ -16,8 +16,8 @@ pub struct GoParseError {
 }
 
 impl GoParseError {
-    /// Returns the short reason that Go's `flag` package reports, which etcd's server uses for its
-    /// flags.
+    /// Returns the short reason that Go's `flag` package would report for this error. etcd's server
+    /// parses its flags with that package.
     pub fn short_reason(&self) -> &'static str {
         if self.is_out_of_range {
             "value out of range"

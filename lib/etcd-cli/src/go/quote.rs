@@ -38,9 +38,9 @@ fn quote_character(character: char, quoted: &mut String) {
     }
 }
 
-/// Mirrors Go's `strconv.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII
-/// space. Rust's `escape_debug` uses the same Unicode tables, but also escapes combining marks and
-/// the single quote, so those are special cases.
+/// Mirrors Go's `strconv.IsPrint`, which accepts letters, marks, numbers, punctuation, symbols and
+/// the ASCII space. Rust's `escape_debug` leaves the same characters unescaped, except for
+/// combining marks and the single quote, which are therefore checked separately.
 fn is_printable(character: char) -> bool {
     let is_mark = matches!(character, '\u{300}'..='\u{36f}');
     is_mark || matches!(character, '\'') || character.escape_debug().count() == 1

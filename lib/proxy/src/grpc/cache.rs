@@ -2,8 +2,9 @@
 //! proxy.
 //!
 //! Writes that bypass this proxy are not seen, so a cached response can be stale for up to
-//! [`ENTRY_TTL`]. In etcd's proxy, it stays stale for as long as clients keep requesting it.
-//! Responses are cached per caller, because another caller may lack permission to read them.
+//! [`ENTRY_TTL`]. In etcd's proxy, a response stays stale for as long as clients keep requesting
+//! it. Responses are cached separately for each set of client credentials, because another user may
+//! lack permission to read them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,8 +18,8 @@ use super::upstream::Caller;
 
 /// The maximum number of cached responses, which is the same as in etcd's proxy.
 const ENTRIES_MAX: usize = 2048;
-/// The size limit for a cached response plus its request. Larger entries are not worth their
-/// memory.
+/// The size limit for a cached response plus its request. Larger responses are not cached, because
+/// they are not worth the memory.
 const ENTRY_BYTES_MAX: usize = 64 * 1024;
 /// The lifetime of a cache entry. Changes to data or permissions that bypass this proxy become
 /// visible after this time.
@@ -48,8 +49,8 @@ struct Entry {
     response: pb::RangeResponse,
     key: Bytes,
     range_end: Bytes,
-    /// The requested revision, or 0 for the latest. Writes invalidate only entries for the latest
-    /// revision.
+    /// The requested revision, or 0 for the latest. Writes invalidate only the cache entries that
+    /// were requested at the latest revision.
     revision: i64,
     last_used: u64,
     inserted_at: Instant,
@@ -61,8 +62,8 @@ struct Entry {
 pub(super) struct Generation(u64);
 
 impl Cache {
-    /// Returns the cached response, if any, and the current generation to pass to
-    /// [`Cache::insert`].
+    /// Returns the cached response, if any, and the cache's current invalidation count. After a
+    /// miss, pass the count to [`Cache::insert`].
     pub(super) fn look_up(
         &self,
         caller: &Caller,

@@ -32,7 +32,8 @@ pub(super) struct ProxyRegistry {
     pub(super) client: Arc<Client>,
 }
 
-/// A proxy's registration record, in the JSON format of etcd's endpoint resolver.
+/// The value that a proxy stores in the cluster to register itself, in the JSON format of etcd's
+/// endpoint resolver.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Registration {
@@ -129,8 +130,8 @@ impl ProxyRegistry {
         let (requests, request_rx) = mpsc::channel(1);
         let interval = Duration::from_secs(lease.ttl.unsigned_abs()) / RENEWALS_PER_TTL;
         let renew = pb::LeaseKeepAliveRequest { id: lease.id };
-        // Queue a renewal before opening the stream, because a member starts its response only
-        // after the first request.
+        // Queue a renewal before opening the stream. A member sends its response headers only after
+        // the first request, so opening an empty stream would hang.
         let _ = requests.send(renew).await;
         let mut responses = self.client.lease_keep_alive(request_rx).await?;
         loop {

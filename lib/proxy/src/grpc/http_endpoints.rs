@@ -28,8 +28,8 @@ const HEALTH_READ_TIMEOUT: Duration = Duration::from_secs(1);
 const HEALTH_WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for fetching a member's metrics.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of concurrent fetches of member metrics. Each fetch uses one of the reserved
-/// file descriptors.
+/// The maximum number of concurrent fetches of member metrics. Each fetch opens a connection, which
+/// uses one of the few file descriptors that the proxy reserves for its own use.
 pub(super) const FETCHES_MAX: usize = 8;
 /// The arbitrary key that health checks read and watch.
 const HEALTH_CHECK_KEY: &[u8] = b"a";
@@ -48,7 +48,7 @@ pub(super) struct HttpEndpoints {
     pub(super) tls: Option<ClientTls>,
     /// The round-robin counter that selects the member to fetch metrics from.
     pub(super) next_member: AtomicUsize,
-    /// Permits for fetching from members; see [`FETCHES_MAX`].
+    /// Limits the concurrent fetches of member metrics to [`FETCHES_MAX`].
     pub(super) fetches: Semaphore,
 }
 

@@ -1,11 +1,8 @@
 //! Watch coalescing: all clients that watch the same key range as the same user share one upstream
-//! stream.
+//! stream to a member. Such a shared stream is called a broadcast.
 //!
-//! ```text
-//!   member ─► Broadcast (current events) ─┬─► up-to-date watcher
-//!                                         └─► up-to-date watcher
-//!   member ─► dedicated stream ─► watcher that needs history; joins the broadcast once caught up
-//! ```
+//! A broadcast carries only current events. A watcher that needs older events gets a dedicated
+//! upstream stream, and joins the broadcast once it has caught up.
 //!
 //! A broadcast never blocks. It drops a watcher whose queue is full, and that watcher catches up on
 //! a dedicated stream. If the upstream stream breaks, the broadcast resumes after the last revision
@@ -26,16 +23,16 @@ use tonic::{Code, Status, Streaming};
 use super::metrics::Metrics;
 use super::upstream::{Caller, Upstream};
 
-/// The maximum number of updates queued for one watcher. A watcher that falls further behind must
-/// catch up on a dedicated stream.
+/// The maximum number of updates queued for one watcher of a shared upstream stream. A watcher that
+/// falls further behind must catch up on an upstream stream of its own.
 const WATCHER_QUEUE_MAX: usize = 256;
 /// The delay before reopening a broken upstream stream.
 pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// etcd's error message for a member that has no leader.
 const NO_LEADER: &str = "etcdserver: no leader";
 
-/// A watched key range and the caller's credentials. Watchers with the same topic share an upstream
-/// stream.
+/// A watched key range and the client's credentials. Watchers for which both are equal share one
+/// upstream stream.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Topic {
     pub(super) caller: Caller,
@@ -64,7 +61,8 @@ pub(super) enum SubscribeError {
     Failed(Status),
 }
 
-/// The registry of shared upstream watches, by topic. Cheap to clone.
+/// The registry of shared upstream watch streams, one for each combination of key range and client
+/// credentials. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Hub {
     upstream: Upstream,
@@ -93,11 +91,12 @@ struct State {
     /// The number of live [`BroadcastGuard`]s: watchers that are subscribed, about to subscribe, or
     /// catching up.
     interest_count: usize,
-    /// Whether the broadcast has closed and been removed from the hub.
+    /// Whether this shared stream has closed and been removed from [`Hub::broadcasts`].
     is_closed: bool,
 }
 
-/// One watcher's source of updates: either a shared broadcast or a dedicated upstream stream.
+/// One watcher's source of updates: either an upstream stream shared with other watchers, or a
+/// dedicated stream on which it catches up.
 #[derive(Debug)]
 pub(super) struct Subscription {
     /// The response header at the start of the subscription.
@@ -115,18 +114,20 @@ enum Source {
         responses: Box<Streaming<pb::WatchResponse>>,
         /// The request half of the stream, held to keep the stream open.
         _requests: mpsc::Sender<pb::WatchRequest>,
-        /// Keeps the broadcast running, so that the watcher can join it after catching up.
+        /// Keeps the shared stream for the same key range open, so that the watcher can join it
+        /// after catching up.
         _interest: BroadcastGuard,
     },
 }
 
-/// A reference count on a broadcast. The broadcast is not closed as unused while a guard exists.
+/// A counted reference to a [`Broadcast`] (a shared upstream stream), which is not closed as unused
+/// while a guard exists.
 #[derive(Debug)]
 struct BroadcastGuard(Arc<Broadcast>);
 
 impl BroadcastGuard {
-    /// Creates a guard. The caller must hold the hub's lock, so that the broadcast cannot close
-    /// concurrently.
+    /// Creates a guard. The caller must hold the lock on [`Hub::broadcasts`], so that `broadcast`
+    /// cannot close concurrently.
     fn new(broadcast: &Arc<Broadcast>) -> Self {
         broadcast.lock().interest_count += 1;
         Self(Arc::clone(broadcast))
@@ -172,8 +173,8 @@ impl Hub {
         }
     }
 
-    /// Subscribes to `topic` starting at revision `next`, or at the current revision if `next` is
-    /// zero.
+    /// Subscribes to the key range in `topic`, starting at revision `next`, or at the current
+    /// revision if `next` is zero.
     pub(super) async fn subscribe(
         &self,
         topic: &Topic,
@@ -198,8 +199,9 @@ impl Hub {
         }
     }
 
-    /// Joins the topic's broadcast at revision `next`. Returns `None` if no broadcast is open, or
-    /// if the watcher has not caught up with it.
+    /// Moves a watcher that needs events from revision `next` onward to the shared stream for
+    /// `topic`. Returns `None` if no such stream is open, or if the stream has already published
+    /// `next`.
     pub(super) fn rejoin(&self, topic: &Topic, next: i64) -> Option<Subscription> {
         let interest = self.lock().get(topic).map(BroadcastGuard::new)?;
         let is_open = matches!(&*interest.0.opened.borrow(), Some(Ok(())));
@@ -210,9 +212,9 @@ impl Hub {
         }
     }
 
-    /// Checks with a count-only range request that the caller may read `topic`, and returns the
-    /// response header. The check is needed because members never see a watcher that joins an
-    /// existing broadcast.
+    /// Checks with a count-only range request that the client may read the key range in `topic`,
+    /// and returns the response header. The check is needed because members never see, and so
+    /// cannot authorize, a watcher that joins an existing shared stream.
     pub(super) async fn authorize(&self, topic: &Topic) -> Result<pb::ResponseHeader, Status> {
         let range = pb::RangeRequest {
             key: topic.key.clone(),
@@ -285,7 +287,8 @@ impl Hub {
             key: topic.key.clone(),
             range_end: topic.range_end.clone(),
             start_revision,
-            // Request everything. Each watcher filters out what its client did not request.
+            // Always request progress notifications and previous values, because the stream may be
+            // shared. Each watcher filters out what its client did not request.
             progress_notify: true,
             prev_kv: true,
             ..pb::WatchCreateRequest::default()
@@ -308,7 +311,8 @@ impl Hub {
         Ok(opened.await?.into_inner())
     }
 
-    /// Returns a guard for the topic's broadcast, starting the broadcast if there is none.
+    /// Returns a guard that keeps the shared upstream stream for `topic` open, starting that stream
+    /// if there is none.
     fn acquire_interest(&self, topic: &Topic) -> BroadcastGuard {
         let mut broadcasts = self.lock();
         if let Some(broadcast) = broadcasts.get(topic) {
@@ -324,8 +328,8 @@ impl Hub {
         BroadcastGuard::new(&broadcast)
     }
 
-    /// Runs a broadcast until it is unused, canceled or fails permanently, reconnecting after
-    /// transient failures.
+    /// Runs a shared upstream stream until it is unused, is canceled or fails permanently.
+    /// Reconnects after transient failures.
     async fn run(self, topic: Topic, broadcast: Arc<Broadcast>) {
         loop {
             let is_new = broadcast.opened.borrow().is_none();
@@ -363,7 +367,7 @@ impl Hub {
     }
 
     /// Publishes upstream responses to the subscribers. Returns the cancellation or failure that
-    /// ended the stream, or `None` if the broadcast closed as unused.
+    /// ended the stream, or `None` if the stream was closed because no watcher needs it.
     async fn relay(
         &self,
         topic: &Topic,
@@ -442,8 +446,8 @@ impl Hub {
         }
     }
 
-    /// Removes disconnected subscribers, and closes the broadcast if no guard remains. Returns
-    /// whether it closed.
+    /// Removes disconnected subscribers, and closes `broadcast` if no watcher holds a
+    /// [`BroadcastGuard`] for it. Returns whether it was closed.
     fn close_if_unused(&self, topic: &Topic, broadcast: &Arc<Broadcast>) -> bool {
         let mut broadcasts = self.lock();
         let mut state = broadcast.lock();
@@ -458,7 +462,7 @@ impl Hub {
         true
     }
 
-    /// Closes a broadcast, sending `update` to its subscribers as the final message.
+    /// Closes a shared stream, sending `update` to its subscribers as the final message.
     fn close(&self, topic: &Topic, broadcast: &Arc<Broadcast>, update: WatchUpdate) {
         let mut broadcasts = self.lock();
         broadcasts.remove(topic);
@@ -505,8 +509,8 @@ fn to_update(response: pb::WatchResponse) -> WatchUpdate {
     }
 }
 
-/// Returns whether reconnecting may resolve `status`. A "no leader" error is passed to the client
-/// instead.
+/// Returns whether reconnecting may resolve `status`. A "no leader" error is not retried, so that
+/// it reaches the client.
 pub(super) fn is_retryable(status: &Status) -> bool {
     let is_transient = matches!(
         status.code(),

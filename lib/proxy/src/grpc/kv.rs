@@ -24,11 +24,12 @@ pub(super) struct KvProxy {
     pub(super) cache: Arc<Cache>,
     pub(super) metrics: Arc<Metrics>,
     /// Enforces monotonic reads, if `--experimental-serializable-ordering` is set.
-    pub(super) order: Option<Arc<MonotonicReads>>,
+    pub(super) monotonic: Option<Arc<MonotonicReads>>,
 }
 
-/// Invalidates the cached ranges that a write affects when it is dropped. This also covers a failed
-/// or canceled RPC, which may still have been applied.
+/// A guard that, when dropped, invalidates the cached responses for the key ranges that a write
+/// affects. Using a guard also covers a failed or canceled RPC, whose write may still have been
+/// applied.
 struct InvalidationGuard {
     cache: Arc<Cache>,
     ranges: Vec<(Bytes, Bytes)>,
@@ -50,8 +51,8 @@ impl KvProxy {
         }
     }
 
-    /// Rejects an empty key if a namespace is set. With the prefix added, the member would accept
-    /// it as a valid key.
+    /// Rejects an empty key if a namespace is set. A member rejects an empty key itself, but would
+    /// accept it once the namespace prefix has been added.
     fn check_key(&self, key: &[u8]) -> Result<(), Status> {
         if key.is_empty() && !self.namespace.is_root() {
             return Err(Status::invalid_argument("etcdserver: key is not provided"));
@@ -92,8 +93,8 @@ impl Kv for KvProxy {
             self.metrics.cache_misses.increment();
         }
         let send = || self.upstream.range(&caller, &range);
-        let mut response = match &self.order {
-            Some(order) => order.read(|range| range.header.as_ref(), send).await?,
+        let mut response = match &self.monotonic {
+            Some(monotonic) => monotonic.read(|range| range.header.as_ref(), send).await?,
             None => send().await?,
         };
         self.namespace.strip_all(&mut response.get_mut().kvs);
@@ -161,10 +162,11 @@ impl Kv for KvProxy {
                 async move { kv.txn(txn).await }
             })
         };
-        let mut response = match &self.order {
-            // A transaction with writes always sees the latest revision, and must not be sent
-            // twice.
-            Some(order) if read_only => order.read(|txn| txn.header.as_ref(), send).await?,
+        let mut response = match &self.monotonic {
+            // Check for a stale response only if the transaction is read-only, because the check
+            // may resend it. A transaction with writes always sees the latest revision, and must
+            // not be sent twice.
+            Some(monotonic) if read_only => monotonic.read(|txn| txn.header.as_ref(), send).await?,
             _ => send().await?,
         };
         self.namespace.strip_txn(response.get_mut());

@@ -1,11 +1,8 @@
-//! The proxy's Lease service, with keep-alive coalescing. All clients of one user share an upstream
-//! stream, which has at most one renewal in flight per lease.
+//! The proxy's Lease service, with keep-alive coalescing.
 //!
-//! ```text
-//!   client ─► renew lease 7 ─┐
-//!   client ─► renew lease 7 ─┼─► one request per lease ─► member ─► response to every waiter
-//!   client ─► renew lease 8 ─┘
-//! ```
+//! All clients with the same credentials share one upstream stream, which has at most one renewal
+//! in flight per lease. Every client that is waiting to renew that lease receives the member's
+//! response.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -43,7 +40,8 @@ pub(super) struct LeaseProxy {
     pub(super) renewals: KeepAliveCoalescer,
 }
 
-/// The upstream keep-alive streams, one per caller. Cheap to clone.
+/// The keep-alive streams to members. Clients with the same credentials share one stream. Cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub(super) struct KeepAliveCoalescer {
     upstream: Upstream,
@@ -80,7 +78,8 @@ impl KeepAliveCoalescer {
         reply_rx.await.unwrap_or_else(lost)
     }
 
-    /// Returns the queue of the caller's upstream stream, opening a stream if there is none.
+    /// Returns the queue of renewals for the upstream stream that uses the credentials in `caller`,
+    /// opening that stream if there is none.
     fn stream(&self, caller: &Caller) -> mpsc::Sender<PendingRenewal> {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(stream) = streams.get(caller).filter(|stream| !stream.is_closed()) {
@@ -94,16 +93,16 @@ impl KeepAliveCoalescer {
     }
 }
 
-/// Forwards one caller's renewals until the upstream stream fails or becomes idle, then fails all
-/// pending renewals.
+/// Forwards the renewals in `queue` on one upstream stream, with the credentials in `caller`. When
+/// the stream fails or becomes idle, fails all pending renewals.
 async fn run_stream(upstream: Upstream, caller: Caller, mut queue: mpsc::Receiver<PendingRenewal>) {
     let mut waiting: HashMap<i64, Vec<oneshot::Sender<KeepAliveResult>>> = HashMap::new();
     let Some(first) = queue.recv().await else {
         return;
     };
     let (requests, body) = mpsc::channel(QUEUE_MAX);
-    // Queue a renewal before opening the stream, because a member starts its response only after
-    // the first request.
+    // Queue a renewal before opening the stream. A member sends its response headers only after the
+    // first request, so opening an empty stream would hang.
     let _ = requests.try_send(pb::LeaseKeepAliveRequest { id: first.id });
     waiting.entry(first.id).or_default().push(first.reply);
     let body = Mutex::new(Some(body));

@@ -1,13 +1,9 @@
 //! gRPC payload logging (`--experimental-enable-grpc-logging`): one line per request or response
 //! message, in etcd's format.
 //!
-//! Messages are inspected in transit, and are never delayed, changed or rejected. Protobuf
-//! reflection converts them to JSON, so only the fields to redact need to be listed.
-//!
-//! ```text
-//!   frames ─► LoggedBody ────────────► the same frames
-//!                 └─► MessageDecoder ─► JSON, without secrets ─► log
-//! ```
+//! [`LoggedBody`] wraps an HTTP body and inspects its messages in transit. They are never delayed,
+//! changed or rejected. Protobuf reflection converts each message to JSON, so this module needs no
+//! code per message type, only a list of the secret fields to omit.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -164,9 +160,11 @@ impl http_body::Body for LoggedBody {
 #[derive(Debug)]
 struct MessageDecoder {
     descriptor: MessageDescriptor,
-    /// The bytes received so far of an incomplete message. Empty while a message is being skipped.
+    /// The bytes received so far of an incomplete message. Empty while a large or compressed
+    /// message is being skipped.
     buffer: BytesMut,
-    /// The number of bytes remaining in the message that is being skipped.
+    /// The number of bytes still to discard from a large or compressed message, of which only the
+    /// length is logged.
     bytes_to_skip: usize,
 }
 
@@ -179,8 +177,9 @@ impl MessageDecoder {
         }
     }
 
-    /// Consumes a chunk of the body, and returns the log text for each message that it completes or
-    /// starts to skip.
+    /// Consumes a chunk of the body, and returns the text to log for each message that the chunk
+    /// completes. For a large or compressed message, the text is returned as soon as its length is
+    /// known.
     fn read(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut contents = Vec::new();
         // Process the input in bounded chunks, so that a large message is not copied into the

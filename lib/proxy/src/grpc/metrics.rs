@@ -31,8 +31,8 @@ impl Metric {
 pub(super) struct Metrics {
     pub(super) cache_hits: Metric,
     pub(super) cache_misses: Metric,
-    /// The number of event deliveries that needed no upstream fetch of their own, because the watch
-    /// was shared.
+    /// The number of events delivered to additional watchers of a shared upstream stream, beyond
+    /// the first watcher.
     pub(super) events_coalesced: Metric,
     /// The number of watchers that currently share another watcher's upstream stream.
     pub(super) watchers_coalesced: Metric,

@@ -1,12 +1,11 @@
 //! `quorate grpc-proxy start`: a layer 7 proxy for the etcd API, with read caching and watch
 //! coalescing.
 //!
-//! ```text
-//!   clients ─► router ─┬─► kv (cache, namespace) ──────────┐
-//!                      ├─► watch ─► hub (shared streams) ──┼─► upstream ─► members
-//!                      ├─► lease (coalesced keep-alives) ──┤
-//!                      └─► other RPCs, unchanged ──────────┘
-//! ```
+//! The proxy implements three services itself, and forwards most other RPCs to a member unchanged:
+//!
+//! - The KV service caches range responses.
+//! - The Watch service lets watchers of the same key range share one stream to a member.
+//! - The Lease service coalesces keep-alives for the same lease.
 //!
 //! This module builds the services from the flags and starts the listeners. The proxy holds no data
 //! that the members do not also have.
@@ -93,8 +92,8 @@ async fn serve(values: &Arguments, arguments: &[String]) -> Result<(), String> {
     info!(address = listen, "listening for gRPC proxy client requests");
     let endpoints = discovery::endpoints(values).await?;
     let services = Arc::new(build_services(values, &endpoints, arguments)?);
-    if let Some(order) = &services.order {
-        order.initialize().await;
+    if let Some(monotonic) = &services.monotonic {
+        monotonic.initialize().await;
     }
     let interval = values.duration("endpoints-auto-sync-interval");
     if !interval.is_zero() {
@@ -172,14 +171,14 @@ fn build_services(
     let (cache, metrics) = (Arc::new(Cache::default()), Arc::new(Metrics::default()));
     let namespace = Namespace::new(values.text("namespace"));
     let is_ordered = values.is_set("experimental-serializable-ordering");
-    let order = is_ordered.then(|| Arc::new(MonotonicReads::new(upstream.clone())));
+    let monotonic = is_ordered.then(|| Arc::new(MonotonicReads::new(upstream.clone())));
     let hub = Hub::new(upstream.clone(), Arc::clone(&metrics));
     let kv = KvProxy {
         upstream: upstream.clone(),
         namespace: namespace.clone(),
         cache: Arc::clone(&cache),
         metrics: Arc::clone(&metrics),
-        order: order.clone(),
+        monotonic: monotonic.clone(),
     };
     let watch = WatchProxy {
         hub: hub.clone(),
@@ -205,7 +204,8 @@ fn build_services(
             .send_compressed(Gzip),
         members: ProxyRegistry {
             own_address: values.text("advertise-client-url").to_owned(),
-            // Like etcd's proxy, register under the `--namespace` prefix.
+            // As in etcd's proxy, the keys under which proxies register themselves also get the
+            // `--namespace` prefix.
             prefix: match values.text("resolver-prefix") {
                 "" => String::new(),
                 prefix => format!("{}{prefix}", values.text("namespace")),
@@ -214,7 +214,7 @@ fn build_services(
             client: Arc::new(client(&config)?),
         },
         upstream: upstream.clone(),
-        order,
+        monotonic,
         logging: values
             .is_set("experimental-enable-grpc-logging")
             .then(MessageLogger::new),
@@ -240,8 +240,8 @@ fn build_services(
     })
 }
 
-/// Rejects a client certificate that has a Common Name. Members would authenticate every client of
-/// the proxy as that user.
+/// Fails if the certificate that the proxy presents to members has a Common Name. Members would
+/// authenticate every client of the proxy as the user with that name.
 fn check_no_common_name(cert_file: &str) -> Result<(), String> {
     if cert_file.is_empty() {
         return Ok(());

@@ -12,8 +12,8 @@ use tracing::{info, warn};
 
 use super::upstream::{Caller, Upstream};
 
-/// The number of times to cycle through the members before a read fails because all of them are
-/// stale.
+/// The number of times to cycle through the members before a read fails because every member
+/// returned a stale revision.
 const ROUNDS_MAX: usize = 5;
 /// The delay between attempts to read the cluster's revision at startup.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -45,7 +45,7 @@ pub(super) struct ProxyServices {
     pub(super) lease: LeaseServer<LeaseProxy>,
     pub(super) members: ProxyRegistry,
     pub(super) upstream: Upstream,
-    pub(super) order: Option<Arc<MonotonicReads>>,
+    pub(super) monotonic: Option<Arc<MonotonicReads>>,
     /// The message logger, if `--experimental-enable-grpc-logging` is set.
     pub(super) logging: Option<MessageLogger>,
     pub(super) http: HttpEndpoints,

@@ -31,7 +31,7 @@ pub(super) type Reply<T> = Result<Response<T>, Status>;
 /// A client for the members behind the proxy, with failover. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Upstream {
-    /// The current client, which is replaced when the members' endpoints change.
+    /// The proxy's own etcd client, which is replaced when the members' endpoints change.
     client: Arc<RwLock<Arc<Client>>>,
     /// The size limit for a message sent to a member, in bytes.
     send_bytes_max: usize,
@@ -39,8 +39,8 @@ pub(super) struct Upstream {
     receive_bytes_max: usize,
 }
 
-/// A client's forwarded gRPC metadata, including its credentials, for upstream requests made on its
-/// behalf.
+/// The gRPC metadata of one of the proxy's clients, including its credentials. The proxy attaches
+/// it to the requests that it sends to members on that client's behalf.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Caller(Vec<(&'static str, Vec<u8>)>);
 

@@ -1,7 +1,7 @@
 //! The proxy's Watch service: multiplexes the watchers of each client stream.
 //!
-//! This module assigns watch IDs, and applies event filters and the namespace. The [`Hub`] supplies
-//! the events.
+//! This module assigns watch IDs, and applies event filters and the `--namespace` prefix. The
+//! events come from [`Hub`], which manages the watch streams to the members.
 
 use std::collections::HashMap;
 
@@ -161,8 +161,8 @@ impl ClientStream {
         if create_request.watch_id == 0 {
             self.next_id = id + 1;
         }
-        // The broadcast may lag behind a revision that the client has already seen. Start after the
-        // member's current revision, so that old events are not reported as new.
+        // A shared upstream stream may lag behind a revision that the client has already seen.
+        // Start after the member's current revision, so that old events are not reported as new.
         let mut header = subscription.header;
         header.revision = header.revision.max(current_revision);
         self.send(pb::WatchResponse {
@@ -229,8 +229,8 @@ impl ClientStream {
 }
 
 impl Watcher {
-    /// Forwards updates to the client until the watch is canceled or fails, subscribing again
-    /// whenever the subscription ends.
+    /// Forwards updates to the client until the watch is canceled or fails. Subscribes again
+    /// whenever `subscription` ends, as it does when this watcher falls too far behind.
     async fn run(mut self, mut subscription: Subscription) {
         loop {
             let Some(update) = subscription.next().await else {

@@ -1,16 +1,20 @@
 //! Encoder and incremental decoder for the two rafthttp stream formats.
 //!
-//! ```text
-//! message   u64be size | Message          heartbeat = a Message of type 8, from = to = 0
+//! In the frame layouts below, the first byte of a msgapp frame is its type. `size`, `n` and
+//! `commit` are big-endian `u64`s, and `Message` and `Entry` are protobuf.
 //!
-//! msgapp    00                                                       heartbeat
-//!           01 | u64be n | n x (u64be size | Entry) | u64be commit   delta: follows last append
-//!           02 | u64be size | Message                                full: any append
+//! ```text
+//! message stream   any frame   size | Message
+//! msgapp stream    heartbeat   00
+//!                  delta       01 | n | n times (size | Entry) | commit
+//!                  full        02 | size | Message
 //! ```
 //!
-//! A delta frame omits the term and the previous index, which both ends remember from the last
-//! append on the stream. The encoder writes only full frames: they are always valid, and etcd exits
-//! on a frame that it cannot decode.
+//! A heartbeat on the message stream is a `MsgHeartbeat` whose `from` and `to` are 0.
+//!
+//! A full frame can carry any append. A delta frame continues the last append on the stream, so it
+//! omits the term and the previous index, which both ends remember. The encoder writes only full
+//! frames: they are always valid, and etcd exits on a frame that it cannot decode.
 //!
 //! The decoder works on a buffer that grows as bytes arrive. It reserves at most
 //! [`BUFFER_STEP_BYTES`] for a declared frame length, and never panics on any input.
@@ -31,8 +35,9 @@ const KIND_FULL: u8 = 2;
 /// Size of every length and integer field in a frame.
 const U64_BYTES: usize = 8;
 
-/// Maximum number of entries in a delta frame. etcd sends at most 1 MiB of entries per append, and
-/// an entry has at least four bytes.
+/// Maximum number of entries in a delta frame, the compact encoding of an append that continues the
+/// previous one. etcd stays below this: it sends at most 1 MiB of entries per append, and an entry
+/// has at least four bytes.
 const DELTA_ENTRIES_MAX: u64 = 1 << 20;
 
 /// The kind of a rafthttp stream.
@@ -94,7 +99,7 @@ pub enum DecodeError {
     /// A msgapp frame starts with an unknown type byte.
     #[error("unknown frame type {0} in the msgapp stream")]
     UnknownKind(u8),
-    /// A delta frame arrived before the first full frame.
+    /// The stream's first append is a delta frame, which can only continue an earlier append.
     #[error("received a delta frame before the first full frame")]
     DeltaFirst,
     /// A delta frame's entry indexes overflow `u64`.
@@ -112,11 +117,12 @@ pub enum DecodeError {
 #[derive(Debug)]
 pub struct Decoder {
     stream: Stream,
-    /// This member's ID, used as the recipient of delta frames, which omit it.
+    /// This member's ID. It fills in the `to` field of appends that arrive as compact delta frames.
     local: MemberId,
-    /// The peer's ID, used as the sender of delta frames, which omit it.
+    /// The peer's ID. It fills in the `from` field of appends that arrive as compact delta frames.
     remote: MemberId,
-    /// Log position after the last append. `None` until the first full frame.
+    /// Term and last index of the previous append, which the next delta frame continues. `None`
+    /// until the first append.
     last: Option<LogPosition>,
     /// The delta frame that is being decoded, if it is incomplete.
     delta: Option<PartialDelta>,
@@ -129,7 +135,8 @@ struct LogPosition {
     index: u64,
 }
 
-/// A partially decoded delta frame.
+/// A delta frame (the compact encoding of an append that continues the previous one) that has not
+/// arrived completely.
 #[derive(Debug)]
 struct PartialDelta {
     entries: Vec<Entry>,

@@ -107,7 +107,8 @@ fn malformed_frames_are_rejected() {
         "01 0000000000000001 0000000000000007 10021807220159 0000000000000006",
         "02 0000000000000002 0803 01 ffffffffffffffff",
         "02 0000000000000002 0803 01 0000000000000001 ffffffffffffffff",
-        // An append at index `u64::MAX`, followed by a delta that overflows it.
+        // A full frame with an append at index `u64::MAX`, followed by a delta frame whose one
+        // entry would overflow the index.
         "02 000000000000000d 080330ffffffffffffffffff01 01 0000000000000001 0000000000000000 0000000000000000",
     ];
     let cases = message_stream
@@ -195,7 +196,8 @@ proptest! {
     fn arbitrary_input_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), step in 1..50usize, kind in 0..3u8) {
         let _ = decode(Stream::Message, &bytes, step);
         let _ = decode(Stream::MsgApp, &bytes, step);
-        // Start with a valid frame, so that the random bytes reach deeper into the decoder.
+        // Prefix the random bytes with a valid append and the start of a second frame, so that they
+        // reach deeper into the decoder.
         let mut framed = vec![2, 0, 0, 0, 0, 0, 0, 0, 2, 8, 3, kind, 0, 0, 0, 0, 0, 0, 0];
         framed.extend_from_slice(&bytes);
         let _ = decode(Stream::MsgApp, &framed, step);

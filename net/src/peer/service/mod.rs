@@ -1,17 +1,18 @@
 //! HTTP server for the peer port, which serves requests from other members.
 //!
 //! ```text
-//! POST /raft                    one Raft message                 204
-//! GET  /raft/stream/KIND/ID     the messages for member ID       200, with an unbounded body
-//! POST /raft/snapshot           a Raft message and a snapshot    204 once it is stored
+//! POST /raft                    receives one Raft message
+//! GET  /raft/stream/KIND/ID     streams Raft messages to member ID; KIND is msgapp or message
+//! POST /raft/snapshot           receives a snapshot, and responds once it is stored
 //! GET  /raft/probing            health probe
-//! GET  /members  /version  /downgrade/enabled  /members/hashkv
-//! POST /leases  /leases/internal  /members/promote/ID
+//! GET  /members, /members/hashkv, /version, /downgrade/enabled    queries
+//! POST /leases, /leases/internal, /members/promote/ID             forwarded client requests
 //! ```
 //!
-//! Status codes and error messages match etcd's, because etcd peers act on them. 403 and 410 make
-//! the peer exit, so they are returned only to removed members or for a misaddressed message. The
-//! service only validates requests and passes them on, as [`PeerEvent`]s or through [`LocalNode`].
+//! Status codes and error messages match etcd's, because etcd peers act on them. An etcd member
+//! exits when it receives 403 or 410, so these codes are returned only to removed members or for a
+//! misaddressed message. The service only validates requests and passes them on, as [`PeerEvent`]s
+//! or through [`LocalNode`].
 
 mod leases;
 mod queries;

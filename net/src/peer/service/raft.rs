@@ -44,7 +44,8 @@ impl<N: LocalNode> Service<N> {
             return refusal;
         }
         if message.r#type == i32::from(MessageType::MsgSnap) {
-            // A snapshot message sent here has no snapshot data, so it must not reach the node.
+            // A `MsgSnap` must arrive at `/raft/snapshot`, together with its data. Without the
+            // data, it must not be passed to Raft.
             return self.error(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "error processing raft message",
@@ -120,13 +121,14 @@ impl<N: LocalNode> Service<N> {
             warn!(peer = %format_args!("{:x}", from.0), "rejected stream from removed member");
             return error_response(StatusCode::GONE, "removed member");
         }
-        // Check the recipient before attaching, because attaching closes the stream that is in use.
-        let own = self.transport.identity().member.0;
+        // Check that the request is addressed to this member before calling `attach` below, which
+        // would close the stream that the peer is currently using.
+        let local = self.transport.identity().member.0;
         let recipient = parts.headers.get(&X_RAFT_TO);
-        let is_recipient = recipient.is_some_and(|to| to == format!("{own:x}").as_str());
+        let is_recipient = recipient.is_some_and(|to| to == format!("{local:x}").as_str());
         if !is_recipient && self.transport.is_known_member(from) {
             warn!(
-                "local-member-id" = %format_args!("{own:x}"),
+                "local-member-id" = %format_args!("{local:x}"),
                 "remote-peer-id-header" = ?recipient,
                 "remote-peer-id-from" = %format_args!("{:x}", from.0),
                 "ignored streaming request; ID mismatch"
@@ -145,20 +147,20 @@ impl<N: LocalNode> Service<N> {
         }
     }
 
-    /// Logs an error if the sender uses this member's ID, or shares its own member ID with another
-    /// process.
+    /// Logs an error if two processes use the same member ID: either the sender and this process,
+    /// or the sender and a third process.
     fn check_duplicate(&self, from: MemberId, parts: &Parts) {
-        let own = self.transport.identity();
-        if from == own.member {
+        let identity = self.transport.identity();
+        if from == identity.member {
             error!(
                 peer = %format_args!("{:x}", from.0),
                 "another process is using this member's ID, so the data directory was copied. Stop \
                  the copy, delete its data directory, and add it as a new member"
             );
         }
-        // etcd members do not send a process ID.
-        if let Some(process) = header_text(parts, &X_PROCESS) {
-            self.transport.check_duplicate(from, process);
+        // Only Quorate members send this header, which holds a random ID of the sending process.
+        if let Some(process_id) = header_text(parts, &X_PROCESS) {
+            self.transport.check_duplicate(from, process_id);
         }
     }
 

@@ -1,7 +1,8 @@
 //! Runtime features that madsim-tokio lacks: realistic TCP sockets, `JoinSet` and hyper's timer.
 //!
-//! The sockets model backpressure, half-close, black holes and resets. This module is built only
-//! with `--cfg madsim`. madsim itself provides time, tasks, network links and latency.
+//! The sockets model backpressure, half-close, resets and connections that silently drop all data.
+//! This module is built only with `--cfg madsim`. madsim itself provides time, tasks, network links
+//! and latency.
 
 mod net;
 mod tasks;

@@ -1,7 +1,7 @@
 //! Simulated TCP sockets with fault injection, built on madsim's streams.
 //!
-//! madsim delivers the bytes and models ordering, latency and clogged links. This module adds the
-//! following kernel behavior:
+//! madsim delivers the bytes and models ordering, latency and network partitions. This module adds
+//! the following kernel behavior:
 //!
 //! ```text
 //!   backpressure   a sender blocks if its peer does not read
@@ -13,7 +13,7 @@
 //!
 //! A link (one TCP connection) is identified by the addresses of its two ends. Links are kept in a
 //! thread-local table, because the whole simulation runs on one thread. Tests inject faults with
-//! [`reset`] and [`silence`], and one observer sees all traffic.
+//! [`reset`] and [`silence`], and can install a callback for all traffic with [`observe`].
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -33,8 +33,9 @@ use tokio::net::ToSocketAddrs;
 /// socket buffer.
 const IN_FLIGHT_MAX: usize = 256 * 1024;
 
-/// Low watermark at which a blocked sender resumes, as in a kernel. A write takes a millisecond
-/// under madsim, so resuming after every byte read would be extremely slow.
+/// A blocked sender resumes once the bytes in flight have fallen to this low watermark, as in a
+/// kernel. Each write takes a simulated millisecond, so resuming after every byte read would make
+/// transfers extremely slow.
 const IN_FLIGHT_LOW: usize = IN_FLIGHT_MAX / 2;
 
 /// Size of one read from the underlying madsim stream.
@@ -46,7 +47,7 @@ thread_local! {
 
 #[derive(Default)]
 struct World {
-    /// All links, keyed by client address and server address.
+    /// All simulated TCP connections, keyed by client address and server address.
     links: BTreeMap<(SocketAddr, SocketAddr), Weak<Link>>,
     observer: Option<Box<dyn Events>>,
 }
@@ -80,8 +81,8 @@ pub trait Events {
     /// Handles one socket event.
     fn on(&mut self, event: Observed<'_>);
 
-    /// Returns how many of the `bytes` available bytes one read or write transfers. Must be at
-    /// least one.
+    /// Chooses the size of a short read or write. `bytes` is the most that the operation could
+    /// transfer, and the result must be at least one.
     fn piece(&mut self, bytes: usize) -> usize;
 }
 
@@ -109,8 +110,8 @@ pub fn silence(selected: impl Fn(SocketAddr, SocketAddr) -> bool) -> usize {
     set_condition(selected, Condition::Abandoned)
 }
 
-/// Resets all silenced connections, as a kernel does after its retransmission timeout. Returns
-/// their number.
+/// Resets all connections that [`silence`] has turned into black holes, as a kernel does after its
+/// retransmission timeout. Returns their number.
 pub fn give_up_silent() -> usize {
     let silent = open_links(|_, _| true)
         .into_iter()
@@ -132,7 +133,7 @@ fn set_condition(selected: impl Fn(SocketAddr, SocketAddr) -> bool, condition: C
     links.len()
 }
 
-/// Returns the open links that match `selected`, ordered by address.
+/// Returns the open connections for which `selected(client, server)` is true, ordered by address.
 fn open_links(
     selected: impl Fn(SocketAddr, SocketAddr) -> bool,
 ) -> Vec<((SocketAddr, SocketAddr), Arc<Link>)> {
@@ -157,7 +158,8 @@ fn notify_observer(local: SocketAddr, peer: SocketAddr, end: End<'_>) {
     });
 }
 
-/// Returns how many of `bytes` one read or write transfers, as chosen by the observer.
+/// Returns how many of the `bytes` available bytes one read or write transfers. The [`Events`]
+/// callback that the test installed chooses the number; without one, all bytes are transferred.
 fn piece(bytes: usize) -> usize {
     WORLD.with_borrow_mut(|world| match &mut world.observer {
         Some(observer) if bytes > 1 => observer.piece(bytes).clamp(1, bytes),
@@ -174,7 +176,7 @@ struct Link {
 #[derive(Debug, Default)]
 struct LinkState {
     condition: Condition,
-    /// Indexed by sender: 0 for the client, 1 for the server.
+    /// The state of each direction: index 0 is client to server, and index 1 is server to client.
     directions: [Direction; 2],
 }
 
@@ -184,7 +186,7 @@ struct Direction {
     in_flight: usize,
     /// Whether the sender has shut down this direction.
     finished: bool,
-    /// Whether the sender is blocked until `in_flight` falls to the low watermark.
+    /// Whether the sender is blocked until `in_flight` falls to `IN_FLIGHT_LOW`.
     full: bool,
     sender: Option<Waker>,
     reader: Option<Waker>,
@@ -225,7 +227,8 @@ pub struct TcpStream {
     local: SocketAddr,
     peer: SocketAddr,
     link: Arc<Link>,
-    /// Index of the direction in which this end sends.
+    /// Which end this is: 0 for the client, 1 for the server. This end sends in
+    /// `LinkState::directions[side]`.
     side: usize,
     inner: Mutex<Inner>,
 }
@@ -270,7 +273,8 @@ impl TcpStream {
         }
     }
 
-    /// Only checks for a reset, because simulated writes are never delayed for coalescing.
+    /// Has no effect, because simulated sockets have no Nagle delay. Fails if the connection was
+    /// reset.
     pub fn set_nodelay(&self, _: bool) -> io::Result<()> {
         self.link.lock().check()
     }
@@ -361,8 +365,8 @@ impl TcpStream {
         }
         let capacity = IN_FLIGHT_MAX - direction.in_flight;
         let length_max = bytes.len().min(capacity);
-        // Write at least half, because each write takes a simulated millisecond. See
-        // `IN_FLIGHT_LOW`.
+        // `piece` simulates a short write. Still write at least half of `length_max`, because each
+        // write takes a simulated millisecond and tiny writes would make transfers extremely slow.
         let length = piece(length_max).max(length_max.div_ceil(2));
         direction.in_flight += length;
         direction.full = direction.in_flight == IN_FLIGHT_MAX;
@@ -523,7 +527,8 @@ impl TcpListener {
             let (stream, peer) = self.inner.accept().await?;
             let local = stream.local_addr()?;
             let link = WORLD.with_borrow(|world| world.links.get(&(peer, local)).cloned());
-            // If the link no longer exists, the client has already dropped the connection.
+            // If `link` is gone, the client has already dropped this connection, so wait for the
+            // next one.
             if let Some(link) = link.and_then(|link| link.upgrade()) {
                 return Ok((TcpStream::new(stream, local, peer, link, 1), peer));
             }

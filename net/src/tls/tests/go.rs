@@ -1,4 +1,5 @@
-//! Differential tests of the verifiers against verdicts recorded from Go's `crypto/tls`.
+//! Differential tests of certificate verification. Each recorded certificate chain must be accepted
+//! or rejected just as Go's `crypto/tls` did.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use super::super::verify::{AccessRules, ClientVerifier, ServerVerifier};
 use super::super::x509::Roots;
 use super::*;
 
-/// 2030-01-01T00:00:00Z, the verification time of the recorded verdicts.
+/// 2030-01-01T00:00:00Z, the value of the clock with which Go's results in `go/verdicts.txt` were
+/// recorded.
 const NOW: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_893_456_000));
 
 /// Cases that Go accepts and Quorate rejects. `docs/reference/compatibility.md` lists them.
@@ -21,7 +23,9 @@ const STRICTER: [&str; 3] = [
     "RSA 1024 leaf key",
 ];
 
-/// Returns the rows of `go/verdicts.txt`, split into columns.
+/// Returns the test cases in `go/verdicts.txt`. The columns are Go's result for the chain as a
+/// server certificate, its result as a client certificate, the case name, the host, the trusted
+/// roots, and the presented chain.
 fn rows() -> impl Iterator<Item = [&'static str; 6]> {
     let lines = include_str!("go/verdicts.txt").lines();
     lines.filter(|line| !line.starts_with('#')).map(|line| {
@@ -42,7 +46,8 @@ fn certificates(line_numbers: &str) -> Vec<CertificateDer<'static>> {
 fn roots(line_numbers: &str) -> Roots {
     let mut roots = Roots::default();
     for certificate in certificates(line_numbers) {
-        // Some cases have a malformed root, which neither side trusts.
+        // Ignore errors: some test cases have a malformed root, which neither Go nor Quorate
+        // trusts.
         let _ = roots.add(certificate);
     }
     roots

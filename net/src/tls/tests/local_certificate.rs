@@ -56,7 +56,8 @@ async fn self_signed_certificate_is_reused_and_works_as_a_ca() {
         .await
         .unwrap_err();
 
-    // A certificate like those that etcd generates (P-521) is also reused.
+    // Replace the files with a P-521 certificate, the kind that etcd's `--auto-tls` generates. It
+    // must be reused too, not regenerated.
     let etcd = TestCa::with(&PKCS_ECDSA_P521_SHA512);
     etcd.issue("made", LeafParams::default());
     let before = read(&etcd.path("made.pem"));

@@ -8,8 +8,9 @@ use crate::client::{Client, Config, Security};
 /// The first bytes of a plaintext HTTP/2 connection.
 const PREFACE: &[u8; 3] = b"PRI";
 
-/// Keeps trying to reach the socket `localhost` in the CA's directory.
-async fn call(ca: &TestCa) {
+/// Runs a client with TLS settings that sends a request to the Unix socket `localhost` in the
+/// temporary directory of `ca`. Never returns, so the server side decides when the test ends.
+async fn run_client(ca: &TestCa) {
     let endpoint = format!("unix://{}", ca.path("localhost"));
     let client = Client::new(Config {
         endpoints: vec![endpoint.parse().unwrap()],
@@ -40,7 +41,7 @@ async fn tls_settings_apply_to_a_unix_socket_unless_it_is_plaintext() {
         let mut stream = accepted.unwrap().stream;
         assert_eq!(&first_bytes(&mut stream).await, PREFACE);
     };
-    tokio::select! { () = secure => {}, () = call(&ca) => {} }
+    tokio::select! { () = secure => {}, () = run_client(&ca) => {} }
 
     let plaintext = async {
         let mut first = accept().await;
@@ -51,5 +52,5 @@ async fn tls_settings_apply_to_a_unix_socket_unless_it_is_plaintext() {
             .unwrap();
         assert_eq!(&first_bytes(&mut accept().await).await, PREFACE);
     };
-    tokio::select! { () = plaintext => {}, () = call(&ca) => {} }
+    tokio::select! { () = plaintext => {}, () = run_client(&ca) => {} }
 }

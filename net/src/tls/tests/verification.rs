@@ -54,12 +54,12 @@ async fn trusted_ca_file_requires_client_certificates() {
 async fn a_valid_certificate_is_rejected_without_its_private_key() {
     let ca = TestCa::new();
     let provider = suites::provider(&TlsInfo::default()).unwrap();
-    let [mut stolen, own] = ["victim", "thief"].map(|name| {
+    let [mut stolen, thief] = ["victim", "thief"].map(|name| {
         ca.issue(name, LeafParams::default());
         let pair = ["pem", "key"].map(|kind| ca.path(&format!("{name}.{kind}")).into());
         files::read_pair(&pair, &provider).unwrap()
     });
-    stolen.key = own.key;
+    stolen.key = thief.key;
     let genuine = ServerTls::new(&ca.settings("victim", false)).unwrap();
     let mut config = ServerConfig::clone(&genuine.config());
     config.cert_resolver = Arc::new(SingleCertAndKey::from(stolen));

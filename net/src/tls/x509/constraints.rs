@@ -11,11 +11,12 @@ use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
 use super::{Certificate, invalid};
 
-/// Maximum product of names and constraints for one CA, since every pair is compared. webpki has
-/// the same limit.
+/// Limit on the number of a CA's name constraints times the number of names in the certificates
+/// below it, because every name is compared with every constraint. webpki has the same limit.
 const COMPARISONS_MAX: usize = 250_000;
 
-/// Checks the constraints of each CA on `path` against all certificates below it.
+/// Checks the name constraints of each CA in the certificate chain `path` (leaf first) against all
+/// certificates below that CA.
 pub(super) fn check(path: &[&Certificate<'_>]) -> Result<(), CertificateError> {
     for (depth, ca) in path.iter().enumerate() {
         let Some(constraints) = &ca.name_constraints else {
@@ -75,7 +76,8 @@ fn is_valid_base(base: &GeneralName<'_>) -> bool {
 }
 
 fn permits(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
-    // A name that cannot be compared is rejected even if no constraint is of its kind.
+    // Extract the name's domain. If the name is malformed, reject it even if the CA has no
+    // constraint for this kind of name.
     let domain = match name {
         GeneralName::DNSName(domain) => Some(*domain),
         GeneralName::RFC822Name(address) => mailbox(address).map(|(_, domain)| domain),
@@ -130,7 +132,8 @@ fn is_in_domain(name: &str, base: &str) -> bool {
     base.is_empty() || (is_at_label && suffix.eq_ignore_ascii_case(base))
 }
 
-/// Returns whether `name` is a wildcard that could match `base`.
+/// Returns whether `name` is a wildcard, such as `*.example.com`, that covers the domain constraint
+/// `base`, such as `a.example.com`.
 fn wildcard_covers(name: &str, base: &str) -> bool {
     let parents = name.split_once('.').zip(base.split_once('.'));
     name.starts_with('*') && parents.is_some_and(|(a, b)| a.1.eq_ignore_ascii_case(b.1))

@@ -1,9 +1,11 @@
 //! Certificate path validation by the rules of Go's `crypto/x509`, which etcd uses.
 //!
-//! rustls's own verifier, webpki, follows the rules of the public web, and disagrees with Go in
-//! both directions on certificates from private CAs. It rejects `*.etcd`, X.509 version 1 and a CA
-//! as a leaf, and it accepts an expired root. So x509-parser decodes, the crypto provider checks
-//! signatures, and this module decides. `tests/go/verdicts.txt` records what Go decides.
+//! rustls's own verifier, webpki, follows the rules of the public web, which differ from Go's for
+//! certificates from private CAs. Unlike Go, webpki rejects the wildcard name `*.etcd`, X.509
+//! version 1 and a CA certificate used as a leaf, and it accepts an expired root. This module
+//! therefore implements the rules itself, using x509-parser to decode certificates and the rustls
+//! crypto provider to check signatures. `tests/go/verdicts.txt` records Go's result for each test
+//! case.
 
 mod constraints;
 mod parse;
@@ -37,8 +39,8 @@ pub(super) struct Roots(Vec<Root>);
 
 #[derive(Debug)]
 struct Root {
-    /// The subject name, stored separately so that a handshake parses only the roots that its chain
-    /// refers to.
+    /// The root's subject name in DER. It is stored separately so that a handshake needs to parse
+    /// only the roots that the presented chain names as issuers.
     subject: Vec<u8>,
     der: CertificateDer<'static>,
 }
@@ -61,9 +63,9 @@ impl Roots {
         subjects.map(DistinguishedName::from).collect()
     }
 
-    /// Checks that some path leads from `leaf` to a root and is valid for `usage` at `now`.
-    /// `intermediates` may be in any order and include unrelated certificates. The caller checks
-    /// the host name.
+    /// Checks that a certificate chain can be built from `leaf` to a trusted root that is valid for
+    /// `usage` at `now`. `intermediates` may be in any order and include unrelated certificates.
+    /// The caller checks the host name.
     pub(super) fn verify(
         &self,
         leaf: &CertificateDer<'_>,
@@ -98,7 +100,7 @@ impl Roots {
     }
 }
 
-/// A depth-first search for a valid path.
+/// A depth-first search for a valid certificate chain from a leaf to a trusted root.
 struct Search<'a> {
     roots: &'a [Certificate<'a>],
     intermediates: &'a [Certificate<'a>],
@@ -108,8 +110,8 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Extends `path`, which starts at the leaf, to a trusted root. On failure, returns the first
-    /// error that is more specific than "unknown issuer".
+    /// Extends `path`, a certificate chain that starts at the leaf, until it reaches a trusted
+    /// root. On failure, returns the first error that is more specific than "unknown issuer".
     fn extend(
         &self,
         path: &[&'a Certificate<'a>],
@@ -144,7 +146,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The checks that apply to every certificate of a path, including the root.
+/// Checks that `certificate` is within its validity period and has no unhandled critical extension.
+/// This applies to every certificate of a chain, including the root.
 fn check_single_certificate(
     certificate: &Certificate<'_>,
     now: UnixTime,
@@ -169,14 +172,15 @@ fn check_single_certificate(
     Ok(())
 }
 
-/// Checks that `issuer` may sign certificates, with this many intermediates below it.
+/// Checks that `issuer` may sign certificates, and that its path length constraint allows
+/// `intermediates_below` intermediates between it and the leaf.
 fn check_issuer(
     issuer: &Certificate<'_>,
     is_root: bool,
     intermediates_below: usize,
 ) -> Result<(), CertificateError> {
-    // Certificates before X.509 version 3 have no CA flag, so they count as CAs only if they are in
-    // the CA bundle.
+    // Certificates before X.509 version 3 have no CA flag, so they count as CAs only if they are
+    // trusted roots.
     let is_ca = issuer.is_ca || (is_root && !issuer.is_version3());
     if !is_ca || issuer.forbids_certificate_signing {
         return Err(invalid(format!(
@@ -192,7 +196,8 @@ fn check_issuer(
     }
 }
 
-/// The checks that need the whole path, from the leaf to the root.
+/// Checks the extended key usages, name constraints and policies of a complete certificate chain.
+/// `path` leads from the leaf to the root.
 fn check_path(path: &[&Certificate<'_>], usage: Usage) -> Result<(), CertificateError> {
     if !path.iter().all(|certificate| certificate.allows(usage)) {
         return Err(CertificateError::InvalidPurpose);

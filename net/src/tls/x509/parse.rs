@@ -1,5 +1,5 @@
-//! Decodes a certificate, and rejects the malformed ones that x509-parser tolerates and Go does
-//! not.
+//! Decodes a certificate. Also rejects malformed certificates that x509-parser accepts but Go's
+//! parser rejects.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,7 +14,8 @@ use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name, X509Version}
 use super::policies::Policies;
 use super::{Usage, constraints, invalid};
 
-/// The extensions that Go interprets. They must be well-formed; all others must not be critical.
+/// OIDs of the extensions that Go interprets. These extensions must be well-formed, and any other
+/// extension must not be marked critical.
 const INTERPRETED: [&str; 13] = [
     "1.3.6.1.5.5.7.1.1", // authority information access
     "2.5.29.14",         // subject key identifier
@@ -42,8 +43,8 @@ pub(in crate::tls) struct Certificate<'a> {
     pub(super) names: Vec<GeneralName<'a>>,
     pub(super) name_constraints: Option<NameConstraints<'a>>,
     pub(super) policies: Policies,
-    /// A critical extension that is not understood. It invalidates only paths that use this
-    /// certificate.
+    /// A critical extension that this module does not support. It does not fail parsing, but any
+    /// chain that uses this certificate is invalid.
     pub(super) unhandled_critical: Option<Oid<'a>>,
 }
 
@@ -84,15 +85,16 @@ impl<'a> Certificate<'a> {
         self.x509.version() == X509Version::V3
     }
 
-    /// Returns whether both certificates have the same subject, key and alternative names. A path
-    /// that contains both has a loop.
+    /// Returns whether `self` and `other` have the same subject, public key and alternative names.
+    /// A chain that contains two such certificates has a loop.
     pub(super) fn is_same_entity(&self, other: &Self) -> bool {
         self.subject() == other.subject()
             && self.x509.public_key().raw == other.x509.public_key().raw
             && self.names == other.names
     }
 
-    /// Whether the extended key usage permits this role. An absent or empty one permits all.
+    /// Returns whether the extended key usage extension permits `usage`. If the extension is absent
+    /// or empty, every usage is permitted.
     pub(super) fn allows(&self, usage: Usage) -> bool {
         let Some(listed) = &self.extended_key_usage else {
             return true;
@@ -145,8 +147,9 @@ impl<'a> Certificate<'a> {
         Ok(())
     }
 
-    /// Returns whether the extension is understood well enough to be critical, or `None` if it is
-    /// invalid.
+    /// Stores the contents of `extension` in `self`. Returns `None` if the extension is invalid,
+    /// and `Some(false)` if it is valid but unsupported, which matters only if it is marked
+    /// critical.
     fn read_extension(&mut self, extension: &X509Extension<'a>) -> Option<bool> {
         match extension.parsed_extension() {
             ParsedExtension::BasicConstraints(basic) => {
@@ -172,7 +175,7 @@ impl<'a> Certificate<'a> {
             ParsedExtension::SubjectKeyIdentifier(_)
             | ParsedExtension::AuthorityKeyIdentifier(_)
             | ParsedExtension::AuthorityInfoAccess(_) => {
-                // RFC 5280 forbids marking these critical.
+                // RFC 5280 forbids marking these three extensions critical.
                 return (!extension.critical).then_some(true);
             }
             ParsedExtension::CRLDistributionPoints(_) => {}
@@ -195,21 +198,23 @@ fn is_valid_name(name: &GeneralName<'_>) -> bool {
             uri.is_ascii() && constraints::is_valid_domain(constraints::uri_host(uri))
         }
         GeneralName::IPAddress(bytes) => matches!(bytes.len(), 4 | 16),
-        // Tags 1, 2 and 6 are an email address, DNS name or URI, which in this case is not valid
-        // UTF-8.
+        // x509-parser failed to decode this name. That is an error only for an email address (tag
+        // 1), a DNS name (2) or a URI (6), where it means invalid UTF-8.
         GeneralName::Invalid(tag, _) => !matches!(tag.0, 1 | 2 | 6),
         _ => true,
     }
 }
 
-/// The last common name, as in Go; empty if there is none.
+/// Returns the common name in `name`, or an empty string if there is none. If there are several,
+/// the last one is used, as in Go.
 pub(in crate::tls) fn common_name(name: &X509Name<'_>) -> String {
     let last = name.iter_common_name().last();
     last.and_then(|it| decode_string(it.attr_value()))
         .unwrap_or_default()
 }
 
-/// The text of a name attribute, if its string type is supported and permits its characters.
+/// Decodes the text of a subject or issuer attribute. Returns `None` if its ASN.1 string type is
+/// unsupported, or if it contains a character that the type forbids.
 fn decode_string(value: &Any<'_>) -> Option<String> {
     let bytes = value.data;
     let latin1 = || bytes.iter().copied().map(char::from).collect();

@@ -1,7 +1,8 @@
 //! Certificate policy validation (RFC 5280, section 6.1).
 //!
-//! etcd accepts any policy, so a path fails only if a CA requires an explicit policy and none is
-//! valid for the whole path. That needs only the last level of the RFC's policy tree: a set.
+//! etcd accepts any policy, so a chain fails only if a CA requires an explicit policy and no policy
+//! is valid for the whole chain. Deciding that takes only the deepest level of the RFC's policy
+//! tree, so this module keeps a set of policies instead of a tree.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +17,12 @@ const ANY_POLICY: &str = "2.5.29.32.0";
 #[derive(Default)]
 pub(super) struct Policies {
     asserted: BTreeSet<String>,
-    /// Pairs of the issuer's policy and its equivalent below this certificate.
+    /// Policy mappings. Each pairs a policy of the issuer with the equivalent policy in the
+    /// certificates below this one.
     mappings: Vec<(String, String)>,
-    /// Number of further certificates in the path before an explicit policy is required. The next
-    /// two fields count the same way for their restrictions.
+    /// Number of further certificates in the chain after which an explicit policy is required. The
+    /// next two fields likewise give the number after which policy mapping and `anyPolicy` are no
+    /// longer allowed.
     require_explicit_after: Option<u32>,
     inhibit_mapping_after: Option<u32>,
     inhibit_any_after: Option<u32>,
@@ -64,7 +67,8 @@ impl Policies {
         narrowed
     }
 
-    /// Replaces each mapped policy with its equivalents, or drops it if mapping is inhibited.
+    /// Applies this certificate's policy mappings to `valid`. Each policy that has a mapping is
+    /// replaced with its equivalents, or removed if `allows_mapping` is false.
     fn map<'a>(&'a self, valid: &BTreeSet<&'a str>, allows_mapping: bool) -> BTreeSet<&'a str> {
         let mut mapped = valid.clone();
         for (from, _) in &self.mappings {
@@ -79,7 +83,8 @@ impl Policies {
     }
 }
 
-/// Checks `path`, which leads from the leaf to the root. The root's own policies do not count.
+/// Checks the policies of the certificate chain `path`, which leads from the leaf to the root. The
+/// root's own policies are ignored.
 pub(super) fn check(path: &[&Certificate<'_>]) -> Result<(), CertificateError> {
     let [leaf, intermediates @ .., _root] = path else {
         return Ok(());

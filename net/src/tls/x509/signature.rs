@@ -35,14 +35,15 @@ pub(super) fn check_certificate(
     let candidates = algorithms.all.iter().copied();
     let candidates = candidates.filter(|algorithm| algorithm.signature_alg_id() == id);
     let (message, signature) = (x509.tbs_certificate.as_ref(), &x509.signature_value.data);
-    // A wrong signature usually means that a different CA with the same name signed the
-    // certificate.
+    // Report a wrong signature as an unknown issuer, because it usually means that a different CA
+    // with the same name signed the certificate.
     verifies(issuer, candidates, message, signature)?
         .then_some(())
         .ok_or(CertificateError::UnknownIssuer)
 }
 
-/// Checks that the peer holds the key of its certificate, in a TLS 1.2 handshake.
+/// Verifies a TLS 1.2 handshake signature, which proves that the remote side holds the private key
+/// of `certificate`.
 pub(in crate::tls) fn check_tls12(
     message: &[u8],
     certificate: &[u8],
@@ -59,7 +60,8 @@ pub(in crate::tls) fn check_tls12(
         .ok_or(CertificateError::BadSignature.into())
 }
 
-/// Checks that the peer holds the key of its certificate, in a TLS 1.3 handshake.
+/// Verifies a TLS 1.3 handshake signature, which proves that the remote side holds the private key
+/// of `certificate`.
 pub(in crate::tls) fn check_tls13(
     message: &[u8],
     certificate: &[u8],
@@ -137,7 +139,8 @@ fn signature_id(certificate: &Certificate<'_>) -> Option<AlgorithmIdentifier> {
     })
 }
 
-/// RSA-PSS must use one hash for the message and the mask, and a salt as long as that hash.
+/// Returns the algorithm for these RSA-PSS parameters. They are supported only if the message and
+/// the mask generation function use the same hash, and the salt is as long as that hash.
 fn pss_id(parameters: &RsaSsaPssParams<'_>) -> Option<AlgorithmIdentifier> {
     let (hash, id) = match parameters.salt_length() {
         32 => (OID_NIST_HASH_SHA256, alg_id::RSA_PSS_SHA256),

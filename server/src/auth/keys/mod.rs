@@ -155,7 +155,8 @@ impl Keys {
                 }
                 (Family::Hmac(_), _) => unreachable!("loading HMAC keys requires a secret"),
                 (Family::Rsa(_, parameters), _) => parameters,
-                // A signing algorithm dereferences to its verification algorithm.
+                // In aws-lc-rs, an ECDSA signing algorithm implements `Deref` to the matching
+                // verification algorithm.
                 (Family::Ecdsa(algorithm), _) => &**algorithm,
                 (Family::Ed25519, _) => &signature::ED25519,
             };

@@ -32,10 +32,12 @@ const NOT_IN_FILES: [&str; 7] = [
     "version",
 ];
 
-/// The keys of one nested group, as (key within the group, flag name).
+/// The keys of one nested section of the configuration file, as (YAML key, name of the flag that it
+/// sets).
 type Keys = &'static [(&'static str, &'static str)];
 
-/// The nested groups, by dotted path. The parent of each group is also listed.
+/// The nested sections ("groups") of the configuration file, by dotted path. Every parent of a
+/// listed path must be listed too.
 const GROUPS: [(&str, Keys); 7] = [
     (
         "client-transport-security",
@@ -166,7 +168,7 @@ fn add_group(
             let reason = "keys in the configuration file must be strings";
             return Err(error_at(key_node, reason));
         };
-        // Go's JSON decoder matches keys case-insensitively.
+        // etcd converts the file to JSON, and Go's JSON decoder matches keys case-insensitively.
         let key = key.to_ascii_lowercase();
         let path = if group.is_empty() {
             key.clone()
@@ -206,7 +208,8 @@ fn group_keys(group: &str) -> Option<Keys> {
     Some(keys)
 }
 
-/// Whether the key for the flag `name` is in a nested group.
+/// Whether the configuration file sets the flag `name` inside a nested section, such as
+/// `client-transport-security`, rather than at the top level.
 fn is_nested(name: &str) -> bool {
     let mut keys = GROUPS.iter().flat_map(|(_, keys)| *keys);
     keys.any(|(_, flag)| *flag == name)
@@ -221,7 +224,8 @@ fn flag_for_key(group: &str, key: &str) -> Option<&'static Flag> {
     find(flag)
 }
 
-/// Records the value of a legacy key from an older etcd version.
+/// Records the value of a configuration file key from an older etcd version. If the value requests
+/// a removed feature, warns about an unknown key instead.
 fn add_legacy_key(
     path: &str,
     legacy: &'static LegacyFlag,
@@ -323,8 +327,8 @@ fn read_text(path: &str, flag: &'static Flag, text: &str) -> Result<Option<Value
     Ok(Some(value))
 }
 
-/// Parses an integer in any YAML or Go notation, including floats: Helm renders large integers like
-/// `8.589934592e+09`.
+/// Parses an integer in any YAML or Go notation. A float without a fractional part is accepted too,
+/// because Helm renders large integers as floats, such as `8.589934592e+09`.
 fn parse_integer(text: &str) -> Option<i128> {
     // YAML 1.1 allows underscores anywhere after the first character.
     let text = match text.starts_with('_') {

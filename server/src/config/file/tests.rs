@@ -112,7 +112,8 @@ fn type_errors_report_the_key_and_line() {
             "- a",
             "invalid configuration file: expected a mapping of keys to values (line 1)",
         ),
-        // A non-breaking space, as copied from a web page.
+        // The colon is followed by a non-breaking space, as in text copied from a web page. YAML
+        // then reads the line as one string, not as a key and a value.
         (
             "name:\u{a0}a",
             "invalid configuration file: expected a mapping of keys to values (line 1)",
@@ -133,7 +134,8 @@ fn type_errors_report_the_key_and_line() {
     );
 }
 
-/// Wherever etcd 3.7.4 accepts one of these notations, it parses the same value.
+/// Tests different ways to write the same value. etcd 3.7.4 does not accept all of them, but where
+/// it does, it reads the same value as Quorate.
 #[test]
 fn equivalent_notations_parse_to_the_same_value() {
     let quota = |text: &str| {
@@ -281,7 +283,8 @@ proptest::proptest! {
     }
 }
 
-/// RKE2's generated configuration file uses legacy keys like these.
+/// The etcd configuration file that RKE2 (a Kubernetes distribution) generates has keys from older
+/// etcd versions, like those in this test.
 #[test]
 fn legacy_keys_are_accepted_with_a_warning() {
     let mut notices = Vec::new();

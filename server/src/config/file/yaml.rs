@@ -10,13 +10,15 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use libyaml_safer as libyaml;
 use saphyr_parser as saphyr;
 
-/// Bounds the recursion when the tree is walked or dropped. etcd's settings nest four deep.
+/// The maximum nesting depth, which bounds the recursion when the YAML tree is walked or dropped. A
+/// valid configuration file is only four levels deep.
 const DEPTH_MAX: usize = 100;
 
 const NULL_TAG: &str = "tag:yaml.org,2002:null";
 const BINARY_TAG: &str = "tag:yaml.org,2002:binary";
 
-/// A value, and the line on which it starts. Aliases share their target's data.
+/// A YAML value, and the line on which it starts. An alias (`*name`) shares the data of the node
+/// that it refers to.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     pub(super) line: usize,
@@ -27,7 +29,8 @@ pub(super) struct Node {
 #[derive(Clone, Debug)]
 pub(super) enum Data {
     Null,
-    /// The unparsed text. The flag determines the type, so `name: 1.10` is not read as a number.
+    /// The unparsed text of a scalar. It is parsed later by the type of the flag that it sets, so
+    /// `name: 1.10` is not read as a number.
     Scalar(Rc<str>),
     Sequence(Rc<[Node]>),
     /// Key-value pairs with distinct keys.
@@ -83,7 +86,8 @@ fn parse_libyaml(text: &str) -> Result<Option<Node>, String> {
                 ..
             } => {
                 let is_plain = style == libyaml::ScalarStyle::Plain;
-                // Remove the appended newline from a block scalar that ends the input.
+                // If a block scalar ends the input, its value includes the newline that was
+                // appended above. Remove that newline.
                 let is_last = event.end_mark.index > text.len() as u64;
                 let lacks_newline = is_last && !text.trim_end_matches(' ').ends_with(['\n', '\r']);
                 let value = value
@@ -99,8 +103,9 @@ fn parse_libyaml(text: &str) -> Result<Option<Node>, String> {
             Event::SequenceEnd => tree.close(false),
             Event::MappingEnd => tree.close(true),
             Event::StreamStart { .. } | Event::DocumentStart { .. } => Ok(()),
-            // etcd silently ignores the rest of such a file, which may hold TLS settings. Report an
-            // error instead.
+            // The document has ended, but unparsable text follows, for example a key that is
+            // indented less than the first key. etcd silently ignores that text, although it may
+            // hold TLS settings. Report an error instead.
             Event::DocumentEnd { implicit: true } if parser.parse().is_err() => Err(
                 "unexpected text after the settings; use the same indentation for all top-level \
                  keys"
@@ -208,7 +213,8 @@ impl Builder {
     }
 
     fn add(&mut self, node: Node, anchor: Option<String>) -> Result<(), String> {
-        // Check the depth here too, because aliases can build a deep tree from flat text.
+        // `open` limits only the nesting in the text. Check the depth of the node too, because
+        // aliases can build a deep tree from flat text.
         check_depth(node.depth)?;
         if let Some(anchor) = anchor {
             self.anchors.insert(anchor, node.clone());
@@ -247,7 +253,7 @@ fn pairs(items: &[Node]) -> Result<Vec<(Node, Node)>, String> {
             Data::Sequence(sources) => sources,
             _ => std::slice::from_ref(value),
         };
-        // In a list of merged mappings, the first takes precedence.
+        // In `<<: [*a, *b]`, the first mapping takes precedence, so insert it last.
         for source in sources.iter().rev() {
             let Data::Mapping(merged) = &source.data else {
                 return Err("map merge requires map or sequence of maps as the value".to_owned());

@@ -1,14 +1,14 @@
 //! Cooperative fair scheduling of the connections on one event loop.
 //!
-//! A connection runs for at most one quantum at a time. Its class (see `policy`) determines how it
-//! gets the next one:
+//! A connection runs for at most one [`QUANTUM`] at a time. `policy` classifies it as *new* (no RPC
+//! yet), *interactive* (a few short RPCs) or *bulk* (many or expensive RPCs). The first matching
+//! rule determines how it gets its next quantum:
 //!
-//! ```text
-//! bulk, while interactive ones are active ─► bulk queue ─► quantum split into time slices
-//! previous quantum was fully used ─────────► bulk queue ─► quantum
-//! new ─────────────────────────────────────► new queue ──► quantum
-//! otherwise ─────────────────────────────────────────────► quantum, immediately
-//! ```
+//! 1. A bulk connection waits in the bulk queue if interactive connections are active. Its
+//!    quantum is then split into short time slices.
+//! 2. A connection that used all of its previous quantum waits in the bulk queue.
+//! 3. A new connection waits in a separate queue.
+//! 4. Any other connection runs immediately.
 //!
 //! Each queue admits one connection at a time, after all other ready tasks and new IO events.
 //! Otherwise, a client that sends continuously would occupy the thread for megabytes of frames, and
@@ -35,39 +35,42 @@ pub(crate) use self::policy::QUANTUM;
 use self::policy::{Activity, Plan, Policy, Usage};
 use super::EventLoop;
 
-/// How long a bulk connection may delay an interactive one, in addition to finishing its current
-/// RPC.
+/// How long a bulk (heavily loaded) connection runs before it yields to interactive (lightly
+/// loaded) ones. It may overrun this time to finish its current RPC.
 const TIME_SLICE: Duration = Duration::from_micros(20);
 
-/// The number of deadline checks that always pass in a time slice, so that it makes progress even
-/// on a slow machine.
+/// The number of times that a connection may check its deadline in a time slice before the slice
+/// can expire. This guarantees progress even on a slow machine.
 const MIN_CHECKS_PER_SLICE: u32 = 3;
 
-/// How many extra times a connection yields for a pending tick. One RPC needs two ticks, and
-/// without a bound other connections could keep the tick busy forever.
-const TICK_WAITS_MAX: usize = 3;
+/// How many extra times a connection yields so that the event loop can flush the pending requests
+/// and responses of other connections. One RPC needs two flushes, one for the request and one for
+/// the response. Without a bound, other connections could keep this one waiting forever.
+const EXTRA_YIELDS_MAX: usize = 3;
 
 /// The scheduling state of one event loop.
 pub(super) struct Scheduler {
-    /// The end of the running connection's quantum or time slice.
+    /// The time at which the running connection must yield: the end of its quantum or time slice.
     deadline: Cell<Instant>,
-    /// Whether the running connection is in a time slice.
+    /// Whether the running connection's quantum is split into time slices, between which other
+    /// tasks run.
     is_slice: Cell<bool>,
     /// How many of the [`MIN_CHECKS_PER_SLICE`] deadline checks remain in this time slice.
     free_checks: Cell<u32>,
     /// The number of RPCs that the running connection has started in this poll.
     calls: Cell<u32>,
     policy: RefCell<Policy>,
-    /// Admits one new connection at a time.
+    /// Admits one connection at a time among those that have not made an RPC yet.
     new_queue: Arc<Semaphore>,
-    /// Admits one bulk connection at a time.
+    /// Admits one connection at a time among those that have recently made many or expensive RPCs.
     bulk_queue: Arc<Semaphore>,
     /// Admits one request for an HTTP endpoint at a time.
     http_queue: Arc<Semaphore>,
     /// Admits one large response at a time for encoding.
     encoding_queue: Arc<Semaphore>,
-    /// The running connection's own queue. Its requests pass through it before they join a shared
-    /// queue, so a client with thousands of concurrent requests occupies only one position there.
+    /// A semaphore that belongs to the running connection. A request must acquire it before it
+    /// waits in `http_queue` or `encoding_queue`, so a client with thousands of concurrent requests
+    /// occupies only one position in those shared queues.
     connection_queue: RefCell<Arc<Semaphore>>,
 }
 
@@ -90,14 +93,14 @@ impl Default for Scheduler {
 }
 
 impl Scheduler {
-    /// Returns whether a time slice is running, in which case requests and writes are deferred
-    /// until its quantum ends.
+    /// Returns whether the running connection's quantum is split into time slices. If so, its
+    /// requests and socket writes are deferred until the whole quantum ends.
     pub(super) fn is_slice(&self) -> bool {
         self.is_slice.get()
     }
 
-    /// Polls a connection once, and adds to its `usage`. Returns `Continue` if it used up a time
-    /// slice and its quantum has time left.
+    /// Polls a connection once, and adds the time and RPCs of that poll to `usage`. Returns
+    /// `Continue` if the connection used up a time slice but its quantum has time left.
     fn run<T>(
         &self,
         is_slice: bool,
@@ -132,18 +135,19 @@ impl Scheduler {
         Instant::now() >= self.deadline.get()
     }
 
-    /// Returns a future that acquires the running connection's own queue and then `queue`. The
-    /// connection is determined by this call, so any task may await the future.
+    /// Returns a future that acquires the running connection's private semaphore and then the
+    /// shared `queue`. The private semaphore is looked up now, so the future may be awaited by any
+    /// task.
     fn acquire(
         &self,
         queue: &Arc<Semaphore>,
     ) -> impl Future<Output = QueuePermit> + Send + 'static {
-        let (own, queue) = (self.connection_queue.borrow().clone(), Arc::clone(queue));
-        async move { [enter(own).await, enter(queue).await] }
+        let (connection_queue, queue) = (self.connection_queue.borrow().clone(), Arc::clone(queue));
+        async move { [enter(connection_queue).await, enter(queue).await] }
     }
 }
 
-/// The permits for a connection's own queue and for one of the event loop's shared queues.
+/// The permits for a connection's private semaphore and for one of the event loop's shared queues.
 pub(crate) type QueuePermit = [OwnedSemaphorePermit; 2];
 
 async fn enter(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
@@ -154,8 +158,9 @@ async fn enter(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
 /// Waits until a request for an HTTP endpoint may be served. Connections are served in round-robin
 /// order.
 pub(crate) async fn wait_for_http_slot(event_loop: &EventLoop) {
-    // Wait in a separate task. A bulk connection polls its requests late, so it would hold the
-    // permit for long and block all requests queued behind it.
+    // Wait in a separate task. A heavily loaded connection is slow to poll its requests, so if it
+    // acquired the permit itself, it would hold it for a long time and block all requests queued
+    // behind it.
     let scheduler = &event_loop.local().scheduler;
     let permit = scheduler.acquire(&scheduler.http_queue);
     let mut task = JoinSet::new();
@@ -164,11 +169,12 @@ pub(crate) async fn wait_for_http_slot(event_loop: &EventLoop) {
         yield_to_io().await;
         drop(permit);
     });
-    // If the request is canceled, dropping the `JoinSet` aborts the task and leaves the queue.
+    // If the request is canceled, dropping the `JoinSet` aborts the task, which gives up its
+    // position in the queue.
     task.join_next().await;
 }
 
-/// Waits for the permit to encode a large response. Each event loop encodes only one at a time.
+/// Waits for the permit that limits this event loop to encoding one large response at a time.
 pub(crate) fn acquire_encoding_permit(
     event_loop: &EventLoop,
 ) -> impl Future<Output = QueuePermit> + Send + 'static {
@@ -176,10 +182,11 @@ pub(crate) fn acquire_encoding_permit(
     scheduler.acquire(&scheduler.encoding_queue)
 }
 
-/// Runs `connection` under the event loop's scheduler, one quantum at a time.
+/// Runs `connection` under the event loop's scheduler, which makes it yield to other connections
+/// after each [`QUANTUM`].
 pub(crate) async fn run_scheduled<F: Future>(event_loop: EventLoop, connection: F) -> F::Output {
     let mut connection = pin!(connection);
-    let (own_queue, mut activity) = (Arc::new(Semaphore::new(1)), Activity::default());
+    let (connection_queue, mut activity) = (Arc::new(Semaphore::new(1)), Activity::default());
     let scheduler = || &event_loop.local().scheduler;
     loop {
         let plan = scheduler().policy.borrow().plan(&activity, Instant::now());
@@ -187,7 +194,9 @@ pub(crate) async fn run_scheduled<F: Future>(event_loop: EventLoop, connection: 
         let (is_sliced, mut usage) = (plan == Plan::Sliced, Usage::default());
         let outcome = loop {
             let run = |context: &mut Context<'_>| {
-                scheduler().connection_queue.replace(Arc::clone(&own_queue));
+                scheduler()
+                    .connection_queue
+                    .replace(Arc::clone(&connection_queue));
                 scheduler().run(is_sliced, &mut usage, || connection.as_mut().poll(context))
             };
             if let ControlFlow::Break(outcome) = with_context(run).await {
@@ -203,15 +212,16 @@ pub(crate) async fn run_scheduled<F: Future>(event_loop: EventLoop, connection: 
         if let Poll::Ready(output) = outcome {
             return output;
         }
-        // The policy's intervals are at least 100 ms, so the deadline can serve as the current
-        // time. That saves reading the clock.
+        // Use the deadline of the quantum that just ended as the current time, to save reading the
+        // clock. That is precise enough, because the policy's intervals are at least 100 ms.
         let now = scheduler().deadline.get();
         scheduler()
             .policy
             .borrow_mut()
             .on_quantum_end(&mut activity, usage, now);
-        // A task that is woken while it runs is polled again. Absorb that poll, so that it does not
-        // start the next quantum.
+        // Suspend before the next quantum. A connection that used its whole quantum has more work,
+        // so it only yields to the ready tasks. Any other connection sleeps until it is woken.
+        // Either way, this consumes a wakeup that arrived while the connection was running.
         match usage.is_full() {
             true => yield_to_ready().await,
             false => suspend_once(|_| ()).await,
@@ -219,7 +229,8 @@ pub(crate) async fn run_scheduled<F: Future>(event_loop: EventLoop, connection: 
     }
 }
 
-/// Waits until a connection may run. Returns its permit if it had to queue.
+/// Waits until a connection may run. If `plan` makes it wait in a queue, returns that queue's
+/// permit.
 async fn wait_for_quantum(event_loop: &EventLoop, plan: Plan) -> Option<OwnedSemaphorePermit> {
     let queue = Arc::clone(match plan {
         Plan::Immediate => return None,
@@ -237,8 +248,8 @@ pub(crate) fn count_call(event_loop: &EventLoop) {
     calls.set(calls.get().saturating_add(1));
 }
 
-/// Yields to all other tasks. While an interactive connection is active, also waits for pending
-/// ticks, so that its responses are sent first.
+/// Yields to all other tasks. While an interactive (lightly loaded) connection is active, also
+/// waits for the event loop to flush pending requests and responses, so that they are sent first.
 async fn yield_to_interactive(event_loop: &EventLoop) {
     let must_wait = || {
         let local = event_loop.local();
@@ -249,7 +260,7 @@ async fn yield_to_interactive(event_loop: &EventLoop) {
             .has_interactive(Instant::now())
             && local.is_tick_due()
     };
-    for _ in 0..=TICK_WAITS_MAX {
+    for _ in 0..=EXTRA_YIELDS_MAX {
         yield_to_io().await;
         if !must_wait() {
             return;
@@ -285,8 +296,9 @@ impl Future for Preemptible {
     }
 }
 
-/// Returns whether the running connection's quantum or time slice has expired. If so, wakes the
-/// task so that it runs again. Its futures resume in their original order.
+/// Returns whether the running connection has used up its quantum or time slice. If so, wakes the
+/// current task so that it is polled again later. Futures that are suspended this way resume in
+/// their original order.
 pub(crate) fn poll_expired(event_loop: &EventLoop, context: &mut Context<'_>) -> bool {
     let is_expired = event_loop.local().scheduler.is_expired();
     if is_expired {

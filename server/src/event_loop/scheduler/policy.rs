@@ -1,5 +1,5 @@
-//! The fair scheduling policy: classifies connections by their recent activity, and plans the next
-//! quantum of each. It reads no clock and runs nothing.
+//! The fair scheduling policy: classifies connections by their recent activity, and decides how
+//! each gets its next quantum (its next turn on the thread). It reads no clock and runs nothing.
 //!
 //! - A *new* connection has not made an RPC yet, and may never make one.
 //! - An *interactive* connection makes a few short RPCs at a time.
@@ -16,24 +16,26 @@ use tokio::time::Instant;
 /// batches get smaller.
 pub(crate) const QUANTUM: Duration = Duration::from_micros(250);
 
-/// A connection that starts this many RPCs in one quantum becomes bulk.
+/// A connection that starts this many RPCs in one quantum is classified as bulk, and then gives way
+/// to lightly loaded connections.
 const BURST_CALLS: u32 = 8;
 
-/// How long a connection stays bulk after a burst of RPCs or a fully used quantum.
+/// How long a connection stays classified as bulk after a burst of RPCs or a fully used quantum.
 const BULK_DURATION: Duration = Duration::from_secs(1);
 
-/// How long bulk connections stay time-sliced after an interactive connection makes an RPC.
+/// For this long after an interactive (lightly loaded) connection makes an RPC, the quanta of bulk
+/// connections are split into short time slices.
 pub(super) const INTERACTIVE_WINDOW: Duration = Duration::from_millis(100);
 
 /// How a connection gets its next quantum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Plan {
     Immediate,
-    /// It waits in the queue of new connections.
+    /// The connection waits in the queue for connections that have not made an RPC yet.
     NewQueue,
-    /// It waits in the queue of bulk connections.
+    /// The connection waits in the queue for bulk (heavily loaded) connections.
     BulkQueue,
-    /// It waits in the queue of bulk connections, and its quantum is split into time slices.
+    /// Like `BulkQueue`, and the quantum is split into time slices, between which other tasks run.
     Sliced,
 }
 
@@ -71,7 +73,7 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    /// Returns whether an interactive connection has made an RPC recently.
+    /// Returns whether an interactive (lightly loaded) connection has made an RPC recently.
     pub(super) fn has_interactive(&self, now: Instant) -> bool {
         self.interactive_until.is_some_and(|until| now < until)
     }
@@ -104,7 +106,8 @@ impl Policy {
 mod tests {
     use super::*;
 
-    /// Returns the activity of a connection after quanta with these times and numbers of RPCs.
+    /// Returns the activity of a connection that has run for the given `quanta`. Each is the time
+    /// used and the number of RPCs started.
     fn after(policy: &mut Policy, quanta: &[(Duration, u32)], now: Instant) -> Activity {
         let mut connection = Activity::default();
         for &(time, calls) in quanta {

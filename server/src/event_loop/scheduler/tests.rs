@@ -35,7 +35,8 @@ async fn greedy_connection_yields_after_each_quantum() {
         let greedy = poll_fn(move |context| {
             while !poll_expired(&here, context) {}
             trace.write("greedy");
-            // Wake the other task only after this one has rescheduled itself.
+            // Wake the `other` task only now, after `poll_expired` has rescheduled this one. The
+            // scheduler must still run `other` first.
             arrive.send(()).unwrap();
             quanta += 1;
             if quanta == 3 {
@@ -66,8 +67,8 @@ async fn other_tasks_run_between_full_quanta() {
     }
 }
 
-/// Runs `greedy` connections that use every quantum in full, and asserts that another task runs
-/// between their quanta.
+/// Runs `greedy` connections that each use all of every scheduling quantum, and asserts that
+/// another task runs between their quanta.
 async fn check_interleaving(event_loop: &EventLoop, greedy: usize) {
     let trace = Trace::default();
     let tasks: Vec<_> = (0..greedy)
@@ -78,8 +79,8 @@ async fn check_interleaving(event_loop: &EventLoop, greedy: usize) {
                 let event_loop = event_loop.clone();
                 move |context| {
                     while !poll_expired(&event_loop, context) {}
-                    // The scheduler cannot know that a connection is greedy before its first
-                    // quantum.
+                    // Label the first quantum differently, to exempt it from the check below. The
+                    // scheduler cannot know in advance that a connection is greedy.
                     trace.write(if quanta == 0 { "new" } else { "greedy" });
                     quanta += 1;
                     if quanta == 4 {
@@ -200,7 +201,7 @@ async fn no_call_starts_after_the_quantum_expires() {
         run_scheduled(event_loop, connection)
     });
     connection.await.unwrap();
-    // Ignore quanta in which no call ran.
+    // Collapse consecutive "quantum" labels, to ignore quanta in which no call ran.
     let mut entries = trace.read();
     entries.dedup_by(|next, one| *next == "quantum" && *one == "quantum");
     assert_eq!(entries, ["quantum", "call", "quantum", "call"]);
@@ -211,7 +212,8 @@ fn work_for(time: Duration) {
     let _ = tokio::time::advance(time).now_or_never();
 }
 
-/// Runs a connection that records `calls` RPCs, which sets its class, and then awaits `then`.
+/// Runs a connection that first reports `calls` RPCs to the scheduler and then awaits `then`. With
+/// no RPCs the scheduler classifies it as new, with a few as interactive, and with many as bulk.
 async fn after_calls<F: Future>(event_loop: EventLoop, calls: usize, then: F) -> F::Output {
     let connection = async {
         (0..calls).for_each(|_| count_call(&event_loop));
@@ -221,9 +223,9 @@ async fn after_calls<F: Future>(event_loop: EventLoop, calls: usize, then: F) ->
     run_scheduled(event_loop.clone(), connection).await
 }
 
-/// Runs a bulk connection that makes a request and then works for one quantum, while another task
-/// keeps yielding. Returns that task's longest wait, and whether a tick became due before the
-/// quantum ended.
+/// Runs a bulk (heavily loaded) connection that makes a request and then works for one quantum,
+/// while a second task keeps yielding. Returns the second task's longest wait, and whether the
+/// request was scheduled for sending before the quantum ended.
 async fn measure_bulk_connection(event_loop: &EventLoop) -> (Duration, bool) {
     let (here, mut left) = (event_loop.clone(), QUANTUM);
     let work = poll_fn(move |context| {
@@ -310,7 +312,7 @@ async fn interactive_connection_runs_before_new_ones() {
     };
     let mut tasks: Vec<_> = (0..NEW_CONNECTIONS).map(|_| connect("new", 0)).collect();
     tasks.push(connect("client", 1));
-    // The paused clock advances only once all tasks are blocked.
+    // Let all connections run until they block. The paused clock advances only after that.
     tokio::time::sleep(QUANTUM).await;
     drop(senders);
     for task in tasks {

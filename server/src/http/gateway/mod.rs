@@ -4,10 +4,9 @@
 //! gateway never serves a call itself; every call goes through the regular gRPC services.
 //! Transcoding uses protobuf reflection, so there is no per-message code.
 //!
-//! ```text
-//! POST /v3/kv/range {"key":"Zm9v"} ─► Transcoder ─► gRPC frames ─► Services
-//!     {"kvs":[...]} ◄── one object, or one {"result":...} line per streamed message
-//! ```
+//! For example, `POST /v3/kv/range` with the body `{"key":"Zm9v"}` becomes a `KV.Range` call. A
+//! unary method responds with one JSON object, and a streaming method with one `{"result":...}`
+//! line per message.
 
 mod normalize;
 mod requests;

@@ -100,15 +100,17 @@ fn normalize_integer(text: &str) -> Option<String> {
     if digits.is_empty() {
         return Some("0".to_owned());
     }
-    // `shift` is the power of ten by which `digits` must be multiplied.
+    // The number equals `digits` times 10 to the power of `shift`, where `shift` is the exponent
+    // minus the number of fractional digits.
     let fraction = i64::try_from(fraction.trim_end_matches('0').len()).ok()?;
     let shift = exponent.parse::<i64>().ok()?.checked_sub(fraction)?;
     let digits = match usize::try_from(shift) {
         Ok(zeros) if zeros <= DIGITS_MAX => [digits, &"0".repeat(zeros)].concat(),
         Ok(_) => return None,
         Err(_) => {
-            let dropped = usize::try_from(shift.unsigned_abs()).ok()?;
-            let (digits, rest) = digits.split_at_checked(digits.len().checked_sub(dropped)?)?;
+            let dropped_digits = usize::try_from(shift.unsigned_abs()).ok()?;
+            let (digits, rest) =
+                digits.split_at_checked(digits.len().checked_sub(dropped_digits)?)?;
             if digits.is_empty() || rest.contains(|digit| digit != '0') {
                 return None;
             }

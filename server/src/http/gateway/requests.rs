@@ -22,7 +22,8 @@ pub(super) struct RequestBody {
     descriptor: MessageDescriptor,
     /// JSON that has been received but not yet transcoded.
     buffer: BytesMut,
-    /// The already transcoded frame of a single-request call, returned by the first poll.
+    /// For a call that takes a single request, that request as a gRPC frame, until the first poll
+    /// returns it. Always `None` for a client-streaming call.
     ready: Option<Bytes>,
     /// The HTTP body that supplies more JSON, or `None` once it has ended.
     body: Option<Body>,
@@ -104,8 +105,8 @@ impl http_body::Body for RequestBody {
     type Data = Bytes;
     type Error = Infallible;
 
-    /// As in etcd, an invalid or oversized request ends the request stream without failing the
-    /// call.
+    /// Returns the next request as a gRPC frame. As in etcd, an invalid or oversized request ends
+    /// the request stream without failing the call.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

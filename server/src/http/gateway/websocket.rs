@@ -1,13 +1,11 @@
-//! WebSocket transport for the JSON gateway. Each WebSocket message corresponds to one line of JSON
-//! in the request or response body.
+//! WebSocket transport for the JSON gateway.
 //!
-//! The handshake, the sources of the auth token and the message mapping match etcd's gateway. The
-//! call itself goes through the gateway like any other request with a streaming body.
+//! A client upgrades a request such as `GET /v3/watch`, which starts a [`WebSocketSession`] that
+//! lasts until either side closes it. The session calls the gateway like any other HTTP request
+//! with a streaming body. Each message from the client becomes one line of the request body, and
+//! each line of the response body becomes one message to the client.
 //!
-//! ```text
-//!   GET /v3/watch, Upgrade: websocket ─► 101 ─► WebSocketSession, until either side closes
-//!   message ─► request body line ─► Gateway ─► response body line ─► message
-//! ```
+//! The handshake, the sources of the auth token and the message mapping match etcd's gateway.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -46,8 +44,9 @@ const QUEUED_MESSAGES_MAX: usize = 1;
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// A request extension through which the handler passes an accepted WebSocket session back to its
-/// connection. Only requests on upgradable connections have this extension.
+/// A request extension in which [`accept`] stores a new WebSocket session, for the task that serves
+/// the HTTP connection to pick up and run. Only requests on upgradable connections have this
+/// extension.
 #[derive(Clone, Default)]
 pub(crate) struct UpgradeSlot(Arc<Mutex<Option<WebSocketSession>>>);
 
@@ -56,8 +55,9 @@ pub(crate) struct WebSocketSession {
     upgrade: OnUpgrade,
     gateway: Gateway,
     services: Services,
-    /// The head of the gateway request. Its body is built from the WebSocket messages.
-    call: Request<()>,
+    /// The method, URI and headers of the request to pass to the JSON gateway. Its body is built
+    /// later from the WebSocket messages.
+    request_head: Request<()>,
     bytes_max: usize,
 }
 
@@ -70,12 +70,12 @@ impl UpgradeSlot {
 
 /// Returns whether the request is a WebSocket upgrade on a connection that supports upgrades.
 pub(in crate::http) fn is_upgrade_request<B>(request: &Request<B>) -> bool {
-    let has = |name, wanted: &str| {
+    let has = |name, expected: &str| {
         let values = request.headers().get_all(name).iter();
         let mut tokens = values
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(','));
-        tokens.any(|token| token.trim().eq_ignore_ascii_case(wanted))
+        tokens.any(|token| token.trim().eq_ignore_ascii_case(expected))
     };
     request.extensions().get::<UpgradeSlot>().is_some()
         && has(header::CONNECTION, "upgrade")
@@ -126,10 +126,10 @@ pub(in crate::http) fn accept(
         upgrade: hyper::upgrade::on(request),
         gateway: gateway.clone(),
         services: services.clone(),
-        call,
+        request_head: call,
         bytes_max,
     };
-    let slot = slot.expect("is_upgrade_request checked that the slot exists");
+    let slot = slot.expect("is_upgrade_request checked that the request has an UpgradeSlot");
     *slot.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(session);
     response
 }
@@ -179,9 +179,11 @@ impl WebSocketSession {
         let socket = WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await;
         let (mut sink, source) = socket.split();
         let (lines, body) = mpsc::channel(QUEUED_MESSAGES_MAX);
-        let is_client_streaming = self.gateway.streams_requests(self.call.uri().path());
+        let is_client_streaming = self
+            .gateway
+            .streams_requests(self.request_head.uri().path());
         let body = ReceiverStream::new(body).map(|line| Ok::<_, Infallible>(Frame::data(line)));
-        let call = self.call.map(|()| Body::new(StreamBody::new(body)));
+        let call = self.request_head.map(|()| Body::new(StreamBody::new(body)));
         let responding = async {
             let response = self.gateway.handle(&self.services, call, self.bytes_max);
             forward_responses(&mut sink, response.await.into_body()).await;

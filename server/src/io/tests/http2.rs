@@ -189,7 +189,8 @@ async fn full_window_of_tiny_frames_does_not_close_the_connection() {
     let mut client = RawClient::connect(&echo).await;
     let window = client.stream_window().await;
     client.push_call(1, "/etcdserverpb.Lease/LeaseKeepAlive");
-    // The fake node never replies to the first keepalive, so the server leaves the rest unread.
+    // The fake Raft node never replies to the first lease keepalive, so the server leaves the later
+    // messages unread and they fill the flow-control window.
     let message = [0; 5];
     for _ in 0..window / message.len() {
         client.push(DATA, 0, 1, &message);
@@ -245,7 +246,8 @@ async fn response_respects_the_flow_control_window() {
     let mut client = RawClient::connect(&echo).await;
     let no_window = [&INITIAL_WINDOW_SIZE.to_be_bytes()[..], &[0; 4]].concat();
     client.push(SETTINGS, 0, 0, &no_window);
-    // Cover both send paths: the unary fast path, and a response that is read from a body.
+    // Cover both ways of sending a response: `Put` is sent directly as a single message, and the
+    // health check is streamed from an HTTP body.
     for (stream, path, message) in [
         (1, "/etcdserverpb.KV/Put", &b"\0\0\0\0\x03\x0a\x01k"[..]),
         (3, "/grpc.health.v1.Health/Check", &[0; 5]),

@@ -1,4 +1,5 @@
-//! Tests the IO threads against a fake node that replies to proposals and ignores other requests.
+//! Tests the IO threads against a fake Raft node that replies to proposals and ignores other
+//! requests.
 
 mod compression;
 mod http2;
@@ -33,7 +34,8 @@ struct EchoServer {
     threads: Vec<IoThread>,
 }
 
-/// Replies to each proposal with a put response whose revision is the size of the entry.
+/// Replies to each proposal with a put response. Its revision field carries the size of the
+/// proposed Raft entry, so that tests can tell which request it belongs to.
 fn run_fake_node(inbox: &Queue<Input>, mailboxes: &[Arc<Mailbox>]) {
     let mut inputs = Vec::new();
     let mut replies: Vec<Vec<Reply>> = mailboxes.iter().map(|_| Vec::new()).collect();
@@ -153,12 +155,12 @@ async fn concurrent_calls_get_their_own_responses() {
         clients.push(tokio::spawn(async move {
             let calls = (0..50).map(|call| {
                 let mut client = client.clone();
-                // Every value has a different size, so the revision identifies the request that a
-                // response belongs to.
+                // The fake Raft node returns the size of the request as the revision. Every value
+                // has a different size, so the revision identifies the request.
                 let bytes = 1_000 * (connection + 1) + call;
                 async move {
-                    let run_fake_node = client.put(put(bytes)).await.unwrap().into_inner();
-                    (bytes, run_fake_node.header.unwrap())
+                    let response = client.put(put(bytes)).await.unwrap().into_inner();
+                    (bytes, response.header.unwrap())
                 }
             });
             futures_util::future::join_all(calls).await
@@ -229,16 +231,16 @@ async fn http1_is_detected_from_a_split_request() {
     // Send the request in two writes, so that protocol detection may see only the first byte.
     stream.write_all(&request[..1]).await.unwrap();
     stream.write_all(&request[1..]).await.unwrap();
-    let mut run_fake_node = String::new();
-    stream.read_to_string(&mut run_fake_node).await.unwrap();
-    assert!(run_fake_node.starts_with("HTTP/1.1 404"), "{run_fake_node}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 404"), "{response}");
 }
 
 #[tokio::test]
 async fn date_header_is_set_for_http_endpoints_but_not_grpc() {
     let echo = EchoServer::start(1);
-    let run_fake_node = echo.client().await.put(put(1)).await.unwrap();
-    assert!(!run_fake_node.metadata().contains_key("date"));
+    let put_response = echo.client().await.put(put(1)).await.unwrap();
+    assert!(!put_response.metadata().contains_key("date"));
     let endpoint = tonic::transport::Endpoint::new(format!("http://{}", echo.address));
     let channel = endpoint.unwrap().connect_lazy();
     let request = http::Request::get("/version").body(tonic::body::Body::empty());
@@ -255,8 +257,8 @@ async fn date_header_is_set_for_http_endpoints_but_not_grpc() {
 async fn http1_header_size_is_limited() {
     let echo = EchoServer::start(1);
     let start = "GET /nowhere HTTP/1.1\r\nhost: x\r\na: ";
-    // The oversized request reaches the limit with its last byte, because closing a socket with
-    // unread data can discard the response.
+    // The second request reaches the 64 KiB limit exactly with its last byte. If it were longer,
+    // the server would close the socket with unread data, which can discard the 431 response.
     for (bytes, end, expected) in [
         (60_000, "\r\n\r\n", "HTTP/1.1 404"),
         (64 * 1024, "", "HTTP/1.1 431"),
@@ -265,10 +267,10 @@ async fn http1_header_size_is_limited() {
         let value = "a".repeat(bytes - start.len());
         let request = [start, &value, end].concat();
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut run_fake_node = [0; 12];
-        let read = timeout(TEST_TIMEOUT, stream.read_exact(&mut run_fake_node)).await;
+        let mut response = [0; 12];
+        let read = timeout(TEST_TIMEOUT, stream.read_exact(&mut response)).await;
         read.unwrap().unwrap();
-        assert_eq!(run_fake_node, expected.as_bytes());
+        assert_eq!(response, expected.as_bytes());
     }
 }
 

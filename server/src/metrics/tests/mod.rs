@@ -82,7 +82,8 @@ fn parse_families(text: &str) -> BTreeMap<String, FamilySchema> {
     families
 }
 
-/// Returns the family of a series: its name, without the suffix that a histogram's series have.
+/// Returns the metric family of the series `name`. For a histogram, that is `name` without its
+/// `_bucket`, `_sum` or `_count` suffix.
 fn family_of<'a>(name: &'a str, families: &BTreeMap<String, FamilySchema>) -> &'a str {
     let suffixes = ["_bucket", "_sum", "_count"].iter();
     let mut bases = suffixes.filter_map(|suffix| name.strip_suffix(suffix));

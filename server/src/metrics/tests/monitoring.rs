@@ -67,7 +67,8 @@ fn selectors(expression: &str) -> Vec<(String, Vec<String>)> {
     found
 }
 
-/// Returns the offset of the closing brace, ignoring braces inside quotes.
+/// Returns the offset of the `}` that ends a PromQL selector, given the text after its `{`. Braces
+/// inside quotes are ignored.
 fn end_of_matchers(inside: &str) -> usize {
     let mut is_quoted = false;
     inside
@@ -81,7 +82,8 @@ fn end_of_matchers(inside: &str) -> usize {
 fn matchers(inside: &str) -> Vec<String> {
     let mut labels = Vec::new();
     for (number, part) in inside.split('"').enumerate() {
-        // The odd-numbered parts are the quoted label values.
+        // Splitting at quotes yields label names (with their operators) at even positions, and
+        // label values at odd positions. Keep only the names.
         if number % 2 == 0 && !part.is_empty() {
             labels.push(part.trim_matches([',', ' ', '=', '~', '!']).to_owned());
         }

@@ -157,17 +157,17 @@ struct Observer {
 }
 
 enum ObserverState {
-    /// The current leader is unknown, so the queue must be read.
+    /// The election's current leader is unknown, so the candidates' keys must be read.
     NeedsRead,
-    /// The queue is empty and is being watched for the first candidate.
+    /// The election has no candidates, and its key prefix is being watched for the first one.
     AwaitingCandidate(InternalWatch),
     /// The current leader's key is being watched.
     WatchingLeader(InternalWatch),
 }
 
 impl Observer {
-    /// Returns the next leader value. Returns `None` if reading the queue fails, which ends the
-    /// stream as in etcd.
+    /// Waits for the next value of the election's leader. Returns `None` if reading the candidates'
+    /// keys fails, which ends the stream as in etcd.
     async fn next(&mut self) -> Option<epb::LeaderResponse> {
         loop {
             if let Some(response) = self.pending.pop_front() {
@@ -212,7 +212,8 @@ impl Observer {
         }
     }
 
-    /// Queues the new leader's current value and starts watching its key for changes.
+    /// Queues a response with the new leader's current value, and starts watching the leader's key
+    /// for changes.
     fn on_leader(&mut self, header: pb::ResponseHeader, kv: KeyValue) {
         let event_loop = self.caller.event_loop();
         let watch = InternalWatch::key(event_loop, kv.key.clone(), header.revision + 1);

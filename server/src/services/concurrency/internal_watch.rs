@@ -1,5 +1,5 @@
-//! Server-side watches for the Lock and Election services, registered in the event loop's watch
-//! hub.
+//! Watches that the Lock and Election services create inside the server. They are registered with
+//! the event loop in the same way as clients' watches.
 
 use std::future::poll_fn;
 use std::task::Poll;

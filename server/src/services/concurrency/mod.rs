@@ -33,8 +33,8 @@ fn to_unknown_status(error: Status) -> Status {
     Status::unknown(error.message())
 }
 
-/// Returns the lease to attach to a queue key: `lease` if it is nonzero, otherwise a newly granted
-/// lease.
+/// Returns the lease to attach to the caller's lock or election key: `lease` if it is nonzero,
+/// otherwise a newly granted lease.
 async fn session_lease(caller: &Caller, lease: i64) -> Result<i64, Status> {
     if lease != 0 {
         return Ok(lease);
@@ -47,24 +47,27 @@ async fn session_lease(caller: &Caller, lease: i64) -> Result<i64, Status> {
     Ok(lease::grant_as(caller, grant).await?.id)
 }
 
-/// Returns the key prefix `NAME/` of a queue.
+/// Returns `NAME/`, the prefix of all keys that queue for the lock or election `name`.
 fn prefix_of(name: &[u8]) -> Bytes {
     Bytes::from([name, b"/"].concat())
 }
 
-/// Returns the exclusive end of a queue's key range, by replacing the prefix's trailing `/` with
+/// Returns the exclusive range end for all keys under `prefix`, by replacing its trailing `/` with
 /// the next byte, `0`.
 fn end_of(prefix: &Bytes) -> Bytes {
     Bytes::from([&prefix[..prefix.len() - 1], b"0"].concat())
 }
 
-/// Deletes a queue key on drop, unless `keep` was called, so that a canceled call leaves the queue.
-/// The key is not deleted if another call has claimed it since, which happens when a client retries
-/// with the same lease.
+/// Deletes a call's key from a lock or election queue on drop, unless `keep` was called, so that a
+/// canceled call leaves the queue.
+///
+/// A client that retries with the same lease uses the same key. The new call claims the key by
+/// rewriting it, and the old call's guard then does not delete it.
 struct QueueKeyGuard {
     event_loop: EventLoop,
     key: Bytes,
-    /// The key's mod revision when this call claimed it.
+    /// The key's mod revision when this call joined the queue. The key is deleted only if its mod
+    /// revision is still the same.
     claim_revision: i64,
     identity: Identity,
     is_kept: bool,
@@ -111,21 +114,22 @@ impl Drop for QueueKeyGuard {
     }
 }
 
-/// A lease's key in a lock or election queue.
+/// The key that represents one waiter, identified by its lease, in the queue for a lock or an
+/// election.
 struct QueueEntry {
     key: Bytes,
     header: Option<pb::ResponseHeader>,
     /// The key's create revision, which determines its position in the queue.
     create_revision: i64,
-    /// The key's mod revision when this call claimed it. It can be later than the create revision
-    /// if the key already existed.
+    /// The key's mod revision when this call joined the queue. It can be later than the create
+    /// revision if an earlier call with the same lease created the key.
     claim_revision: i64,
     /// Whether the key is at the head of the queue.
     is_first: bool,
 }
 
-/// Appends a key for `lease` to the queue. If the lease already has a key, claims that key and
-/// keeps its position.
+/// Appends a key for `lease` to the lock or election queue under `prefix`. If an earlier call
+/// already created that key, takes it over and keeps its position.
 async fn enqueue(
     caller: &Caller,
     prefix: &Bytes,
@@ -133,7 +137,7 @@ async fn enqueue(
     value: Bytes,
 ) -> Result<QueueEntry, Status> {
     let key = Bytes::from([prefix, hexadecimal(lease).as_bytes()].concat());
-    let (first, own) = (queue_head(prefix), single_key(&key));
+    let (head, own_key) = (queue_head(prefix), single_key(&key));
     let write = operation(Request::RequestPut(pb::PutRequest {
         key: key.clone(),
         value: value.clone(),
@@ -141,13 +145,13 @@ async fn enqueue(
         ..Default::default()
     }));
     loop {
-        let enter = if_created_at(
+        let create = if_created_at(
             &key,
             0,
-            vec![range(first.clone()), write.clone()],
-            vec![range(first.clone()), range(own.clone())],
+            vec![range(head.clone()), write.clone()],
+            vec![range(head.clone()), range(own_key.clone())],
         );
-        let response = kv::txn_as(caller, enter).await?;
+        let response = kv::txn_as(caller, create).await?;
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let is_new = response.succeeded;
         let mut found = response
@@ -179,14 +183,16 @@ async fn enqueue(
             claim_revision: existing.mod_revision,
             is_first: first_created == Some(created),
         };
-        // A key that was at the head of the queue from its creation has no waiting call that could
-        // delete it, so it needs no rewrite if its value is unchanged.
+        // An earlier call created this key, and deletes it if canceled while waiting. Rewriting the
+        // key prevents that by changing its mod revision. Skip the rewrite if the value is the same
+        // and the key was first in the queue from its creation, because then no call is waiting on
+        // it.
         if existing.value == value && was_first(caller, prefix, created).await {
             return Ok(entry);
         }
         let claim = if_created_at(&key, created, vec![write.clone()], Vec::new());
         let written = kv::txn_as(caller, claim).await?;
-        // If the transaction failed, the key has just been deleted, so retry.
+        // If the comparison failed, the key was deleted in the meantime, and the loop starts over.
         if written.succeeded {
             let revision = written.header.as_ref().map_or(0, |header| header.revision);
             return Ok(QueueEntry {
@@ -212,7 +218,8 @@ async fn was_first(caller: &Caller, prefix: &Bytes, created: i64) -> bool {
     })
 }
 
-/// Waits until all queue keys created before revision `created` have been deleted.
+/// Waits until this caller is first in the queue, that is, until all keys under `prefix` that were
+/// created before revision `created` have been deleted.
 async fn wait_for_older(caller: &Caller, prefix: &Bytes, created: i64) -> Result<(), Status> {
     loop {
         let predecessor_request = pb::RangeRequest {
@@ -231,7 +238,8 @@ async fn wait_for_older(caller: &Caller, prefix: &Bytes, created: i64) -> Result
     }
 }
 
-/// Builds a request for the oldest key in a queue.
+/// Builds a request for the head of a lock or election queue: the key under `prefix` with the
+/// lowest create revision.
 fn queue_head(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),

@@ -1,18 +1,20 @@
-//! Log-based checker. After a run, it replays the committed Raft log on a reference model and
+//! The log-based checker. After a run, it replays the committed Raft log on a reference model and
 //! verifies the client history against the results.
 //!
-//! - A write appears in the log exactly once, with the result that the client received, and after
-//!   every write that completed before it was invoked.
+//! - An acknowledged write appears in the Raft log exactly once, with the result that the client
+//!   received, and after every write that completed before it was invoked.
 //! - A read matches the model at the revision in its header. A linearizable read is no older than
 //!   any response that completed before it was invoked.
-//! - A watch delivers each event once, in order and without gaps (checked by `quorate-sim`).
+//! - A watch delivers each event once, in order and without gaps.
 //! - A lease does not expire until its TTL has passed since the last renewal, and its keys are
 //!   deleted with it.
-//! - A lock is acquired only at a revision where the client's key is the oldest (checked by
-//!   `quorate-sim`).
+//! - A client acquires a lock only at a revision where its key is the oldest under the lock's
+//!   prefix.
 //!
-//! The log consists of the entries that the members appended, up to the index that all of them
-//! applied. Every acknowledged write must be in it, regardless of crashes and power loss.
+//! The watch and lock checks are implemented in `quorate-sim`.
+//!
+//! The committed log consists of the entries that the members appended, up to the index that every
+//! member applied. It must contain every acknowledged write, regardless of crashes and power loss.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +36,8 @@ use crate::history::{Call, CallResponse, History, Outcome, Request, WatchHistory
 /// this violation, because the event may still be in flight.
 pub(crate) const MISSED_EVENT: &str = "a watch missed an event";
 
-/// The number of checks performed for each property that only this crate checks.
+/// How often each property was checked, by property name. Covers only the properties that this
+/// crate defines, not those of `quorate-sim`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckCounts(pub BTreeMap<&'static str, u64>);
 
@@ -58,16 +61,17 @@ impl CheckCounts {
 pub struct LogChecker {
     /// The committed log, with the reference model's result for each entry.
     pub ledger: Ledger,
-    /// For each entry, an upper bound on the time at which it was appended, if one is known.
+    /// For each Raft entry, an upper bound on the time at which it was appended, if a bound is
+    /// known.
     appended_by_ns: Vec<Option<u64>>,
-    /// Raft indexes by encoded request. Unique values make each put and transaction
-    /// distinguishable.
+    /// Maps each encoded request to the indexes of the Raft entries that contain it. Every put and
+    /// transaction writes a unique value, so no two of them have the same encoding.
     by_request: BTreeMap<Vec<u8>, Vec<u64>>,
-    /// The number of checks performed for each property that is shared with `quorate-sim`.
+    /// How often each property that `quorate-sim` defines was checked.
     pub facts: Facts,
     /// The position in [`History::calls`] of the call that violated a property.
     pub blamed: Option<usize>,
-    /// The number of checks performed for each property that only this crate checks.
+    /// How often each property that this crate defines was checked.
     pub own: CheckCounts,
 }
 
@@ -123,18 +127,19 @@ impl LogChecker {
     }
 
     fn check_calls(&mut self, calls: &[Call]) -> Result<(), Violation> {
-        // For each call, in completion order: its completion time, and the highest Raft index and
-        // revision acknowledged by then. Calls that are invoked later must not go below these.
+        // `completed` has one element per call, in completion order: the call's completion time,
+        // and the highest Raft index and revision acknowledged by then. A write that is invoked
+        // later must get a higher index, and a linearizable read must see at least that revision.
         let mut completed: Vec<(u64, u64, i64)> = Vec::new();
         let (mut index_max, mut revision_max) = (0, 0);
         for (position, call) in calls.iter().enumerate() {
             let before = completed.partition_point(|(returned, _, _)| *returned < call.invoked);
-            let (floor_index, floor_revision) = match before.checked_sub(1) {
+            let (acked_index, acked_revision) = match before.checked_sub(1) {
                 Some(position) => (completed[position].1, completed[position].2),
                 None => (0, 0),
             };
             self.blamed = Some(position);
-            let entry_index = self.check_call(call, floor_index, floor_revision)?;
+            let entry_index = self.check_call(call, acked_index, acked_revision)?;
             self.blamed = None;
             if let Some(index) = entry_index {
                 index_max = index_max.max(index);
@@ -149,12 +154,13 @@ impl LogChecker {
         Ok(())
     }
 
-    /// Checks one call. For an acknowledged write, returns the Raft index of its entry.
+    /// Checks one call, given the highest Raft index and revision that were acknowledged before it
+    /// was invoked. For an acknowledged write, returns the index of its Raft entry.
     fn check_call(
         &mut self,
         call: &Call,
-        floor_index: u64,
-        floor_revision: i64,
+        acked_index: u64,
+        acked_revision: i64,
     ) -> Result<Option<u64>, Violation> {
         let entries = self.entries_of(&call.request).to_vec();
         let is_unique = matches!(call.request, Request::Put(_) | Request::Txn(_));
@@ -172,14 +178,14 @@ impl LogChecker {
                 Ok(None)
             }
             Outcome::Answered(CallResponse::Range(response)) => {
-                self.check_read(call, response, floor_revision)?;
+                self.check_read(call, response, acked_revision)?;
                 Ok(None)
             }
             Outcome::Answered(
                 CallResponse::KeepAlive(_) | CallResponse::Lock(_) | CallResponse::Unlock(_),
             ) => Ok(None),
             Outcome::Answered(call_response) => self
-                .check_write(call, call_response, &entries, floor_index)
+                .check_write(call, call_response, &entries, acked_index)
                 .map(Some),
             _ => Ok(None),
         }
@@ -190,16 +196,16 @@ impl LogChecker {
         call: &Call,
         response: &CallResponse,
         entries: &[u64],
-        floor_index: u64,
+        acked_index: u64,
     ) -> Result<u64, Violation> {
         let received = normalize(response);
         let ledger = &self.ledger;
         let explains_response = |index: &&u64| {
             let committed = ledger
                 .get(**index)
-                .expect("`by_request` holds only indexes of the ledger");
+                .expect("`by_request` holds only indexes of committed entries");
             let applied = committed.applied.as_ref().map(|(_, applied)| applied);
-            **index > floor_index
+            **index > acked_index
                 && applied.is_some_and(|applied| {
                     let applied = applied.as_ref();
                     applied.is_ok_and(|applied| matches_applied(&received, applied))
@@ -215,7 +221,7 @@ impl LogChecker {
                     .iter()
                     .map(|index| ledger.get(*index).map(|entry| &entry.applied))
                     .collect();
-                format!("no Raft log entry after index {floor_index} explains the response to a write: {call:?} \
+                format!("no Raft log entry after index {acked_index} explains the response to a write: {call:?} \
                      is at indexes {entries:?}, with the results {expected:?}")
             })?;
         Ok(found.unwrap_or_default())
@@ -225,7 +231,7 @@ impl LogChecker {
         &mut self,
         call: &Call,
         response: &pb::RangeResponse,
-        floor_revision: i64,
+        acked_revision: i64,
     ) -> Result<(), Violation> {
         let Request::Range(request) = &call.request else {
             let detail =
@@ -239,20 +245,20 @@ impl LogChecker {
             request,
             result: &Ok(normalized),
             revision,
-            // The compact revision at the time of the read is unknown, but a successful response
-            // implies that the requested revision was not compacted.
+            // The compact revision at the time of the read is unknown. Assume that nothing was
+            // compacted: the read succeeded, so the revision that it requested was still available.
             compacted: -1,
         };
         let (property, floor) = if request.serializable {
             ("serializable.read", 0)
         } else {
-            ("linearizable.read", floor_revision)
+            ("linearizable.read", acked_revision)
         };
         linearizability::on_read(&mut self.facts, property, &self.ledger, &read, floor)
     }
 
     fn check_watch(&mut self, watch_history: &WatchHistory) -> Result<(), Violation> {
-        let mut follow = WatchChecker {
+        let mut checker = WatchChecker {
             key: watch_history.request.key.clone(),
             range_end: watch_history.request.range_end.clone(),
             prev_kv: watch_history.request.prev_kv,
@@ -260,9 +266,9 @@ impl LogChecker {
             next: watch_history.request.start_revision,
         };
         for (_, response) in &watch_history.responses {
-            match follow.on_response(&mut self.facts, &self.ledger, response)? {
+            match checker.on_response(&mut self.facts, &self.ledger, response)? {
                 WatchOutcome::Going => {}
-                WatchOutcome::Compacted(revision) => follow.next = revision,
+                WatchOutcome::Compacted(revision) => checker.next = revision,
                 WatchOutcome::Cancelled => {
                     let detail = format!(
                         "a watch was canceled unexpectedly: {:?} received {response:?}",
@@ -272,7 +278,7 @@ impl LogChecker {
                 }
             }
         }
-        let missed = follow.outstanding(&self.ledger).next().cloned();
+        let missed = checker.outstanding(&self.ledger).next().cloned();
         self.facts.expect("watch.delivery", missed.is_none(), || {
             format!(
                 "{MISSED_EVENT}: {:?} never received {missed:?}",
@@ -281,8 +287,8 @@ impl LogChecker {
         })
     }
 
-    /// Checks mutual exclusion: a client that acquired the lock owned its key and was the only
-    /// holder.
+    /// Checks mutual exclusion: whenever a client acquired the lock, its key under the lock's
+    /// prefix existed and no other client held the lock.
     fn check_locks(&mut self, calls: &[Call]) -> Result<(), Violation> {
         let mut locks = Locks::default();
         for call in calls {
@@ -293,14 +299,14 @@ impl LogChecker {
             };
             let revision = response.header.as_ref().map_or(0, |header| header.revision);
             let lock_key = self.ledger.model().get(&response.key, revision);
-            let entered = LockAcquisition {
+            let acquired = LockAcquisition {
                 kind: "lock",
                 prefix: [&request.name, &b"/"[..]].concat().into(),
                 key: response.key.clone(),
                 created: lock_key.map_or(0, |lock_key| lock_key.create_revision),
                 revision,
             };
-            locks.on_acquired(&mut self.facts, &self.ledger, call.client, &entered)?;
+            locks.on_acquired(&mut self.facts, &self.ledger, call.client, &acquired)?;
         }
         Ok(())
     }
@@ -316,7 +322,8 @@ impl LogChecker {
             };
             let revoke = pb::LeaseRevokeRequest { id: request.id };
             let revoked = Request::Revoke(revoke);
-            // A client may revoke its own lease at any time.
+            // Skip a lease that its client revoked, because an explicit revocation may come before
+            // the TTL has passed.
             if calls.iter().any(|call| call.request == revoked) {
                 continue;
             }
@@ -345,8 +352,9 @@ impl LogChecker {
     }
 }
 
-/// Returns whether the client's response is consistent with the model's result for the entry. A
-/// compaction may report a later revision, because etcd fills in the header after the work is done.
+/// Returns whether the response that a client received matches the response that the reference
+/// model computed for the same Raft entry. A compaction may report a later revision than the model,
+/// because etcd fills in the response header after it has compacted.
 fn matches_applied(received: &Response, applied: &Response) -> bool {
     let revision = |it: &pb::CompactionResponse| it.header.as_ref().map(|it| it.revision);
     match (received, applied) {
@@ -368,7 +376,8 @@ pub(crate) fn only_revision(header: &pb::ResponseHeader) -> pb::ResponseHeader {
     }
 }
 
-/// Converts a response for comparison with the model, whose headers contain only the revision.
+/// Clears every header field except the revision, so that the response can be compared with the
+/// reference model's, which sets no other field.
 fn normalize(call_response: &CallResponse) -> Response {
     let mut call_response = call_response.clone();
     let header = match &mut call_response {

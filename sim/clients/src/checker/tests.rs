@@ -1,4 +1,4 @@
-//! Tests that the log-based checker detects a history that violates each of its properties.
+//! Tests that the log-based checker reports a violation of each property that it checks.
 
 use quorate_proto::v3lockpb;
 
@@ -26,7 +26,7 @@ fn entry_of(index: u64, fill: impl FnOnce(&mut pb::InternalRaftRequest)) -> Entr
     Entry::normal(1, index, request.encode_to_vec().into())
 }
 
-/// Returns a checker for a log in which entry `n` was appended at `n` seconds.
+/// Returns a checker for a Raft log in which entry `n` was appended `n` seconds into the run.
 fn new_checker(entries: Vec<Entry>) -> LogChecker {
     LogChecker::new(entries, |it| Some(it.entry.index * SECOND), 1)
 }

@@ -25,7 +25,8 @@ use switch::Switch;
 
 /// The environment variable that marks a process as already re-executed in private namespaces.
 const IN_NAMESPACES_VAR: &str = "IN_OWN_NAMESPACES";
-/// The host number (the last octet of the address) of this process, in which the clients run.
+/// The last octet of this process's IP address on the virtual network. The workload clients run in
+/// this process.
 const CLIENT_HOST: u8 = 254;
 /// A shell script that tries the privileged operations needed to build the network.
 const CAPABILITY_PROBE: &str = "mount -t tmpfs tmpfs /run && ip link set lo up && ip tuntap add mode tap name probe && ip netns add inner \
@@ -189,12 +190,12 @@ impl Drop for Network {
 }
 
 impl Host {
-    /// Returns a command prefix that runs a binary in this host's namespace, and kills it when this
-    /// process exits.
+    /// Returns a command prefix that runs a binary in this host's namespace. The binary is killed
+    /// when this process exits.
     pub fn command(&self) -> Vec<String> {
-        let words = ["ip", "netns", "exec", &self.name];
-        let words = words.into_iter().chain(["setpriv", "--pdeathsig", "KILL"]);
-        words.map(String::from).collect()
+        let argv = ["ip", "netns", "exec", &self.name];
+        let argv = argv.into_iter().chain(["setpriv", "--pdeathsig", "KILL"]);
+        argv.map(String::from).collect()
     }
 
     /// Drops all IP traffic from this host to `other`. The opposite direction is not affected.
@@ -207,8 +208,8 @@ impl Host {
         self.switch.set_blocked(self.number, other.number, false);
     }
 
-    /// Blocks or restores traffic in both directions between the host and this process, in which
-    /// the clients run.
+    /// Blocks or restores traffic in both directions between this host and the test process, in
+    /// which the workload clients run.
     pub fn block_clients(&self, is_blocked: bool) {
         self.switch
             .set_blocked(CLIENT_HOST, self.number, is_blocked);
@@ -239,9 +240,9 @@ fn format_mac(host: u8) -> String {
 }
 
 fn run(line: &str) -> Result<(), String> {
-    let words: Vec<_> = line.split_whitespace().collect();
-    let output = Command::new(words[0])
-        .args(&words[1..])
+    let argv: Vec<_> = line.split_whitespace().collect();
+    let output = Command::new(argv[0])
+        .args(&argv[1..])
         .output()
         .map_err(|error| format!("{line}: {error}"))?;
     if output.status.success() {

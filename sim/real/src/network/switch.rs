@@ -1,15 +1,12 @@
 //! A user-space Ethernet switch that injects network faults.
 //!
-//! Each host's network interface is a TAP device that this process reads and writes. Like the
+//! Each host's network interface is a TAP device that this process reads and writes. As in the
 //! simulated network, each directed link can drop, delay, duplicate and reorder frames, or be
-//! blocked entirely. No firewall or traffic control (`tc`) support is needed in the kernel.
+//! blocked entirely. A delayed frame waits in a queue that is ordered by arrival time. No firewall
+//! or traffic control (`tc`) support is needed in the kernel.
 //!
-//! ```text
-//!   TAP of host 1 ─► link 1 → 2: block, drop or delay ─► queue by arrival time ─► TAP of host 2
-//! ```
-//!
-//! ARP frames always pass. A partitioned host therefore times out, as it would behind a router,
-//! instead of being reported as unreachable.
+//! ARP frames always pass. Connections to a partitioned host therefore time out, as they would
+//! behind a router, instead of failing with "host unreachable".
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -45,10 +42,12 @@ pub struct LinkQuality {
     pub queue_max: u32,
 }
 
-/// Forwards frames between hosts, which are identified by their host numbers.
+/// Forwards Ethernet frames between hosts. A host is identified by the last octet of its IP
+/// address.
 pub(super) struct Switch {
     links: Mutex<Links>,
-    /// Wakes the delivery task when a frame is queued ahead of all other delayed frames.
+    /// Wakes the task that delivers delayed frames, when a newly queued frame is due before all
+    /// others.
     wake: Notify,
 }
 
@@ -69,7 +68,8 @@ struct Links {
 struct LinkQueue {
     /// The time at which the link finishes transmitting its queued frames, given its bandwidth.
     transmitted_at: Instant,
-    /// The arrival time of the last in-order frame.
+    /// The arrival time of the latest frame that was sent in order. The next frame does not arrive
+    /// before this time, unless it is randomly chosen to be reordered.
     last_arrival: Instant,
     in_flight: u32,
 }
@@ -137,7 +137,8 @@ async fn forward_frames(switch: Arc<Switch>, host: u8, tap: Arc<Tun>) {
     let mut buffer = vec![0; FRAME_BYTES_MAX];
     while let Ok(length) = tap.recv(&mut buffer).await {
         let frame = &buffer[..length];
-        // Collect the immediate recipients under the lock, and send after releasing it.
+        // Find the TAP devices that get the frame without delay. Writing to them is asynchronous,
+        // so it happens after the lock is released.
         let forwarding = switch.links().on_frame(host, frame, Instant::now());
         for tap in forwarding.taps {
             let _ = tap.send(frame).await;
@@ -169,7 +170,8 @@ async fn deliver_delayed_frames(switch: Arc<Switch>) {
 struct Forwarding {
     /// The TAP devices that receive the frame immediately.
     taps: Vec<Arc<Tun>>,
-    /// Whether the frame was queued ahead of all other delayed frames.
+    /// Whether the frame was delayed and is due before all other delayed frames. If so, the task
+    /// that delivers them must be woken.
     is_earliest: bool,
 }
 

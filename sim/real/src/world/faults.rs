@@ -35,7 +35,8 @@ pub(super) struct FaultInjector {
     replacement: Option<Replacement>,
     /// The number of member replacements started so far.
     replacements: usize,
-    /// The machines whose disks have been filled. Only their processes may exit on their own.
+    /// The indexes of the machines that have had a full-disk fault. A server may exit after its
+    /// disk fills up, but an exit on any other machine fails the run.
     was_full: BTreeSet<usize>,
     /// The number of injected faults, by kind.
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -85,8 +86,8 @@ impl FaultInjector {
         }
     }
 
-    /// Checks the processes, runs scheduled kills and restarts, and ends or starts the faults that
-    /// are due.
+    /// Checks that no server has exited unexpectedly, performs the kills and restarts that are due,
+    /// and ends or starts the faults that are due.
     pub(super) async fn step(&mut self, now: Duration) -> Result<(), Violation> {
         self.check_processes(now)?;
         self.reap_replacement(false).await?;
@@ -126,8 +127,9 @@ impl FaultInjector {
         due.into_iter().map(|(_, pending)| pending).collect()
     }
 
-    /// Returns a violation if a process exited unexpectedly. An exit is allowed for a member that
-    /// is being replaced, or after a full disk, in which case a restart is scheduled.
+    /// Returns a violation if a server process exited unexpectedly. Two kinds of exit are expected:
+    /// that of a member that is being replaced, and that of a member whose disk was filled. The
+    /// latter is scheduled for a restart.
     fn check_processes(&mut self, now: Duration) -> Result<(), Violation> {
         let size = self.cluster.borrow().size();
         for index in 0..size {
@@ -223,8 +225,8 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Injects one fault. Returns `false` if it was skipped because the cluster could not tolerate
-    /// it.
+    /// Injects one fault. Returns `false` if the fault is a member replacement that was skipped,
+    /// because another is in progress or too many members have been replaced already.
     fn inject(
         &mut self,
         number: usize,
@@ -398,8 +400,8 @@ impl FaultInjector {
         self.reap_replacement(true).await
     }
 
-    /// After healing, immediately restarts members that exited because of an earlier full disk. Any
-    /// other exit is a violation.
+    /// Immediately restarts members that exited because of an earlier full disk. Any other exit is
+    /// a violation. Call this after [`Self::heal`].
     pub(super) fn restart_exited(&mut self, now: Duration) -> Result<(), Violation> {
         self.check_processes(now)?;
         for action in self.take_due_actions(Duration::MAX) {

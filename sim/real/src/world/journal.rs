@@ -25,17 +25,18 @@ pub(super) struct JournalEntry {
 
 #[derive(Clone, Debug)]
 pub(super) enum JournalEvent {
-    /// A fault started. Holds the fault's number and kind.
+    /// A fault started. Holds the fault's index in the scenario and the name of its kind.
     FaultStarted(usize, &'static str),
     FaultEnded(usize),
-    /// A process crashed, restarted or paused. The text must be one that the HTML report
-    /// recognizes.
+    /// A process crashed, restarted or paused. The HTML report matches on the text, so it must be a
+    /// phrase that the simulator also uses, such as "crashes" or "restarts".
     Lifecycle(&'static str),
     /// A member reported a changed status.
     Status(MemberStatus),
 }
 
-/// The fields of a member's `Status` response that triggers and reports use.
+/// The fields of a member's `Status` response that are needed for the HTML report and for the
+/// conditions that start or end faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MemberStatus {
     pub(super) id: u64,

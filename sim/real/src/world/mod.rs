@@ -1,9 +1,9 @@
-//! Runs a scenario against real processes, with the same scenario file, faults, clients and
+//! Runs a scenario against real processes, with the same scenario file, faults, clients and checked
 //! properties as in simulation.
 //!
-//! ```text
-//!   bootstrap ─► workload and faults ─► heal ─► converge ─► read WALs ─► check ─► report
-//! ```
+//! A run bootstraps a cluster, and injects faults while clients send requests. It then heals the
+//! faults, waits for the members to converge, checks the client history against the members' WALs,
+//! and reports the result.
 
 mod faults;
 mod journal;

@@ -1,7 +1,9 @@
-//! Converts a real-process run into a `Record`, from which the simulator renders its HTML report.
+//! Converts a real-process run into a `Record`, the event trace from which the simulator renders
+//! its HTML report.
 //!
-//! Peer messages and disk writes cannot be observed from outside. The record contains client calls,
-//! watch responses, faults, polled member status and the committed Raft log.
+//! Peer messages and disk writes cannot be observed from outside the servers. The trace therefore
+//! contains only client calls, watch responses, faults, polled member status and the committed Raft
+//! log.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,7 @@ use super::run::RunResult;
 /// time.
 struct PendingEvent {
     at_ns: u64,
-    lane: EventLocation,
+    location: EventLocation,
     kind: PendingKind,
 }
 
@@ -39,7 +41,7 @@ impl RunResult {
         })
     }
 
-    /// Builds the record from which the HTML report is rendered.
+    /// Builds the event trace from which the HTML report is rendered.
     pub fn record(&self) -> Record {
         let member_ids = member_ids(&self.journal);
         let mut record = Record::default();
@@ -53,15 +55,15 @@ impl RunResult {
             .map(|entry| from_journal(entry, &member_ids))
             .collect();
         for (index, call) in self.client_history.calls.iter().enumerate() {
-            let lane = EventLocation::Client(call.client as usize);
-            record.operations.push(self.operation(call, lane));
+            let location = EventLocation::Client(call.client as usize);
+            record.operations.push(self.operation(call, location));
             for (at_ns, event) in [
                 (call.invoked, PendingKind::CallInvoked(index)),
                 (call.returned, PendingKind::CallReturned(index)),
             ] {
                 pending_events.push(PendingEvent {
                     at_ns,
-                    lane,
+                    location,
                     kind: event,
                 });
             }
@@ -75,7 +77,7 @@ impl RunResult {
                 let last = revisions.last().or(first);
                 pending_events.push(PendingEvent {
                     at_ns: *at_ns,
-                    lane: EventLocation::Watcher(watcher),
+                    location: EventLocation::Watcher(watcher),
                     kind: PendingKind::WatchResponse(WatchDelivery {
                         watcher,
                         revisions: first.zip(last),
@@ -85,7 +87,8 @@ impl RunResult {
                 });
             }
         }
-        // As in simulation, the timeline ends with the call that violated a property.
+        // If a client call violated a property, drop all later events, so that the HTML report ends
+        // with that call, as it does for a simulated run.
         let failed_call = self.checker.as_ref().and_then(|checker| checker.blamed);
         if let Some(call) = failed_call.and_then(|index| self.client_history.calls.get(index)) {
             pending_events.retain(|pending| pending.at_ns <= call.returned);
@@ -104,7 +107,7 @@ impl RunResult {
         record
     }
 
-    fn operation(&self, call: &Call, lane: EventLocation) -> record::Operation {
+    fn operation(&self, call: &Call, location: EventLocation) -> record::Operation {
         let summary::Summary { text, keys } = describe_request(&call.request);
         let response = match &call.outcome {
             Outcome::Answered(response) => Some(describe_response(response)),
@@ -121,7 +124,7 @@ impl RunResult {
             Some(summary::entry(&checker.ledger.get(*index)?.entry).id)
         });
         record::Operation {
-            by: lane,
+            by: location,
             member: MemberId(header.map_or(0, |header| header.member_id)),
             text,
             keys,
@@ -154,7 +157,8 @@ impl RunResult {
         let model = checker.ledger.model();
         let mut changed = Vec::new();
         for (id, _) in &record.members {
-            // Derive a member's keys from the model, at each revision that the member reported.
+            // A real member's keys are not observed directly. Take them from the reference model
+            // instead, at each revision that the member reported in its status.
             let states = record.histories.members.get(id);
             let states = states.into_iter().flat_map(|states| states.changes());
             let mut next = 1;
@@ -174,15 +178,15 @@ impl RunResult {
     }
 }
 
-/// Maps each member name in the journal to its member ID.
+/// Maps each member name that occurs in `entries` to the member's ID.
 fn member_ids(entries: &[JournalEntry]) -> BTreeMap<String, MemberId> {
     let mut member_ids = BTreeMap::new();
     for (number, entry) in (1..).zip(entries) {
         let Some(name) = &entry.member else { continue };
         match entry.event {
             JournalEvent::Status(status) => member_ids.insert(name.clone(), MemberId(status.id)),
-            // A member that never reported its ID gets a placeholder, so it still has a lane in the
-            // timeline.
+            // A member that never reported its status gets a placeholder ID, so that the HTML
+            // report can still show its events.
             _ => Some(*member_ids.entry(name.clone()).or_insert(MemberId(number))),
         };
     }
@@ -203,7 +207,7 @@ fn from_journal(entry: &JournalEntry, member_ids: &BTreeMap<String, MemberId>) -
     };
     PendingEvent {
         at_ns: entry.at_ns,
-        lane: member.map_or(EventLocation::Everywhere, |id| EventLocation::Member(*id)),
+        location: member.map_or(EventLocation::Everywhere, |id| EventLocation::Member(*id)),
         kind: event,
     }
 }
@@ -219,7 +223,7 @@ fn push_event(record: &mut Record, pending: PendingEvent) {
             record.operations[operation].ended = Some(event_index);
             record::EventKind::Ends(operation)
         }
-        PendingKind::WatchResponse(told) => record::EventKind::Told(told),
+        PendingKind::WatchResponse(delivery) => record::EventKind::Told(delivery),
         PendingKind::Status(status) => {
             let position = status.position;
             let state = MemberState {
@@ -241,7 +245,7 @@ fn push_event(record: &mut Record, pending: PendingEvent) {
     record.events.push(Event {
         number: event_index as u64 + 1,
         at_ns: pending.at_ns,
-        place: pending.lane,
+        place: pending.location,
         what: event,
     });
 }

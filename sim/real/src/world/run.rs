@@ -38,9 +38,11 @@ use crate::server::Server;
 const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The timeout of one client request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the members' indexes must stay unchanged to count as converged.
+/// How long the members' commit and applied indexes must stay unchanged before the cluster counts
+/// as converged.
 const QUIET_PERIOD: Duration = Duration::from_millis(400);
-/// Each kind of client has its own range of client numbers. Key-value clients start at 1.
+/// The ID of the first lease client. Each kind of workload client has its own range of IDs, and
+/// key-value clients start at 1.
 const FIRST_LEASE_CLIENT: u64 = 200;
 const FIRST_LOCK_CLIENT: u64 = 300;
 const FIRST_WATCH_CLIENT: u64 = 400;
@@ -51,7 +53,7 @@ const OBSERVER_CLIENT: u64 = 500;
 pub struct RunConfig {
     /// The seed for the clients, faults and network.
     pub seed: u64,
-    /// The scenario, resolved for this seed.
+    /// The options and workload that `seed` selects from the scenario.
     pub doable: SupportedScenario,
     /// The path of the server binary.
     pub binary: PathBuf,
@@ -67,16 +69,16 @@ pub struct RunResult {
     pub violation: Option<Violation>,
     /// The client history in the format of the black-box linearizability checker.
     pub history: History,
-    /// The number of operations that the black-box checker verified, or `None` if it failed or gave
-    /// up.
+    /// The number of operations that the black-box linearizability checker verified, or `None` if
+    /// that checker found an error or gave up.
     pub compared: Option<CheckStats>,
     /// The number of client calls, and how many of them succeeded.
     pub calls: (usize, usize),
     /// The number of watch responses received.
     pub watched: usize,
-    /// The number of checks performed for each property that is shared with the core simulator.
+    /// How often each property that `quorate-sim` defines was checked.
     pub facts: Facts,
-    /// The number of checks performed for each property that only `quorate-sim-clients` checks.
+    /// How often each property that `quorate-sim-clients` defines was checked.
     pub own: CheckCounts,
     /// The number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
@@ -150,7 +152,8 @@ async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
         tasks.start(poller.poll(Rc::clone(&cluster), journal, index));
     }
     let workload = Arc::new(workload.clone());
-    // These clients are awaited instead of aborted, so that calls in flight reach the history.
+    // The tasks in `clients` are awaited at the end instead of being aborted, so that calls in
+    // flight are still recorded in the history.
     let mut clients = Vec::new();
     for (number, mix) in (1..).zip(workload.callers.iter().copied()) {
         let (recorder, workload) = (Arc::clone(&recorder), Arc::clone(&workload));
@@ -175,8 +178,9 @@ async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
     for (number, start) in (FIRST_WATCH_CLIENT..).zip(workload.watchers.iter().copied()) {
         tasks.start(watchers::watch(Arc::clone(&recorder), start, number));
     }
-    // The time at which this watcher receives an event is an upper bound on when the entry was
-    // appended. The lease checker needs that bound.
+    // This extra client watches all keys. The time at which it receives an event is an upper bound
+    // on when the event's Raft entry was appended. The checker needs that bound to detect leases
+    // that expire early.
     tasks.start(watchers::watch_everything(
         Arc::clone(&recorder),
         OBSERVER_CLIENT,
@@ -213,7 +217,8 @@ async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
     let history = black_box::history(&client_history.calls);
     let (compared, history_violation) = match history.check() {
         Ok(compared) => (Some(compared), None),
-        // Too many outcomes are unknown for the black-box search. Rely on the log-based checker.
+        // The linearizability search gave up, because too many calls have unknown outcomes. That is
+        // not a failure: the history is also checked against the Raft log.
         Err(HistoryError::GaveUp { .. }) => (None, None),
         Err(fault) => (None, Some(to_violation(&history, &fault))),
     };
@@ -288,8 +293,8 @@ async fn converge_and_check(
         };
         let checker = checker_slot.insert(read_logs(config, recorder, &cluster.borrow(), applied)?);
         let verdict = convergence::check_final_state(checker, &members, recorder, &timeouts).await;
-        // A request that a partition delayed can commit seconds after healing. If the log grew
-        // during the check, check again.
+        // A request that a partition delayed can commit seconds after the partition heals. If the
+        // Raft log grew during the check, discard the verdict and check again.
         if convergence::max_commit_index(&members).await <= applied
             || Instant::now() >= timeouts.deadline
         {
@@ -315,7 +320,8 @@ fn read_logs(
         .collect::<Result<BTreeMap<_, _>, _>>()?;
     let entries = committed_log(&logs, applied)?;
     let delivered_at = first_delivery_times(recorder);
-    // An entry that creates no revision produces no watch event, so its append time is unknown.
+    // The time at which a Raft entry was appended is estimated from its watch events. An entry that
+    // does not advance the revision has no events, so it gets no estimate.
     let previous_revision = Cell::new(1);
     let appended_by = |it: &Committed| {
         let has_events = previous_revision.replace(it.revision) < it.revision;

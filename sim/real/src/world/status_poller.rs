@@ -1,4 +1,5 @@
-//! Polls each member's status during a run, for fault triggers and the HTML report.
+//! Polls each member's status during a run, for the HTML report and for the conditions that start
+//! or end faults.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -77,7 +78,8 @@ impl StatusPoller {
     }
 }
 
-/// The cluster state that fault triggers observe: the polled status and the process states.
+/// The cluster state on which a fault's start or end condition is evaluated: each member's polled
+/// status, and whether its process is running.
 pub(super) struct PolledView<'a> {
     pub(super) poller: &'a StatusPoller,
     pub(super) cluster: &'a Cluster,
@@ -109,8 +111,8 @@ impl ClusterView for PolledView<'_> {
             Field::Applied => position.applied as i64,
             Field::Revision => member_status.revision,
             Field::Leads => i64::from(position.leads),
-            // `Status` does not report the last and durable indexes, so approximate them by the
-            // commit index.
+            // The `Status` RPC reports neither the last index of the Raft log nor the last fsynced
+            // index, so the commit index approximates both.
             Field::Committed | Field::Last | Field::Durable => position.committed as i64,
             _ => return None,
         })

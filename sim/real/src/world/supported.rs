@@ -13,7 +13,8 @@ use crate::network::LinkQuality;
 /// etcd rejects an election timeout that is shorter than this many heartbeat intervals.
 const ELECTION_TICKS_MIN: u32 = 5;
 
-/// A scenario, resolved for one seed, that real processes support.
+/// A scenario whose random choices have been made for one seed, and which can run against real
+/// processes.
 #[derive(Clone, Debug)]
 pub struct SupportedScenario {
     /// The options that the seed selects from the scenario.
@@ -24,7 +25,8 @@ pub struct SupportedScenario {
     pub remarks: Vec<&'static str>,
 }
 
-/// Resolves `scenario` for `seed`, or returns the reason why real processes cannot run it.
+/// Makes the random choices of `scenario` for `seed`. Fails with the reason if the result cannot
+/// run against real processes.
 pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Result<SupportedScenario, String> {
     let options = scenario.options(seed);
     if scenario.case(seed).policies != Policies::default() {
@@ -51,7 +53,8 @@ pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Result<SupportedScena
 }
 
 impl SupportedScenario {
-    /// Returns the quality of the links between members while no fault affects them.
+    /// Returns the latency, loss and bandwidth of the links between members while no fault affects
+    /// them.
     pub(super) fn quality(&self) -> LinkQuality {
         let network = &self.options.network;
         LinkQuality {
@@ -165,8 +168,9 @@ fn check_triggers(fault: &Fault) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns whether a trigger's `field` can be observed from outside the server. The last and
-/// durable indexes are approximated by the commit index.
+/// Returns whether `field`, which a fault's start or end condition refers to, can be observed from
+/// outside the server. `Last` and `Durable`, the last appended and the last fsynced Raft index,
+/// count as observable because the commit index approximates them.
 fn is_observable(subject: Subject, field: Field) -> bool {
     match field {
         Field::Begun

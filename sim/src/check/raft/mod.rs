@@ -46,8 +46,8 @@ impl fmt::Display for Position {
 #[derive(Debug)]
 pub struct Raft {
     members: MemberMap<TrackedMember>,
-    /// The index of the last bootstrap entry. The bootstrap entries add the initial members, and
-    /// count as committed without a quorum.
+    /// The index of the last of the entries at the start of the log that add the initial members.
+    /// These entries count as committed without a quorum.
     bootstrap_index: u64,
     /// The cluster membership at each index.
     pub history: MembershipHistory,
@@ -55,15 +55,15 @@ pub struct Raft {
     pub confirmations: Confirmations,
     /// The peer URLs at each index.
     pub addresses: Addresses,
-    /// For each committed entry, the leader's applied index just before it committed the entry.
-    /// This identifies the configuration whose quorum it used.
+    /// For each committed entry, the leader's applied index just before it committed the entry. The
+    /// membership at that applied index is the one in which the leader needed a quorum.
     applied_before_commit: Vec<u64>,
     /// For each committed entry, the term of the leader that committed it.
     commit_terms: Vec<u64>,
     leaders: BTreeMap<u64, MemberId>,
     votes: BTreeMap<(MemberId, u64), MemberId>,
-    /// Every entry that any member has written, with the term of the preceding entry, keyed by
-    /// (index, term).
+    /// Every entry that any member has written, keyed by (index, term). The value also holds the
+    /// term of the preceding entry.
     entries: BTreeMap<(u64, u64), (Entry, u64)>,
 }
 
@@ -71,12 +71,13 @@ pub struct Raft {
 struct TrackedMember {
     shadow: Shadow,
     position: Position,
-    /// Whether the member has not reported its state since it restarted. Its first applied index
-    /// comes from the checkpoint, and may exceed its commit index.
+    /// Whether the member has restarted and not yet reported its state. The first applied index
+    /// that it reports comes from its checkpoint, and may exceed its commit index.
     just_restarted: bool,
     /// The applied index that the member first reported after its last restart.
     applied_at_restart: u64,
-    /// The member's last durable index when it last reported its state.
+    /// The last index of the member's durable log, as of the last time that the member reported its
+    /// Raft state.
     known_durable: u64,
     /// The highest log index that has ever been durable on the member.
     max_durable_index: u64,
@@ -101,7 +102,7 @@ impl Raft {
         }
     }
 
-    /// Returns the shadow copy of a member's log.
+    /// Returns the checker's copy of a member's Raft log and hard state.
     pub fn shadow(&self, member: MemberId) -> &Shadow {
         &self.members[&member].shadow
     }
@@ -134,7 +135,8 @@ impl Raft {
         tracked.is_some_and(|it| it.shadow.durable.entry(entry.index) == Some(entry))
     }
 
-    /// Describes how many of the voters at `index` have synced `entry`, which lacks a quorum.
+    /// Describes how many voters have synced `entry`, for reporting that it was committed without a
+    /// quorum. The voters are those of the membership at `index`.
     fn describe_replicas(&self, entry: &Entry, index: u64) -> &'static str {
         let voters = &self.history.at(index).voters;
         let replicas = voters.iter().filter(|it| self.has_synced(**it, entry));
@@ -145,8 +147,8 @@ impl Raft {
         }
     }
 
-    /// Checks that each entry in a member's log is identical to the first copy that any member
-    /// wrote.
+    /// Checks that each entry in a member's log is identical to the first entry with the same index
+    /// and term that any member wrote.
     pub(crate) fn check_written(
         &self,
         facts: &mut Facts,
@@ -248,8 +250,9 @@ impl Raft {
         self.leaders.get(&term).copied()
     }
 
-    /// Checks the membership changes among the entries that a leader has appended in its own
-    /// `term`, at applied index `applied`.
+    /// Checks that `leader` proposes membership changes one at a time. Of the newly appended
+    /// `entries`, only those from its current `term` are its own proposals. `applied` is its
+    /// applied index.
     pub fn check_proposed(
         &self,
         facts: &mut Facts,
@@ -258,12 +261,14 @@ impl Raft {
         entries: &[Entry],
     ) -> Result<(), Violation> {
         let log = &self.members[&leader].shadow.memory;
-        let mut own = entries.iter().filter(|entry| entry.term == term);
-        own.try_for_each(|entry| intersection::check_proposed(facts, leader, log, applied, entry))
+        let mut own_entries = entries.iter().filter(|entry| entry.term == term);
+        own_entries
+            .try_for_each(|entry| intersection::check_proposed(facts, leader, log, applied, entry))
     }
 
     /// Checks that `learner` had caught up when `leader` accepted its promotion. Call this before
-    /// the leader next reports its state.
+    /// the next [`Self::on_position`] for the leader, which updates the log length that this check
+    /// uses.
     pub fn check_promotion(
         &self,
         facts: &mut Facts,
@@ -272,7 +277,8 @@ impl Raft {
     ) -> Result<(), Violation> {
         let tracked = &self.members[&leader];
         let (shadow, known_durable) = (&tracked.shadow, tracked.known_durable);
-        // Entries that a pending write truncates do not count toward the leader's log.
+        // Measure the leader's log without the durable entries that it has since truncated in
+        // memory.
         let is_kept = |index: &u64| shadow.durable.term(*index) == shadow.memory.term(*index);
         let leader_index = (0..=known_durable).rev().find(is_kept).unwrap_or(0);
         let learner_index = self.members[&learner].max_durable_index;
@@ -409,9 +415,11 @@ impl Raft {
         Ok(())
     }
 
-    /// Checks that a new leader has every entry committed in earlier terms. Later terms are exempt:
-    /// votes can arrive so late that a newer leader has already committed more entries (the Raft
-    /// paper, section 5.4.3, covers only leaders of higher terms).
+    /// Checks that a new leader has every entry that was committed in an earlier term.
+    ///
+    /// Entries committed in later terms are exempt, as in section 5.4.3 of the Raft paper. A
+    /// candidate's votes can arrive so late that the leader of a newer term has already committed
+    /// more entries.
     fn check_leader_completeness(
         &self,
         facts: &mut Facts,
@@ -473,8 +481,9 @@ impl Raft {
                     intersection::check_step(facts, index, before, after)?;
                 }
                 self.applied_before_commit.push(before.applied);
-                // The leader may have seen a higher term since it committed, so prefer its previous
-                // term.
+                // Record the term in which the entry was committed. If the member was leader in its
+                // previous state, use that state's term, because it may have committed and then
+                // seen a higher term.
                 let as_leader = if before.leads { before } else { position };
                 self.commit_terms.push(as_leader.term);
                 ledger.push(entry);
@@ -524,8 +533,10 @@ impl Raft {
         };
         tracked.just_restarted = true;
         if self.members.len() == 1 {
-            // A sole member becomes leader before its vote is durable, so after a crash it may lead
-            // the same term again. Forget its lost entries, which no other member has seen.
+            // The only member of a cluster becomes leader before its vote is durable, so after a
+            // crash it may lead the same term again and write different entries at the same
+            // indexes. Forget the entries that it lost, so that this does not count as a log
+            // mismatch. No other member has seen them.
             self.entries
                 .retain(|_, (entry, _)| found.entry(entry.index) == Some(entry));
         }
@@ -533,7 +544,8 @@ impl Raft {
     }
 }
 
-/// Describes which part of `raft.monotone` a new position violates.
+/// Describes why the change from `before` to `now` violates the property `raft.monotone`. `last` is
+/// the last index of the member's log.
 fn describe_regression(before: Position, now: Position, last: u64) -> String {
     let counters = [
         ("term", before.term, now.term),
@@ -549,8 +561,8 @@ fn describe_regression(before: Position, now: Position, last: u64) -> String {
     }
 }
 
-/// Rebuilds the log that ends with the entry at (`index`, `term`), by following each recorded entry
-/// to its predecessor.
+/// Rebuilds the Raft log that ends with the entry at (`index`, `term`), working backward. `entries`
+/// maps an (index, term) to its entry and the term of the preceding entry.
 fn log_ending_at(
     entries: &BTreeMap<(u64, u64), (Entry, u64)>,
     mut index: u64,
@@ -559,7 +571,7 @@ fn log_ending_at(
     let mut found = Vec::new();
     while index > 0 {
         let Some((entry, before)) = entries.get(&(index, term)) else {
-            break; // Bootstrap entries may be unrecorded.
+            break; // The entries that add the initial members may be missing from `entries`.
         };
         found.push(entry.clone());
         (index, term) = (index - 1, *before);

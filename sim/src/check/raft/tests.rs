@@ -22,14 +22,15 @@ impl Run {
         }
     }
 
-    /// Emits a write of entries `(index, term)` with the hard state `(term, vote)`.
+    /// Reports an unsynced WAL write by `member` to the checker. Each of `entries` is an
+    /// `(index, term)`, and `state` is the hard state `(term, vote)`.
     fn emit(&mut self, member: MemberId, entries: &[(u64, u64)], state: (u64, u64)) -> Checked {
         let number = self.raft.shadow(member).write_last.0 + 1;
         let write = wal_write(number, entries, Some(hard_state(state.0, state.1)));
         self.raft.on_write(&mut self.facts, member, &write)
     }
 
-    /// Emits a write and immediately marks it as durable.
+    /// Like [`Self::emit`], but also reports the WAL write as synced.
     fn write(&mut self, member: MemberId, entries: &[(u64, u64)], state: (u64, u64)) {
         self.emit(member, entries, state).unwrap();
         let number = self.raft.shadow(member).write_last;

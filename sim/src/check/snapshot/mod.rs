@@ -24,7 +24,8 @@ use crate::model::Change;
 pub struct CheckpointChecker {
     /// The metadata of the first checkpoint observed at each index.
     first_by_index: BTreeMap<u64, Contents>,
-    /// The committed updates to the cluster version and member attributes, each with its log index.
+    /// The committed updates to the cluster version and member attributes, each with its Raft
+    /// index.
     updates: Vec<(u64, MetadataUpdate)>,
     /// The last committed index that was scanned for `updates`.
     processed_index: u64,
@@ -39,8 +40,8 @@ enum MetadataUpdate {
 }
 
 impl CheckpointChecker {
-    /// Checks a checkpoint that a member has written or received at `index`: both the store
-    /// restored from it and its raw contents.
+    /// Checks a checkpoint at Raft index `index` that a member has written or received. Both its
+    /// raw contents and a store restored from it must match the committed log.
     pub fn check(
         &mut self,
         facts: &mut Facts,
@@ -115,7 +116,7 @@ impl CheckpointChecker {
     }
 
     /// Checks that all checkpoints at one index have the same metadata (versions, alarms, users and
-    /// member attributes). This covers the fields that the model does not track.
+    /// member attributes). This covers the fields that the reference model does not track.
     fn check_same_on_all_members(
         &mut self,
         facts: &mut Facts,
@@ -124,7 +125,7 @@ impl CheckpointChecker {
         contents: Contents,
     ) -> Result<(), Violation> {
         let contents = Contents {
-            finished_compact: None, // Each member compacts at its own pace.
+            finished_compact: None, // Not compared: members compact at their own pace.
             ..contents
         };
         let first = self.first_by_index.entry(index);
@@ -190,8 +191,9 @@ impl CheckpointChecker {
                  {found}, but the committed log gives {version}"
             )
         })?;
-        // Skip members that have published no attributes: initial members know each other's names
-        // from their configuration.
+        // Check only the members whose attributes were committed to the Raft log. A checkpoint may
+        // have names for the others too, because initial members know each other's names from their
+        // configuration.
         let wrong = contents.members.iter().find(|it| {
             let value = names.get(&it.id);
             value.is_some_and(|(name, urls)| (name, urls) != (&it.name, &it.client_urls))
@@ -212,14 +214,14 @@ impl CheckpointChecker {
     }
 }
 
-/// Parses a checkpoint into its metadata and all of its MVCC rows.
+/// Parses a checkpoint into its metadata and its MVCC rows, one for each stored version of a key.
 pub(crate) fn load(checkpoint_bytes: Bytes) -> Result<(Contents, Vec<Row>), DatabaseError> {
     let Loaded { contents, rows } = checkpoint::load(checkpoint_bytes)?;
     Ok((contents, rows.collect::<Result<_, _>>()?))
 }
 
-/// Checks that a checkpoint has exactly the MVCC rows that compaction must keep, including rows
-/// that no read can return.
+/// Checks that a checkpoint has exactly the key versions (`rows`) that compaction must keep,
+/// including versions that no read can return.
 fn check_rows(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -261,12 +263,12 @@ fn check_members(
     index: u64,
     contents: &Contents,
 ) -> Result<(), Violation> {
-    let of = |is_learner: bool| {
+    let ids_of = |is_learner: bool| {
         let members = contents.members.iter();
         let chosen = members.filter(|it| it.is_learner == is_learner);
         chosen.map(|it| it.id).collect::<BTreeSet<_>>()
     };
-    let listed = Members::new(of(false), of(true));
+    let listed = Members::new(ids_of(false), ids_of(true));
     history.check(facts, member, index, &listed)?;
     let expected = history.known_at(index);
     configuration::check(facts, member, index, &contents.conf_state, &expected)

@@ -12,7 +12,8 @@ use crate::check::fixtures::*;
 use crate::disk::{DiskFaults, SimDisk};
 use crate::random::{Purpose, Stream};
 
-/// Returns a ledger that grants a lease and attaches a key to it, and the matching store.
+/// Returns a committed Raft log that grants a lease and attaches a key to it, and an MVCC store
+/// that holds that key.
 fn ledger_and_store() -> (Ledger, Store) {
     let mut store = Store::new();
     store_put(&mut store, "k", "v", 7);
@@ -46,7 +47,8 @@ fn encode_checkpoint(contents: &Contents, store: &Store) -> Bytes {
     disk.open(DATABASE).unwrap().read().unwrap()
 }
 
-/// Checks a checkpoint at `index` that holds [`contents`] with `change` applied.
+/// Builds a checkpoint from the valid metadata in [`contents`], modified by `change`, and runs
+/// `checker` on it as the checkpoint at `index`.
 fn check(
     checker: &mut CheckpointChecker,
     index: u64,
@@ -138,8 +140,8 @@ fn detects_wrong_cluster_version_or_member_attributes() {
     assert_eq!(check(|it| it.members[0].name.clear()), detected);
 }
 
-/// Returns a ledger and its checkpoint rows after putting `k` twice, deleting `k`, putting `l`, and
-/// compacting to `revision`.
+/// Returns a committed Raft log that puts `k` twice, deletes `k`, puts `l` and compacts to
+/// `revision`, together with the key versions in the resulting checkpoint.
 fn compacted_to(revision: i64) -> (Ledger, Vec<Row>) {
     let mut ledger = ledger_of([put("k", ""), put("k", ""), delete("k", ""), put("l", "")]);
     commit(&mut ledger, compact(revision));
@@ -156,7 +158,8 @@ fn compacted_to(revision: i64) -> (Ledger, Vec<Row>) {
 
 #[test]
 fn detects_extra_and_missing_rows() {
-    // The writes have revisions 2 to 5, and the deletion is revision 4.
+    // Each case is (compact revision, number of key versions that remain). `k` is put at revisions
+    // 2 and 3 and deleted at revision 4, and `l` is put at revision 5.
     for (compacted, remaining) in [(2, 4), (3, 3), (4, 2), (5, 1)] {
         let (ledger, rows) = compacted_to(compacted);
         assert_eq!(rows.len(), remaining, "compacted to {compacted}");

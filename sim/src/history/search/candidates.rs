@@ -1,5 +1,5 @@
-//! Chooses the indeterminate writes that could explain a response, and the revisions at which they
-//! could have taken effect.
+//! Chooses the indeterminate writes (writes that received no response) that could explain another
+//! operation's response, and the revisions at which they could have taken effect.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -16,8 +16,8 @@ pub(super) enum Requirement {
 }
 
 impl GroupSearch<'_> {
-    /// Returns the keys that may have to change for the response to match `state`, each with its
-    /// requirement.
+    /// Returns the keys that may have to change in `state` to explain the response of `completed`.
+    /// Each is given as its index in the key group and the condition that it must then satisfy.
     pub(super) fn requirements(
         &self,
         state: &State,
@@ -51,7 +51,9 @@ impl GroupSearch<'_> {
         for (key, condition) in compares.clone().filter(|_| completed.succeeded) {
             need(self.local_index(*key), *condition);
         }
-        // A failed comparison or a delete count shows only that some key may differ, not its value.
+        // A failed comparison, or the number of keys that a delete removed, does not reveal the
+        // state of any particular key. Any change to one of the keys involved might explain the
+        // response.
         let deletes = completed.executed().filter_map(|(action, _)| match action {
             Action::Delete(keys) => Some(keys.clone()),
             _ => None,
@@ -64,8 +66,8 @@ impl GroupSearch<'_> {
         requirements
     }
 
-    /// Returns the indeterminate writes that may satisfy `requirements`, each with a possible
-    /// revision of at most `last`.
+    /// Returns the writes without a response that may satisfy `requirements`, as (write ID,
+    /// revision at which it could have taken effect). No revision is above `last`.
     pub(super) fn candidates(
         &self,
         state: &State,
@@ -73,11 +75,11 @@ impl GroupSearch<'_> {
         last: i64,
     ) -> Vec<(u32, i64)> {
         let mut found = Vec::new();
-        for &(index, need) in requirements {
+        for &(index, requirement) in requirements {
             let key = self.keys[index];
             let writers = &self.writers[index];
             let mut writes = Vec::new();
-            let (required_value, at) = match need {
+            let (required_value, at) = match requirement {
                 Requirement::Is(Condition::ModRevision(0)) => (Some(ABSENT), None),
                 Requirement::Is(Condition::ModRevision(revision)) => {
                     let observed = self.compiled.observed.value_at.get(&(key, revision));
@@ -92,10 +94,11 @@ impl GroupSearch<'_> {
             if at.is_none() && required_value.is_none_or(|value| value == ABSENT) {
                 writes.extend(self.first_available(state, &writers.deletions, last));
             }
-            let of_value = required_value.and_then(|value| writers.by_value.get_key_value(&value));
+            let with_value =
+                required_value.and_then(|value| writers.by_value.get_key_value(&value));
             let all = writers.by_value.iter().filter(|_| required_value.is_none());
             let mut kinds = HashSet::new();
-            for (value, write_ids) in of_value.into_iter().chain(all) {
+            for (value, write_ids) in with_value.into_iter().chain(all) {
                 let is_new = |write_id: &u32| {
                     let kind = self.compiled.indeterminate[*write_id as usize].kind;
                     self.is_available(state, *write_id, last) && kinds.insert((*value, kind))
@@ -121,12 +124,13 @@ impl GroupSearch<'_> {
         write_ids.find(|write_id| self.is_available(state, *write_id, last))
     }
 
-    /// Returns the writes of never-observed values that are worth trying for one key.
+    /// Returns the writes to try for the key at `index`, among those that received no response and
+    /// whose value no operation read or compared.
     ///
-    /// A compare-and-swap that would succeed and has a free revision is preferred over a put,
-    /// because it is less likely to be usable later. The thorough search tries both, because the
-    /// put may leave a revision free for another write. A compare-and-swap that would fail is tried
-    /// only if there is no other candidate.
+    /// A compare-and-swap that would succeed and has an unused revision available is preferred over
+    /// a put, because the put is more likely to remain usable later. If `is_thorough` is set, both
+    /// are returned, because choosing the put may leave a revision free for another write. A
+    /// compare-and-swap that would fail is returned only if there is no other candidate.
     fn unobserved_puts(&self, state: &State, index: usize, last: i64) -> Vec<u32> {
         let writers = &self.writers[index];
         let available = writers.swaps.iter().copied();
@@ -156,9 +160,11 @@ impl GroupSearch<'_> {
             .collect()
     }
 
-    /// Returns the revisions up to `last` at which an indeterminate write may have taken effect.
-    /// This is `at` if given. Otherwise, it is each revision at which the write's value was
-    /// observed, or an unobserved revision.
+    /// Returns the revisions up to `last` at which `write_id`, a write without a response, may have
+    /// taken effect.
+    ///
+    /// If `at` is set, only that revision is considered. Otherwise, the candidates are the mod
+    /// revisions with which reads returned the write's value, and revisions that no operation saw.
     fn candidate_revisions(
         &self,
         state: &State,
@@ -189,8 +195,9 @@ impl GroupSearch<'_> {
             }
         }
         if may_be_unobserved {
-            // Try the earliest free revision, which leaves room for other writes. Also try the
-            // first one after the latest comparison, which the write might otherwise contradict.
+            // Try the earliest unused revision, which leaves the later ones for other writes. Also
+            // try the first unused revision after the latest comparison on this key, because an
+            // earlier write might change that comparison's outcome.
             let last_compared = key.comparisons.iter().map(|(at, ..)| *at).max();
             for after in [Some(after), last_compared.filter(|at| *at > after)] {
                 let Some(after) = after else { continue };

@@ -1,15 +1,18 @@
-//! The linearizability search: decides which indeterminate writes took effect, one key group at a
-//! time, in revision order.
+//! The linearizability search: decides which indeterminate writes (writes that received no
+//! response) took effect. It processes each independent group of keys separately, in revision
+//! order.
 //!
-//! The search keeps the set of distinct states that explain all responses so far. If the next
-//! response does not match a state, the search assumes that indeterminate writes took effect until
-//! it does. Each assumed write gets a revision of its own, which must be unused by completed
-//! writes, above the write's real-time floor, and consistent with earlier reads. A state that
-//! cannot be made to match is dropped. If no state remains, the history is not linearizable.
+//! The search keeps the set of distinct store states that explain all responses so far. If the next
+//! response does not match a state, the search assumes that more indeterminate writes took effect,
+//! until the response matches. A state that cannot be made to match is dropped. If no state
+//! remains, the history is not linearizable.
 //!
-//! Assuming writes lazily is sufficient: a write has no visible effect until one of its keys is
-//! observed, and it can still be given an earlier revision then. Equivalent indeterminate writes
-//! are interchangeable, so only one of them is tried.
+//! Each assumed write gets a revision of its own. That revision must be unused by completed writes,
+//! higher than every revision returned before the write started, and consistent with earlier reads.
+//!
+//! Assuming writes only when a response requires it is sufficient: a write has no visible effect
+//! until one of its keys is read or compared, and it can still be given an earlier revision then.
+//! Among writes that differ only in values that were never read or compared, only one is tried.
 
 mod candidates;
 
@@ -21,19 +24,21 @@ use super::state::State;
 use super::{CheckStats, HistoryError};
 use candidates::Requirement;
 
-/// The maximum number of indeterminate writes that may be assumed to explain one response.
+/// The maximum number of writes without a response that the search may assume to have taken effect
+/// in order to explain one response.
 const ASSUMED_WRITES_MAX: u32 = 8;
 
-/// The indeterminate writes that may change one key, by category. Each list is sorted by real-time
-/// floor.
+/// The writes without a response that may change one key, as indexes into
+/// [`Compiled::indeterminate`]. Each list is sorted by start time.
 #[derive(Clone, Debug, Default)]
 struct Writers {
-    /// The writes that fit none of the other lists, such as those with an observed value or several
-    /// keys. Keyed by the written value, or [`ABSENT`] for a delete.
+    /// The writes that fit none of the lists below, for example because they touch several keys or
+    /// because some operation read their value. Keyed by the ID of the written value, or [`ABSENT`]
+    /// for a delete.
     by_value: BTreeMap<u32, Vec<u32>>,
-    /// Unconditional puts of values that were never observed.
+    /// Unconditional puts of values that no operation read or compared.
     puts: Vec<u32>,
-    /// Compare-and-swap operations whose values were never observed.
+    /// Compare-and-swap operations that write values that no operation read or compared.
     swaps: Vec<u32>,
     /// Unconditional deletes of only this key.
     deletions: Vec<u32>,
@@ -45,18 +50,20 @@ struct Mismatch(String);
 /// The search over one independent group of keys.
 struct GroupSearch<'a> {
     compiled: &'a Compiled,
-    /// Maps a key ID to its index within its group. A range of key IDs maps to a contiguous range.
+    /// Maps a key ID to the key's index within its group. All keys of a range that an operation
+    /// uses are in one group, so they map to consecutive indexes.
     local_index_of: &'a [u32],
     /// The IDs of the group's keys, in ascending order.
     keys: Vec<u32>,
-    /// For each key of the group, the indeterminate writes that may change it.
+    /// For each key of the group, the writes without a response that may change it.
     writers: Vec<Writers>,
     steps: u64,
     steps_max: u64,
-    /// Whether a limit cut the search short for the current operation, so that a failure is
-    /// inconclusive.
+    /// Whether the step limit or [`ASSUMED_WRITES_MAX`] cut the search short for the current
+    /// operation. If so, finding no matching state does not prove a violation.
     hit_limit: bool,
     /// Whether to try both a put and a compare-and-swap when either could explain a response.
+    /// Otherwise, only the compare-and-swap is tried, which is faster but can miss a valid order.
     is_thorough: bool,
 }
 
@@ -90,8 +97,9 @@ pub(super) fn search(compiled: &Compiled, steps_max: u64) -> Result<CheckStats, 
         let mut group = GroupSearch::new(compiled, &local_index_of, keys, steps_max - stats.steps);
         let mut found = group.run(&completed, &mut stats.states_max);
         if matches!(found, Err(HistoryError::Violation { .. })) {
-            // The fast search almost always suffices, but can miss a valid order. Confirm a
-            // violation with the thorough search.
+            // The first pass skips some alternatives for speed. That almost always suffices, but
+            // can miss a valid order, so search again with those alternatives before reporting a
+            // violation.
             group.is_thorough = true;
             found = group.run(&completed, &mut stats.states_max);
         }
@@ -209,8 +217,8 @@ impl<'a> GroupSearch<'a> {
         Ok(states.swap_remove(0))
     }
 
-    /// Assumes up to `depth_left` indeterminate writes until the response matches, and adds each
-    /// resulting state to `into`.
+    /// Tries to make `state` match the response of `completed`, by assuming that up to `depth_left`
+    /// writes without a response took effect. Adds each matching state to `into`.
     fn explain(
         &mut self,
         state: &State,
@@ -237,9 +245,9 @@ impl<'a> GroupSearch<'a> {
         }
     }
 
-    /// Returns the states in which the indeterminate write `write_id` took effect at
-    /// `write_revision`. If its comparisons depend on other indeterminate writes, those are assumed
-    /// first.
+    /// Returns the states that result if `write_id`, a write without a response, took effect at
+    /// `write_revision`. If its comparisons hold only after other such writes, those writes are
+    /// applied first.
     fn assume(
         &mut self,
         state: &State,
@@ -275,8 +283,9 @@ impl<'a> GroupSearch<'a> {
         states
     }
 
-    /// Applies an indeterminate write at `write_revision`. Returns `None` if it would change
-    /// nothing or contradict an earlier observation.
+    /// Applies `write_id`, a write without a response, to a copy of `state` at `write_revision`.
+    /// Returns `None` if the write would change nothing, or would contradict a response that was
+    /// already processed.
     fn apply_indeterminate(
         &self,
         state: &State,
@@ -288,8 +297,9 @@ impl<'a> GroupSearch<'a> {
         let mut holds = true;
         for (key, condition) in &it.request.compares {
             let key = &mut next.keys[self.local_index_of[*key as usize] as usize];
-            // If the key was overwritten after this revision, its earlier state is unknown, so
-            // assume that the comparison held.
+            // Evaluate the comparison only if the key's last change precedes `write_revision`.
+            // Otherwise, the key's state at that revision is no longer known, so assume that the
+            // comparison held.
             if write_revision > key.changed {
                 holds &= key.holds(*condition);
                 key.comparisons
@@ -395,7 +405,8 @@ impl<'a> GroupSearch<'a> {
         Ok(())
     }
 
-    /// Applies a completed operation whose response matches `state`, and records what it observed.
+    /// Applies a completed operation whose response matches `state`, and records what its reads and
+    /// comparisons revealed about each key.
     fn apply_completed(&self, state: &mut State, completed: &Completed) {
         let revision = completed.revision;
         let is_single = completed.request.compares.len() == 1;

@@ -56,7 +56,8 @@ pub struct AuthCaller<'a> {
 /// The keys attached to each lease.
 type Leases = BTreeMap<i64, BTreeSet<Bytes>>;
 type Permitted = Result<(), RequestError>;
-/// The result of a request that modifies users or roles: whether it changed the auth state.
+/// The result of a request that modifies users or roles. `Ok(true)` means that the auth state
+/// changed.
 type Changed = Result<bool, RequestError>;
 
 impl Default for Auth {
@@ -97,8 +98,9 @@ impl Auth {
         Err(RequestError::PermissionDenied)
     }
 
-    /// Returns whether the permissions of `roles` together cover the range. Starting at `key`, each
-    /// step advances to the furthest end of any permission that contains the cursor.
+    /// Returns whether the permissions of `roles` together cover the range from `key` to `end`. A
+    /// cursor starts at `key`, and repeatedly advances to the furthest end of any permission that
+    /// contains it.
     fn covers(&self, roles: &BTreeSet<String>, key: &[u8], end: &[u8], writes: bool) -> bool {
         let allows = |permission: &&Permission| {
             let kind = permission.perm_type();
@@ -116,7 +118,8 @@ impl Auth {
             let covering = granted.iter().filter(|(begin, end)| {
                 !begin.is_empty() && *begin <= &cursor[..] && is_before_end(end, &cursor)
             });
-            // An unbounded permission reaches furthest.
+            // Pick the permission that reaches furthest. An end of `None` is unbounded, so it ranks
+            // above all others.
             let Some((_, furthest)) = covering.max_by_key(|(_, end)| (end.is_none(), end.clone()))
             else {
                 return false;
@@ -124,8 +127,9 @@ impl Auth {
             let Some(furthest) = furthest else {
                 return true;
             };
-            // An empty `end` selects one key. If `end` is before `key`, the range is empty and only
-            // `key` needs permission.
+            // The range is covered if it ends at or before `furthest`, which is never true for an
+            // unbounded range (`end` is `\0`). If `end` is empty or before `key`, only `key` itself
+            // needs permission.
             if end != b"\0" && (end.is_empty() || end <= &furthest[..]) {
                 return true;
             }
@@ -365,9 +369,10 @@ impl Auth {
         had.then_some(true).ok_or(RequestError::RoleNotGranted)
     }
 
-    /// Grants a permission to a role. Only the first existing permission with the same start key
-    /// can be updated, and only if its range end also matches. Otherwise, the new permission is
-    /// added after those with that key.
+    /// Grants a permission to a role. If the role's first permission with the same start key also
+    /// has the same range end, its type is updated in place. Otherwise, the new permission is
+    /// inserted after all permissions with that start key, even if a later one of them has the same
+    /// range.
     fn grant_permission(&mut self, grant: &pb::AuthRoleGrantPermissionRequest) -> Changed {
         let permission = grant.perm.clone();
         let permission = permission.ok_or(RequestError::PermissionNotGiven)?;

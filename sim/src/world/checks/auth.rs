@@ -37,9 +37,10 @@ impl Checkers {
         Ok(true)
     }
 
-    /// Checks a member's lease permission decision against the reference model. The check is
-    /// skipped unless the member had applied the whole committed log before this step, because the
-    /// lease's keys at decision time are otherwise unknown.
+    /// Checks a member's decision on whether a user may access a lease against the reference model.
+    /// The decision depends on the keys attached to the lease at that moment. Those keys are known
+    /// only if the member had applied all committed entries before this node step, so the check is
+    /// skipped otherwise.
     pub(crate) fn check_lease_permission(
         &mut self,
         process: &Process,

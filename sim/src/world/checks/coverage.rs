@@ -1,4 +1,5 @@
-//! Counts faults and the coverage points that `crate::points` names.
+//! Counts the faults and notable situations, such as leader changes, that occur in a run.
+//! `crate::points` gives these counters their public names.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasherDefault;
@@ -18,13 +19,14 @@ use crate::world::workload::call::Call;
 /// as a leader change.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage {
-    /// No behavior depends on this map's iteration order.
+    /// The counters by name. A `HashMap` keeps the run deterministic here, because no behavior
+    /// depends on its iteration order.
     counts: HashMap<&'static str, u64, BuildHasherDefault<NameHasher>>,
     /// The number of membership changes observed so far.
     membership_changes: usize,
     /// The most recently elected leader.
     leader: Option<MemberId>,
-    /// The highest committed index that has been examined.
+    /// The highest Raft log index that `newly_committed` has returned.
     committed: u64,
     /// The client that last acquired a lock, and the Raft term at that time.
     lock: Option<(u64, u64)>,
@@ -72,7 +74,8 @@ impl Coverage {
         }
     }
 
-    /// Counts a lock or election that passes to another client in a later Raft term.
+    /// Counts the case in which a client acquires a lock, or wins an election, that a different
+    /// client acquired in an earlier Raft term.
     pub(crate) fn on_lock_acquired(&mut self, client: u64, term: u64) {
         let before = self.lock.replace((client, term));
         if before.is_some_and(|(holder, since)| holder != client && since < term) {
@@ -128,8 +131,8 @@ impl Coverage {
         }
     }
 
-    /// Counts a new watch by its start position. `start` is `None` for a resumed watch, and
-    /// `revision` is the member's current revision.
+    /// Counts a new watch by where it starts. `start` is `None` for a resumed watch, `next` is the
+    /// start revision that the watch requested, and `revision` is the member's current revision.
     pub(crate) fn on_watch(&mut self, start: Option<WatchStart>, next: i64, revision: i64) {
         let kind = match start {
             None => "watch resumed",

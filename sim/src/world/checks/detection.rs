@@ -43,31 +43,33 @@ impl Checkers {
         Some((view(leader)?, others.collect()))
     }
 
-    /// Describes the mismatch that the periodic full corruption check must find, if that check is
-    /// enabled.
+    /// Describes a difference between the leader's store and a peer's that the leader's periodic
+    /// `HashKV` comparison must find. Returns `None` if there is none or that check is disabled.
     pub(crate) fn full_check_mismatch(&self, machines: &Machines) -> Option<String> {
         if self.setup.options.comparisons.everything.is_zero() {
             return None;
         }
-        let (own, others) = self.views(machines)?;
-        let hash = own.hash_kv(Revision(0)).ok()?;
+        let (leader_view, others) = self.views(machines)?;
+        let hash = leader_view.hash_kv(Revision(0)).ok()?;
         let differing = others.iter().find(|(_, other)| {
-            // A member that has compacted away the leader's revision returns only an error, so the
-            // leader cannot tell that it is ahead.
+            // A peer that is ahead of the leader also counts as a mismatch. However, a peer that
+            // has compacted the leader's revision returns only an error, so the leader cannot tell
+            // that the peer is ahead.
             let can_hash = other.hash_kv(hash.hash_revision).is_ok();
-            let is_ahead = other.revision() > own.revision()
-                || other.compact_revision() > own.compact_revision();
+            let is_ahead = other.revision() > leader_view.revision()
+                || other.compact_revision() > leader_view.compact_revision();
             can_hash && is_ahead || differs(hash, other)
         });
         let member = show::member(differing?.0);
         Some(format!("{member} has different data than the leader"))
     }
 
-    /// Describes the mismatch that the compaction hash check must find, if that check is enabled.
+    /// Describes a difference between the leader's latest compaction hash and a peer's, which the
+    /// compaction hash check must find. Returns `None` if there is none or that check is disabled.
     pub(crate) fn compaction_check_mismatch(&self, machines: &Machines) -> Option<String> {
         self.setup.options.comparisons.compactions?;
-        let (own, others) = self.views(machines)?;
-        let hashes = own.compaction_hashes();
+        let (leader_view, others) = self.views(machines)?;
+        let hashes = leader_view.compaction_hashes();
         let newest = hashes.iter().max_by_key(|hash| hash.hash_revision)?;
         let differing = others.iter().find(|(_, other)| differs(*newest, other));
         let member = show::member(differing?.0);
@@ -76,16 +78,17 @@ impl Checkers {
         ))
     }
 
-    /// Describes the problem if no member has a hash for the probe compaction at `compacted`. That
-    /// compaction ran on an idle cluster, so it must have produced a hash.
+    /// Returns an error message if no member has a hash for the compaction at revision `compacted`.
+    /// The simulator requested that compaction while the cluster was idle, so it must have produced
+    /// a hash.
     pub(crate) fn missing_compaction_hash(
         &self,
         machines: &Machines,
         compacted: Revision,
     ) -> Option<String> {
         self.setup.options.comparisons.compactions?;
-        let (own, others) = self.views(machines)?;
-        let mut views = others.iter().map(|(_, view)| view).chain([&own]);
+        let (leader_view, others) = self.views(machines)?;
+        let mut views = others.iter().map(|(_, view)| view).chain([&leader_view]);
         let has_hash = |view: &View| {
             let hashes = view.compaction_hashes();
             hashes.iter().any(|hash| hash.hash_revision == compacted)

@@ -1,7 +1,8 @@
 //! Checks of what members write to disk: WALs, checkpoints, snapshots and backups.
 //!
-//! The `inspect_` methods are too slow for a normal run, which therefore often fails long after the
-//! damage occurred. They are used to find the first bad event, and do not change the run.
+//! The `inspect_` methods are too slow for a normal run, so a normal run often fails long after the
+//! state first went wrong. When a failure is investigated, these methods find the first event that
+//! left the state wrong. They do not change the run.
 
 use bytes::Bytes;
 use quorate_core::checkpoint::DATABASE;
@@ -42,8 +43,8 @@ impl Checkers {
         durability::check_power_loss(&mut self.facts, member, disk, &options, shadow)
     }
 
-    /// Checks that the WAL writer made `requested` copies, and that each copy matches the member's
-    /// Raft log.
+    /// Checks the ranges of WAL entries that the WAL writer has read for backups: there must be
+    /// `requested` of them, and each must match the member's Raft log.
     pub(crate) fn check_wal_copies(
         &mut self,
         member: MemberId,
@@ -147,7 +148,9 @@ impl Checkers {
             );
             return Err(Violation::new("durable.platter", detail));
         }
-        // A process may have exited after renaming a checkpoint into place but before reporting it.
+        // A running member's checkpoint must be at the index that the member reported. A stopped
+        // member may have exited after renaming a newer checkpoint into place but before reporting
+        // it, so use the index in the file.
         let index = if has_process { expected } else { found };
         let Some(loaded) = loaded.filter(|_| is_durable) else {
             return Ok(());

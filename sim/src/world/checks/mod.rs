@@ -53,7 +53,8 @@ pub(crate) struct Checkers {
     pub(crate) corruption: Corruption,
     pub(crate) leases: Leases,
     pub(crate) history: HistoryRecorder,
-    /// Whether requests skip the server's quota check, as the probes of the CORRUPT alarm do.
+    /// Whether requests skip the server's quota check. This is set while the run tests that the
+    /// CORRUPT alarm is raised and rejects writes.
     pub(crate) is_quota_bypassed: bool,
     hashes: Hashes,
     snapshots: CheckpointChecker,
@@ -91,7 +92,8 @@ impl Checkers {
         }
     }
 
-    /// Checks a property that the caller has evaluated. See [`Facts::expect`].
+    /// Counts one check of `property`, and returns a violation with the message `detail` unless
+    /// `holds` is true.
     pub(crate) fn expect(
         &mut self,
         property: &'static str,
@@ -131,8 +133,8 @@ impl Checkers {
         !members.voters.contains(&member) && !members.learners.contains(&member)
     }
 
-    /// Returns whether `healed` is a quorum in every configuration that one of its members may be
-    /// using.
+    /// Returns whether the members in `healed` form a quorum in every Raft configuration that any
+    /// of them may still be using.
     ///
     /// A membership change takes effect on a member only when it is applied. A lagging member still
     /// holds elections under the old configuration, in which a newly promoted voter does not count.
@@ -155,8 +157,8 @@ impl Checkers {
         self.owes_alarm.remove(&member);
     }
 
-    /// Checks a client's belief that it holds a lock or has won an election against the committed
-    /// log.
+    /// Verifies, against the committed Raft log, a client's claim that it holds a lock or has won
+    /// an election.
     pub(crate) fn on_lock_acquired(
         &mut self,
         machines: &Machines,
@@ -174,7 +176,9 @@ impl Checkers {
             .on_acquired(&mut self.facts, &self.ledger, client, acquisition)
     }
 
-    /// Adds the start of a register client's operation to the linearizability history.
+    /// Adds the start of an operation to the history that is checked for linearizability. Only
+    /// register clients, which treat each key as an independent read/write register, take part in
+    /// that check.
     pub(crate) fn history_invoke(&mut self, now_ns: u64, client: u64, call: &Call) {
         let operation = match call {
             Call::Propose(request) => history::operation(client, now_ns, request),
@@ -201,8 +205,8 @@ impl Checkers {
         });
     }
 
-    /// Runs the black-box linearizability check on the register clients' history, at the end of the
-    /// run.
+    /// Checks that the history of single-key operations that clients observed is linearizable. This
+    /// black-box check runs at the end of the run.
     pub(crate) fn check_client_history(&mut self) -> Result<(), Violation> {
         let recorded = self.history.take();
         record::add(|record| record.registers = recorded.clone());
@@ -229,7 +233,8 @@ impl Checkers {
         hashed: MemberHash,
     ) -> Result<(), Violation> {
         let hash = hashed.hash;
-        // With no rows left, etcd's hash depends on timing (core/src/mvcc/hash.rs).
+        // Skip a member with injected corruption. Also skip a revision at which the store is empty,
+        // because etcd's hash then depends on timing (see core/src/mvcc/hash.rs).
         let has_stable_hash = !self.ledger.model().is_empty_at(hash.hash_revision.0);
         if self.corruption.is_altered(member) || !has_stable_hash {
             return Ok(());
@@ -247,8 +252,8 @@ impl Checkers {
         for finding in findings {
             let kind = finding.kind.to_string();
             recorder.trace(&[14, member.0], kind.as_bytes(), || {
-                let what = format!("hash check of {}", name(finding.member));
-                line(&name(member), what, &kind)
+                let event = format!("hash check of {}", name(finding.member));
+                line(&name(member), event, &kind)
             });
             if finding.kind.is_corruption() {
                 self.count("other data found");
@@ -264,14 +269,14 @@ impl Checkers {
     pub(crate) fn check_initial_hash_verdict(
         &mut self,
         member: MemberId,
-        (own, peers): (MemberHash, &[PeerHash]),
+        (own_hash, peers): (MemberHash, &[PeerHash]),
         starts: bool,
         recorder: &mut Recorder,
     ) -> Result<(), Violation> {
         let mut responses = peers.iter().filter_map(|peer| peer.answer.as_ref().ok());
         let has_mismatch = responses.any(|other| {
-            other.hash.compact_revision == own.hash.compact_revision
-                && other.hash.hash != own.hash.hash
+            other.hash.compact_revision == own_hash.hash.compact_revision
+                && other.hash.hash != own_hash.hash.hash
         });
         let verdict = match starts {
             true => "passed the initial corruption check",
@@ -283,11 +288,11 @@ impl Checkers {
                 Ok(other) => (peer.member, show::hash(other.hash).to_string()),
                 Err(error) => (peer.member, error.to_string()),
             });
-            let peers = peers.map(|(peer, said)| format!("{}: {said}", show::member(peer)));
+            let peers = peers.map(|(peer, response)| format!("{}: {response}", show::member(peer)));
             format!(
                 "{} {verdict} with {}, but its peers reported {}",
                 show::member(member),
-                show::hash(own.hash),
+                show::hash(own_hash.hash),
                 show::list(peers)
             )
         })?;
@@ -298,8 +303,8 @@ impl Checkers {
     }
 }
 
-/// Creates the lease checker. With lease checkpoints, a fault-free run gets a stricter expiry
-/// check, because a new leader then knows each lease's remaining TTL.
+/// Creates the lease checker. If leaders checkpoint remaining TTLs in the Raft log, a fault-free
+/// run gets a stricter expiry check, because a new leader then knows each lease's remaining TTL.
 fn lease_checker(setup: &Setup) -> Leases {
     let options = &setup.options;
     let has_fault_free_ending = !options.core_first && !options.final_power_loss;

@@ -17,7 +17,7 @@ impl Checkers {
     pub(crate) fn check_write_within_quota(
         &mut self,
         process: &Process,
-        open: &PendingRequest,
+        pending: &PendingRequest,
         request: &pb::InternalRaftRequest,
     ) -> Result<(), Violation> {
         let member = process.member;
@@ -27,7 +27,7 @@ impl Checkers {
         let before = process.size_before_step;
         let usage = QuotaUsage {
             quota_bytes: self.setup.quota_bytes() as u64,
-            came_bytes: open.size_bytes,
+            came_bytes: pending.size_bytes,
             applied_bytes: (!before.may_have_shrunk).then_some(before.bytes),
         };
         quota::check_success(&mut self.facts, member, request, usage)
@@ -52,8 +52,8 @@ impl Checkers {
         }
         let first = process.applied_before + 1;
         let last = self.raft.position(member).applied;
-        // The size can grow and shrink within one step, so compute an upper bound on its peak from
-        // the applied entries.
+        // The database can grow and shrink within one node step, so its peak size is not
+        // observable. Compute an upper bound on the peak from the entries that the step applied.
         let applied = (first..=last).filter_map(|index| self.ledger.get(index));
         let added: u64 = applied
             .map(|it| 2 * it.entry.payload().len() as u64 + ROW_BYTES_MAX)
@@ -102,7 +102,7 @@ impl Checkers {
     }
 
     /// Returns a member that applied a write over its quota and has not raised NOSPACE yet. The run
-    /// cannot end while there is one.
+    /// cannot end while such a member exists.
     pub(crate) fn owes_alarm(&self) -> Option<MemberId> {
         self.owes_alarm.first().copied()
     }

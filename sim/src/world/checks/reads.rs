@@ -1,8 +1,8 @@
 //! Serves reads from a member's store and checks their results.
 //!
 //! As in the server, a linearizable read waits for ReadIndex, and a serializable read accesses the
-//! store immediately. The checkers decide independently which consistency level a request requires,
-//! so a misclassified read is caught.
+//! store immediately. The checkers decide for themselves which consistency level a request
+//! requires, so they catch the server code treating a linearizable read as serializable.
 
 use quorate_core::boundary::Response;
 
@@ -34,11 +34,11 @@ impl Checkers {
     pub(crate) fn linearizable_read(
         &mut self,
         process: &Process,
-        open: &PendingRequest,
+        pending: &PendingRequest,
     ) -> Result<Option<ReadResult>, Violation> {
-        let min_revision = self.revision_at(open.commit_at_arrival);
-        let result = self.read(process, &open.call, "linearizable.read", min_revision)?;
-        if result.is_none() && matches!(&open.call, Call::Read(range) if range.revision > 0) {
+        let min_revision = self.revision_at(pending.commit_at_arrival);
+        let result = self.read(process, &pending.call, "linearizable.read", min_revision)?;
+        if result.is_none() && matches!(&pending.call, Call::Read(range) if range.revision > 0) {
             self.count("read of a compacted revision refused");
         }
         Ok(result)

@@ -38,15 +38,15 @@ impl Checkers {
         &mut self,
         member: MemberId,
         ticket: Ticket,
-        open: Option<PendingRequest>,
+        pending: Option<PendingRequest>,
         result: &Reply,
     ) -> Result<PendingRequest, Violation> {
-        let is_valid = open
+        let is_valid = pending
             .as_ref()
             .is_some_and(|it| it.call.is_valid_response(result));
         self.facts.expect("contract.answer", is_valid, || {
             let (member, id, outcome) = (show::member(member), ticket.0, show::outcome(result));
-            match open.as_ref().map(|open| &open.call) {
+            match pending.as_ref().map(|pending| &pending.call) {
                 Some(call) => format!(
                     "{member} sent the wrong type of response to request {id:x} ({call}): {outcome}"
                 ),
@@ -55,16 +55,16 @@ impl Checkers {
                 ),
             }
         })?;
-        Ok(open.expect("a valid response has a pending request"))
+        Ok(pending.expect("a valid response has a pending request"))
     }
 
-    /// Runs the checks that apply to every response. `is_fault_free` says that the workload is
-    /// running and the run's only faults are leadership transfers.
+    /// Runs the checks that apply to every response. `is_fault_free` is true while clients are
+    /// active in a run that injects no faults other than leadership transfers.
     pub(crate) fn check_response(
         &mut self,
         now_ns: u64,
         machine: &Machine,
-        open: &PendingRequest,
+        pending: &PendingRequest,
         result: &Reply,
         is_fault_free: bool,
     ) -> Result<(), Violation> {
@@ -73,19 +73,19 @@ impl Checkers {
         match result {
             Ok(response) => {
                 self.coverage.on_response(response);
-                self.check_response_in_time(member, machine.clock.read(now_ns), open)?;
+                self.check_response_in_time(member, machine.clock.read(now_ns), pending)?;
             }
             Err(error) => {
-                self.coverage.on_error(&open.call, error);
-                self.check_error_response(now_ns, process, open, error, is_fault_free)?;
+                self.coverage.on_error(&pending.call, error);
+                self.check_error_response(now_ns, process, pending, error, is_fault_free)?;
             }
         }
-        if self.setup.strict_reconfig_check && matches!(open.call, Call::ChangeMembers(_)) {
-            let (expected, actual) = (open.expected_rejection.as_ref(), result.as_ref().err());
+        if self.setup.strict_reconfig_check && matches!(pending.call, Call::ChangeMembers(_)) {
+            let (expected, actual) = (pending.expected_rejection.as_ref(), result.as_ref().err());
             strict::check_response(&mut self.facts, member, expected, actual)?;
         }
-        self.check_leadership_confirmed(member, open, result)?;
-        self.check_lease_grant_or_renewal(open, result)
+        self.check_leadership_confirmed(member, pending, result)?;
+        self.check_lease_grant_or_renewal(pending, result)
     }
 
     /// Checks that a member was allowed to fail this request with `error`.
@@ -93,25 +93,25 @@ impl Checkers {
         &mut self,
         now_ns: u64,
         process: &Process,
-        open: &PendingRequest,
+        pending: &PendingRequest,
         error: &RequestError,
         is_fault_free: bool,
     ) -> Result<(), Violation> {
         let member = process.member;
         if *error == RequestError::Stopped && self.is_removed(member) {
-            return Ok(()); // A removed member fails all pending requests and exits.
+            return Ok(()); // This error is legitimate: a removed member fails all pending requests and exits.
         }
-        let kind = match &open.call {
+        let kind = match &pending.call {
             Call::Propose(request) => request_kind(request),
             Call::Read(_) | Call::ReadTxn(_) => RequestCategory::Read,
             Call::Renew(_) | Call::TimeToLive(_) => RequestCategory::OfLeader,
             _ => RequestCategory::Other,
         };
-        let waited = Duration::from_nanos(now_ns - open.arrived_ns);
-        let is_wrong = self.is_false_not_leader(process, open, error)
-            || is_fault_free && self.needs_fault(open, error);
+        let waited = Duration::from_nanos(now_ns - pending.arrived_ns);
+        let is_wrong = self.is_false_not_leader(process, pending, error)
+            || is_fault_free && self.needs_fault(pending, error);
         self.facts.expect("contract.error", !is_wrong, || {
-            let (member, call, error) = (show::member(member), &open.call, show::error(error));
+            let (member, call, error) = (show::member(member), &pending.call, show::error(error));
             let failure = format!("{error} after {waited:?}");
             format!("{member} failed a request ({call}) that no fault prevented: {failure}")
         })?;
@@ -124,32 +124,33 @@ impl Checkers {
     fn is_false_not_leader(
         &self,
         process: &Process,
-        open: &PendingRequest,
+        pending: &PendingRequest,
         error: &RequestError,
     ) -> bool {
         let position = self.raft.position(process.member);
         let last_applied = self.ledger.get(process.applied_before);
         *error == RequestError::NotLeader
             && position.leads
-            && open.own_leader_term == Some(position.term)
+            && pending.own_leader_term == Some(position.term)
             && last_applied.is_some_and(|last_applied| last_applied.entry.term == position.term)
     }
 
-    /// Returns whether only a fault can explain `error`: a request timed out, or a leadership
-    /// transfer failed, although the cluster had elected a leader.
-    fn needs_fault(&self, open: &PendingRequest, error: &RequestError) -> bool {
+    /// Returns whether `error` is one that cannot occur without an injected fault: a timeout or a
+    /// failed leadership transfer, for a request that arrived after the cluster had elected a
+    /// leader.
+    fn needs_fault(&self, pending: &PendingRequest, error: &RequestError) -> bool {
         let is_late = matches!(
             error,
             RequestError::Timeout | RequestError::TimeoutDueToLeaderFail
         );
-        // A transfer needs several messages and fsyncs, so it is required to succeed only if those
-        // are fast compared with the election timeout.
+        // A leadership transfer needs several messages and fsyncs, so it is required to succeed
+        // only if each of them takes at most 1% of the election timeout.
         let Options { network, disk, .. } = &self.setup.options;
         let step_ns = network.delay_ns.max(disk.sync_ns);
-        let is_failed_transfer = matches!(open.call, Call::Transfer)
+        let is_failed_transfer = matches!(pending.call, Call::Transfer)
             && matches!(error, RequestError::Other(_))
             && step_ns * 100 <= self.setup.election_ns();
-        (is_late || is_failed_transfer) && open.latest_leader_term > 0
+        (is_late || is_failed_transfer) && pending.latest_leader_term > 0
     }
 
     /// Checks that a successful response came before the request timeout, as measured by the
@@ -158,16 +159,16 @@ impl Checkers {
         &mut self,
         member: MemberId,
         now: Time,
-        open: &PendingRequest,
+        pending: &PendingRequest,
     ) -> Result<(), Violation> {
-        if !open.has_timeout() {
+        if !pending.has_timeout() {
             return Ok(());
         }
-        let waited = now.since(open.handled_at);
+        let waited = now.since(pending.handled_at);
         let timeout = self.setup.options.request_timeout;
         let in_time = waited < timeout;
         self.facts.expect("contract.patience", in_time, || {
-            let (member, call) = (show::member(member), &open.call);
+            let (member, call) = (show::member(member), &pending.call);
             let limit = format!("the request timeout is {timeout:?}");
             format!("{member} served a request ({call}) after {waited:?}, but {limit}")
         })
@@ -178,7 +179,7 @@ impl Checkers {
     fn check_leadership_confirmed(
         &mut self,
         member: MemberId,
-        open: &PendingRequest,
+        pending: &PendingRequest,
         result: &Reply,
     ) -> Result<(), Violation> {
         let request = match result {
@@ -189,8 +190,8 @@ impl Checkers {
         let (facts, raft) = (&mut self.facts, &self.raft);
         let position = raft.position(member);
         let term = position.term;
-        if position.leads && open.own_leader_term == Some(term) {
-            let (history, since_ns) = (&raft.history, open.arrived_ns);
+        if position.leads && pending.own_leader_term == Some(term) {
+            let (history, since_ns) = (&raft.history, pending.arrived_ns);
             let confirmed = raft
                 .confirmations
                 .check_request(facts, history, member, request, term, since_ns);
@@ -206,7 +207,7 @@ impl Checkers {
                 _ => it,
             })?;
         }
-        let newest = open.latest_leader_term;
+        let newest = pending.latest_leader_term;
         let newest = (newest, raft.leader_in(newest));
         read_index::check_term(facts, member, request, term, newest)
     }
@@ -214,15 +215,15 @@ impl Checkers {
     /// Passes a successful lease grant or renewal to the lease checker.
     fn check_lease_grant_or_renewal(
         &mut self,
-        open: &PendingRequest,
+        pending: &PendingRequest,
         result: &Reply,
     ) -> Result<(), Violation> {
         let promise = |lease, ttl| Promise {
             lease,
             ttl,
-            came_ns: open.arrived_ns,
+            came_ns: pending.arrived_ns,
         };
-        match (&open.call, result) {
+        match (&pending.call, result) {
             (Call::Renew(lease), Ok(Response::LeaseRenewed { ttl })) if *ttl > 0 => {
                 self.count("lease renewed");
                 self.leases
@@ -240,7 +241,7 @@ impl Checkers {
         &mut self,
         process: &Process,
         ticket: Ticket,
-        open: &PendingRequest,
+        pending: &PendingRequest,
         request: &pb::InternalRaftRequest,
         result: &Reply,
     ) -> Result<(), Violation> {
@@ -250,11 +251,11 @@ impl Checkers {
             return Ok(());
         }
         if !self.corruption.is_altered(process.member) {
-            let committed = open.commit_at_arrival;
+            let committed = pending.commit_at_arrival;
             linearizability::on_write(&mut self.facts, &self.ledger, ticket.0, committed, result)?;
         }
         if result.is_ok() {
-            self.check_write_within_quota(process, open, request)?;
+            self.check_write_within_quota(process, pending, request)?;
             self.count("write acknowledged");
             durability::on_ack(&mut self.facts, &self.raft, &self.ledger, ticket.0)?;
         }
@@ -267,7 +268,7 @@ impl Checkers {
         &mut self,
         now_ns: u64,
         process: &Process,
-        open: &PendingRequest,
+        pending: &PendingRequest,
         result: &Reply,
     ) -> Result<(), Violation> {
         self.check_lease_list(process, result)?;
@@ -279,8 +280,8 @@ impl Checkers {
             Ok(Response::LeaseTimeToLive(response)) => {
                 let granted = self.leases.granted(response.id);
                 check_remaining_ttl(&mut self.facts, member, response, granted, now_ns)?;
-                // The attached keys can be checked only if this step applied no entries; otherwise
-                // the response's index is unknown.
+                // Check the lease's attached keys only if this node step applied no entries.
+                // Otherwise the store may have changed since the member built the response.
                 if process.node.applied().0 == process.applied_before
                     && !self.corruption.is_altered(member)
                 {
@@ -291,13 +292,13 @@ impl Checkers {
             }
             _ => return Ok(()),
         };
-        let (facts, committed) = (&mut self.facts, open.commit_at_arrival);
+        let (facts, committed) = (&mut self.facts, pending.commit_at_arrival);
         check_listed(facts, &self.ledger, member, committed, about, &reported)
     }
 
-    /// Checks a lease listing against the reference model. The check is skipped unless the member
-    /// had applied the whole committed log before this step, because the listing's index is
-    /// otherwise unknown.
+    /// Checks a lease listing against the reference model. The model holds the leases only as of
+    /// the last committed entry, so the check is skipped unless the member had applied that entry
+    /// before this node step.
     fn check_lease_list(&mut self, process: &Process, result: &Reply) -> Result<(), Violation> {
         let member = process.member;
         let last = self.ledger.last();

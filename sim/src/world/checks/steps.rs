@@ -1,4 +1,5 @@
-//! The checks that follow a node step.
+//! The checks that follow a node step, in which a member's node processes its queued inputs and
+//! produces outputs.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +22,8 @@ use crate::world::workload::watcher::{Watcher, watcher_on};
 const AUDIT_CONTENT_PPM: u32 = 5_000;
 /// The fraction of node steps after which the durable WAL is verified, in parts per million.
 const AUDIT_DURABLE_PPM: u32 = 300;
-/// A node step runs the member's internal invariant checks if the trace event count is a multiple
-/// of this.
+/// The member's internal invariant checks run after one in this many node steps on average:
+/// whenever the number of trace events is a multiple of this value.
 const INVARIANT_CHECK_INTERVAL: u64 = 16;
 
 impl Checkers {
@@ -72,9 +73,10 @@ impl Checkers {
                 Output::Reply { ticket, .. } => *ticket == promotion.ticket,
                 _ => false,
             };
-            // The request may already have timed out.
-            let is_open = process.pending.contains_key(&promotion.ticket);
-            if is_open && !outputs.iter().any(is_response) {
+            // A promotion counts as accepted if its request is still pending and this step did not
+            // respond to it. A request that is no longer pending may have timed out.
+            let is_pending = process.pending.contains_key(&promotion.ticket);
+            if is_pending && !outputs.iter().any(is_response) {
                 self.raft
                     .check_promotion(&mut self.facts, member, promotion.learner)?;
             }
@@ -114,8 +116,8 @@ impl Checkers {
         Ok(position)
     }
 
-    /// Counts a leader change and examines the newly committed entries. `before` is the member's
-    /// position before its step.
+    /// Counts a leader change and examines the newly committed entries. `before` holds the member's
+    /// term, role and indexes from before its node step.
     pub(crate) fn on_progress(
         &mut self,
         machines: &Machines,
@@ -149,8 +151,8 @@ impl Checkers {
             return Ok(());
         };
         if request.lease_revoke.is_some() {
-            // In simulation, client requests have even IDs and a member's own requests have odd
-            // IDs.
+            // A client's revocation has an even request ID. An odd ID means that a member generated
+            // the request itself, because the lease expired.
             match request.header.as_ref().is_some_and(|it| it.id % 2 == 1) {
                 true => self.count("lease expired"),
                 false => self.count("lease revoked"),
@@ -222,7 +224,8 @@ impl Checkers {
         configuration::check(&mut self.facts, member, applied, &found, expected)
     }
 
-    /// Runs the lease and duplicate request checks after a node step.
+    /// Checks, after a node step, that no request was committed twice, that no lease expired at the
+    /// wrong time, and that each revocation deleted exactly the lease's keys.
     pub(crate) fn check_leases_after_step(
         &mut self,
         now_ns: u64,
@@ -250,15 +253,17 @@ impl Checkers {
             .check_keys(&mut self.facts, &self.ledger, member, span, &view)
     }
 
-    /// Checks that, after a node step, no pending request is past its timeout by more than one
+    /// Checks that, after a node step, no pending request is past its timeout by more than one Raft
     /// tick.
     pub(crate) fn check_pending_timeouts(
         &mut self,
         process: &Process,
         now: Time,
     ) -> Result<(), Violation> {
-        let is_timed = |open: &&PendingRequest| open.has_timeout() && open.handled_at > Time(0);
-        // Tickets increase, so the first match is the oldest request.
+        let is_timed =
+            |pending: &&PendingRequest| pending.has_timeout() && pending.handled_at > Time(0);
+        // `pending` is ordered by request ID and IDs increase, so the first match is the oldest
+        // request.
         let Some(oldest) = process.pending.values().find(is_timed) else {
             return Ok(());
         };
@@ -324,11 +329,13 @@ impl Checkers {
         let view = process.node.view();
         state::check_content(&mut self.facts, &self.ledger, member, &view)?;
         self.check_reported_size(member, &view)?;
-        // Also hash at a multiple of 8, so that members at different revisions can be compared.
+        // Hash at the current revision (0), and also at the latest multiple of 8, so that members
+        // at slightly different revisions have a hash in common to compare.
         let current = view.revision().0;
         for revision in [0, current / 8 * 8] {
             let at = if revision == 0 { current } else { revision };
-            // With no rows left, etcd's hash depends on timing (core/src/mvcc/hash.rs).
+            // Skip a revision at which the store is empty, because etcd's hash then depends on
+            // timing (see core/src/mvcc/hash.rs).
             if self.ledger.model().is_empty_at(at) {
                 continue;
             }
@@ -342,8 +349,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// Checks that each watch cursor of `process` is consistent with the events that its client has
-    /// received.
+    /// Checks that, for each watch on `process`, the next revision that the member would deliver is
+    /// consistent with the events that the client has received.
     fn inspect_watches(&self, process: &Process, watchers: &[Watcher]) -> Result<(), Violation> {
         let member = process.member;
         for (stream, number) in &process.streams {
@@ -360,7 +367,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// Runs all checks of a member's in-memory state, for an inspection.
+    /// Runs all checks of a member's in-memory state. This is too slow for a normal run, and is
+    /// used to find the event at which a failed run first went wrong.
     pub(crate) fn inspect_memory(
         &mut self,
         process: &Process,
@@ -405,8 +413,8 @@ impl Checkers {
     }
 
     /// Returns a revision halfway between the compact revision and the current revision, with its
-    /// hash. Returns `None` if no rows remain at that revision, because the hash then depends on
-    /// timing (core/src/mvcc/hash.rs).
+    /// hash. Returns `None` if the store is empty at that revision, because the hash then depends
+    /// on timing (see core/src/mvcc/hash.rs).
     fn earlier_hash(&self, view: &View) -> Option<(i64, u32)> {
         let (now, compacted) = (view.revision().0, view.compact_revision().0);
         let at = (now + compacted.max(1)) / 2;

@@ -1,4 +1,5 @@
-//! Silent data corruption: rewrites a checkpoint with one row changed, as etcd's own tests do.
+//! Silent data corruption: rewrites a checkpoint with one row (one version of one key) changed, as
+//! etcd's own tests do.
 //!
 //! The file stays valid, so only a hash comparison with other members can reveal the change.
 

@@ -1,12 +1,8 @@
 //! Injects bit rot into the file-backed values of a running member.
 //!
 //! A member serves large values from memory-mapped files, so it sees corruption in those files
-//! without restarting.
-//!
-//! ```text
-//!   a bit flips in a file-backed value ─┬─► value is read: the member exits and names the file
-//!                                       └─► never read: the member restarts when faults heal
-//! ```
+//! without restarting. If it reads a corrupted value, it must exit with a message that names the
+//! file. If it never reads the value, the simulator restarts it when the faults end.
 //!
 //! The checkers treat this member like any other, so serving a corrupted value fails the run.
 
@@ -20,13 +16,14 @@ use crate::world::machine::Machines;
 
 /// The text that follows the file name in the panic message for a corrupted file-backed value.
 const CORRUPTION_MESSAGE: &str = "has changed on the disk";
-/// The path prefixes of the files that can back a value.
+/// The path prefixes of the files from which a member may read values instead of holding them in
+/// memory.
 const BACKING_FILES: [&str; 2] = [DATABASE, "member/wal"];
 
 impl Faults {
-    /// Corrupts one value of the fault's target that is backed by the file at `path`. Returns
-    /// whether it did. Only one member is affected at a time, because a panic does not identify its
-    /// member.
+    /// Flips a bit in one value that the target of fault `number` reads from the file at `path`.
+    /// Returns whether a value was corrupted. Reading the value later panics, and the panic does
+    /// not identify the member, so only one member at a time may have such a value.
     pub(super) fn corrupt_file_backed_value(
         &mut self,
         number: usize,

@@ -31,8 +31,9 @@ impl FaultState {
         links
     }
 
-    /// Returns a bitmask of partition sides for each member. Members that share a bit can reach
-    /// each other. The target has bit 0, except in `Shape::Shatter`, where the first member has it.
+    /// Returns, for each member, a bitmask of the sides of the partition that it is on. Two members
+    /// can reach each other if their masks share a bit. Bit 0 is the side of the fault's target,
+    /// except in `Shape::Shatter`, where it is the side of the first member.
     fn assign_sides(&mut self, members: &[MemberId], shape: Shape) -> Vec<u64> {
         let (member, stream) = (self.member(), &mut self.stream);
         let side = |is_with_target| if is_with_target { 1 } else { 2 };

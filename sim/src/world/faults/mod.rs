@@ -1,7 +1,7 @@
-//! Fault injection: starts and ends the faults in the run's plan.
+//! Fault injection: starts and ends the faults that were planned for the run.
 //!
-//! A fault is counted under its name only if it took effect. Its consequences, such as dropped
-//! messages and failed syncs, are counted where they occur.
+//! A fault is counted in the run's statistics only if it took effect. Its consequences, such as
+//! dropped messages and failed syncs, are counted where they occur.
 
 mod alteration;
 mod bit_rot;
@@ -29,12 +29,13 @@ use alteration::{alter_rows, replace_checkpoint};
 use quorum_loss::RecoveryTest;
 use state::FaultStage;
 
-/// The delay before data corruption is retried on a member that had no data to corrupt.
+/// The delay before the simulator tries again to corrupt the checkpoint of a member that had no
+/// data yet.
 const CORRUPTION_RETRY_NS: u64 = 250_000_000;
 
 impl World {
-    /// Chooses a target for fault `number` and injects the fault, unless it has already started or
-    /// the fault injection phase is over.
+    /// Chooses a target for the planned fault at index `number` and injects the fault. Does nothing
+    /// if the fault has already started or the run has stopped injecting faults.
     pub(super) fn begin_fault(&mut self, number: usize) -> Result<(), Violation> {
         if !self.healing.is_injecting_faults()
             || !self.faults.leave_stage(number, FaultStage::Pending)
@@ -109,7 +110,7 @@ impl World {
                 // Inform the lease checker now: a paused process takes no node steps, but its
                 // leases still age at the new rate.
                 self.checks.leases.on_rate(rate);
-                self.wake(member); // Recomputes the timer deadlines.
+                self.wake(member); // Waking the member reschedules its timers for the new clock rate.
             }
             Kind::WallJump(by_ms) => machine.clock.jump_wall(by_ms),
             Kind::Partition(shape, direction) => {
@@ -215,15 +216,15 @@ impl World {
         lost > 0
     }
 
-    /// Removes the link faults caused by fault `number` and schedules the messages that they had
-    /// buffered.
+    /// Removes the link faults caused by fault `number`, and schedules the delivery of the messages
+    /// that the cut links had buffered.
     fn heal_links(&mut self, number: usize) {
         let held = self.network.end_fault(self.now_ns, number);
         self.schedule_deliveries(held);
     }
 
-    /// Changes one row in the member's checkpoint and restarts the member. Returns `false` if there
-    /// is no usable checkpoint yet or the rewrite fails.
+    /// Silently corrupts one key in the member's checkpoint and restarts the member. Returns
+    /// `false` if there is no usable checkpoint yet or the rewrite fails.
     fn corrupt_checkpoint(
         &mut self,
         number: usize,
@@ -349,8 +350,9 @@ impl World {
         }
     }
 
-    /// Handles `event`, and treats a panic about a corrupted file-backed value as an exit of
-    /// `member`. Other panics propagate.
+    /// Handles `event` while `member` may hold a value whose bytes on disk are corrupted. Reading
+    /// such a value panics, which this function treats as an exit of `member`. Other panics
+    /// propagate.
     pub(super) fn handle_with_bit_rot(
         &mut self,
         member: MemberId,

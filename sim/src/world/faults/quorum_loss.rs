@@ -51,7 +51,7 @@ impl RestoreObserver for NoopObserver {
     }
 }
 
-/// The recovery test of one fault.
+/// One test of disaster recovery after a loss of quorum, triggered by `fault`.
 pub(super) struct RecoveryTest<'a> {
     pub(super) setup: &'a Setup,
     pub(super) machines: &'a Machines,
@@ -60,7 +60,7 @@ pub(super) struct RecoveryTest<'a> {
 }
 
 impl RecoveryTest<'_> {
-    /// Runs the test. Returns `false` if no member can serve as the survivor.
+    /// Runs the test. Returns `false` if no member's disk is suitable to recover the cluster from.
     pub(super) fn run(&mut self) -> Result<bool, Violation> {
         let voters = self.checks.raft.history.last().voters.clone();
         let quorum = voters.len() / 2 + 1;
@@ -96,8 +96,9 @@ impl RecoveryTest<'_> {
         Ok(true)
     }
 
-    /// Runs the safety check of `recover` against the cluster as it is, before anything is lost.
-    /// Each running member reports its status, responds with an error, or is cut off.
+    /// Checks that `quorateutl recover` would refuse to run while another member is still leader.
+    /// The test uses the live cluster, in which no member is actually lost. Each running peer
+    /// randomly reports its status, responds with an error, or is unreachable.
     fn check_no_split_brain(&mut self, survivor: &Survivor) -> Result<(), Violation> {
         let mut evidence = Vec::new();
         let mut may_serve = None;
@@ -174,7 +175,9 @@ impl RecoveryTest<'_> {
             return Ok(None);
         };
         let committed = found.summary().committed;
-        // The checkpoint may be ahead of the commit index in the WAL.
+        // Read the data again, keeping only the WAL entries up to the commit index. The result can
+        // still end after that index, because the checkpoint may be ahead of the commit index
+        // stored in the WAL.
         let Some(known) = read(Some(committed.0))? else {
             return Ok(Some(found));
         };
@@ -205,19 +208,19 @@ impl RecoveryTest<'_> {
         let number = self.fault.number;
         let token = format!("recovered-{number}");
         let id = member_id(&old.peer_urls, &token, None);
-        let own = Metadata {
+        let new_ids = Metadata {
             member: id,
             cluster: cluster_id(&[id]),
         };
-        let is_known = self.machines.contains_key(&id) || own.cluster == self.setup.cluster;
+        let is_known = self.machines.contains_key(&id) || new_ids.cluster == self.setup.cluster;
         self.checks.expect("recover.apart", !is_known, || {
-            let ids = show_ids(own);
+            let ids = show_ids(new_ids);
             format!("the recovered cluster reuses an ID from the old cluster ({ids})")
         })?;
         let revision = survivor.summary().revision;
         let plan = RestorePlan {
             members: vec![MemberRecord { id, ..old }],
-            own,
+            own: new_ids,
             log: self.setup.wal_options(),
             bumped: Some(Revision(revision.0 + REVISION_BUMP)),
         };
@@ -237,16 +240,16 @@ impl RecoveryTest<'_> {
         let (recovered, replica) = found
             .recover(lease)
             .map_err(|error| violation(&format!("the recovered member fails to start: {error}")))?;
-        let is_own = replica.metadata() == own;
-        self.checks.expect("recover.apart", is_own, || {
-            let (found, expected) = (show_ids(replica.metadata()), show_ids(own));
+        let has_new_ids = replica.metadata() == new_ids;
+        self.checks.expect("recover.apart", has_new_ids, || {
+            let (found, expected) = (show_ids(replica.metadata()), show_ids(new_ids));
             format!("the recovered member has the wrong IDs: {found}, expected {expected}")
         })?;
         // Reuse any machine's configuration, with the new IDs.
         let machine = self.machines.values().next();
         let machine = machine.expect("the cluster has at least one machine");
         let config = Config {
-            cluster: own.cluster,
+            cluster: new_ids.cluster,
             ..self.setup.node_config(id, machine, 1)
         };
         let node = Node::new(config, recovered, Time::default());

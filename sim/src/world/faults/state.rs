@@ -6,12 +6,13 @@ use crate::plan::{Fault, Target, Trigger};
 use crate::random::{Purpose, Stream};
 use crate::world::machine::Machines;
 
-/// The state of all faults in the run's plan, indexed by their position in the plan.
+/// The runtime state of all faults that were planned for the run, in the planned order.
 pub(crate) struct Faults {
     pub(super) states: Vec<FaultState>,
     /// The faults that are waiting for a condition to start or end.
     pub(super) conditional: Vec<usize>,
-    /// The (member, incarnation) of the last process in which bit rot hit a file-backed value.
+    /// The last process in which bit rot hit a value that is read from a file, identified by its
+    /// member and `Machine::incarnation`.
     pub(super) rotted_process: Option<(MemberId, u64)>,
 }
 
@@ -23,8 +24,8 @@ pub(crate) struct FaultState {
     pub(super) stream: Stream,
     /// The member that the fault was injected into.
     pub(super) target: Option<MemberId>,
-    /// The target's incarnation after injection, so that ending the fault does not affect a later
-    /// process.
+    /// The target machine's `incarnation`, which identifies its process, right after injection. It
+    /// keeps the end of the fault from affecting a later process.
     pub(super) incarnation: u64,
     pub(super) stage: FaultStage,
     /// The number of steps taken by a multi-step fault.
@@ -64,7 +65,8 @@ impl Faults {
         }
     }
 
-    /// Returns the latest start time of each fault.
+    /// Returns, for each fault, the time at which it starts unless its condition triggers it
+    /// earlier.
     pub(crate) fn start_times(&self) -> Vec<u64> {
         let faults = self.states.iter();
         faults.map(|fault| fault.plan.from.latest_ns()).collect()
@@ -76,7 +78,9 @@ impl Faults {
         faults.any(|it| it.stage != FaultStage::Pending && !it.plan.kind.spec().changes_members)
     }
 
-    /// Ends the given stage of fault `number`. Returns `false` if the fault is in another stage.
+    /// Marks fault `number` as ended if it is in `stage`, and stops evaluating its trigger
+    /// condition. Returns `false` if the fault is in another stage. To start a lasting fault, the
+    /// caller follows this with `activate`.
     pub(super) fn leave_stage(&mut self, number: usize, stage: FaultStage) -> bool {
         if self.states[number].stage != stage {
             return false;

@@ -3,9 +3,11 @@
 //! The corrupted member's responses cannot be checked, so the run ends with these steps instead of
 //! the usual convergence checks:
 //!
-//! ```text
-//!   heal ─► all members catch up ─► restart, compact ─► hashes differ? ─► CORRUPT ─► writes fail
-//! ```
+//! - All faults end, and all members catch up.
+//! - The simulator restarts the corrupted members and requests a compaction, which gives each kind
+//!   of corruption check a chance to run.
+//! - If the members' hashes differ, the cluster must raise the CORRUPT alarm.
+//! - Once the alarm is raised, all members must reject writes.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +20,8 @@ use crate::check::{Violation, show};
 use crate::world::World;
 use crate::world::workload::call::{Call, compact, delete_key, grant_lease, probe_key, probe_put};
 
-/// The index of the compaction step, which is the first detection step that can remove the
-/// corrupted row.
+/// The step of `run_detection_step` that compacts the store. It is the first step that can remove
+/// the corrupted revision.
 const COMPACTION_STEP: u64 = 3;
 
 impl World {
@@ -32,8 +34,9 @@ impl World {
         self.schedule_poll();
     }
 
-    /// Checks whether the injected corruption has been detected, and drives detection forward.
-    /// `compacted` is the revision of the probe compaction. Returns `false` when the run is over.
+    /// Checks whether the injected corruption has been detected, and otherwise takes the next step
+    /// to expose it. `steps` is the number of steps taken so far, and `compacted` is the revision
+    /// at which the last step compacted, once it has. Returns `false` when the run is over.
     pub(super) fn poll_corruption_detection(
         &mut self,
         steps: u64,
@@ -47,15 +50,17 @@ impl World {
         let is_late = self.now_ns > self.healing.deadline_ns;
         let failed_start = self.machines.values().any(|it| it.failed_initial_check);
         if let Some(missing) = self.checks.pending_activity(&self.machines) {
-            // A member that fails its initial corruption check counts as detected, and the
-            // remaining members are then not required to make progress.
+            // If a member refused to start because its hash differed from its peers', the
+            // corruption has been detected. The remaining members are then not required to make
+            // progress.
             let is_live = !is_late || failed_start;
             self.checks.expect("converge.live", is_live, || missing)?;
             return Ok(!is_late);
         }
-        // Wait for the full check to find the mismatch before the compaction can remove it. The
-        // hashes of earlier compactions may have been compared before the corruption, and are never
-        // compared again.
+        // The next step compacts, which may remove the corrupted revision, so first wait for the
+        // leader's periodic `HashKV` comparison to find it. The compaction hash check cannot be
+        // relied on yet: the hashes of earlier compactions may have been compared before the
+        // corruption, and are never compared again.
         if steps == COMPACTION_STEP && !failed_start {
             let difference = self.checks.full_check_mismatch(&self.machines);
             if self.await_corrupt_alarm(is_late, difference)? {
@@ -100,11 +105,12 @@ impl World {
         Ok(true)
     }
 
-    /// Runs the next step that exposes the corruption to the corruption checks.
+    /// Runs the next of four steps that give the members' hash comparisons a chance to find the
+    /// injected corruption.
     ///
-    /// Steps 0 and 1 checkpoint and restart the corrupted members, so that the initial check covers
-    /// all of their data. Steps 2 and 3 write a new revision and compact at it, which hashes all
-    /// remaining rows.
+    /// Steps 0 and 1 checkpoint and restart the corrupted members, so that the comparison at
+    /// startup covers all of their data. Steps 2 and 3 write a new revision and compact at it,
+    /// which hashes all remaining data.
     fn run_detection_step(&mut self, steps: u64) -> Result<(), Violation> {
         let Some(leader) = self.leader().filter(|it| self.machines.can_be_probed(*it)) else {
             return Ok(());

@@ -1,25 +1,22 @@
 //! The liveness and convergence checks that end a run, after the workload and the faults stop.
 //!
-//! ```text
-//!   FaultInjection ─► Converging ─► Converging ─► Checkpointing ─► ExpiringLeases ─► done
-//!                     (a quorum,    (all members)       │
-//!                      optional)        ▲               │ optional power loss on all machines
-//!                                       └───────────────┘
-//! ```
+//! The run goes through these phases:
 //!
-//! Some runs first heal only a quorum, which must make progress while the other members stay
-//! faulty. A run with injected data corruption ends differently; see `corruption.rs`.
+//! - Some runs first heal only a quorum, which must converge while the other members stay faulty.
+//! - All members are healed and must converge. They must then hold equal state.
+//! - All members write a checkpoint, and the files must be byte-identical.
+//! - Some runs then cut power on all machines and repeat the previous two phases.
+//! - The remaining leases must expire on time.
+//!
+//! The first phase is waived only if too many disks are corrupted for a quorum to work. A run with
+//! injected data corruption ends differently; see `corruption.rs`.
 //!
 //! The healed members have *converged* when:
 //!
-//! - Each member is running, has applied the whole log and has no pending request.
+//! - Each member is running, has applied the whole Raft log and has no pending request.
 //! - Each member has served a new write, a new linearizable read and a watch event.
-//! - A probe lease was granted and, if only a quorum is healed, has expired.
+//! - A lease that the simulator requested was granted and, if only a quorum is healed, has expired.
 //! - The leader is stable, and every watch has received all of its events.
-//!
-//! Finally, all members must hold equal state and write byte-identical checkpoints, and the
-//! remaining leases must expire on time. The quorum check is waived only if too many disks are
-//! corrupted for a quorum to work.
 
 mod corruption;
 pub(super) mod state;
@@ -38,12 +35,12 @@ use crate::check::{Violation, convergence, show};
 use crate::network::LinkFault;
 use state::{Phase, Round};
 
-/// The fault index under which the network tracks the link faults of members outside the healed
-/// quorum.
+/// The fault index that tags the link faults of members that stay faulty while only a quorum is
+/// healed. No planned fault has this index.
 const UNHEALED_FAULT: usize = usize::MAX;
-/// The approximate latency cap for the links of a member that stays slow. A read crosses four such
-/// links, each with a long tail, so it outlasts the member's retry interval but not the client's
-/// timeout.
+/// The approximate latency cap for the links of a member that stays slow while a quorum is healed.
+/// A linearizable read takes four such hops, each with a long-tailed delay. With this cap, the read
+/// takes longer than the member's retry interval, but less than the client's timeout.
 const SLOW_NS_MAX: u64 = 100_000_000;
 /// The interval between convergence checks.
 const POLL_NS: u64 = 100_000_000;
@@ -109,8 +106,9 @@ impl World {
         Ok(())
     }
 
-    /// Skips the quorum liveness check because too many disks are corrupted. Verifies that claim,
-    /// then repairs all disks and heals all members.
+    /// Skips the check that a quorum makes progress on its own, because too many disks are
+    /// corrupted. First verifies that too few disks are really intact, then repairs all disks and
+    /// heals all members.
     fn waive_liveness(&mut self) -> Result<(), Violation> {
         let (intact, members) = (self.machines.intact().len(), self.machines.members().len());
         convergence::check_stall_is_justified(&mut self.checks.facts, intact, members)?;
@@ -124,10 +122,10 @@ impl World {
     fn keep_faulty(&mut self, member: MemberId) {
         let mut fault = self.healing.stream.below(5);
         if !self.setup.options.pre_vote {
-            fault = fault.min(1); // Without pre-vote, a half-connected member deposes every leader.
+            fault = fault.min(1); // Allow only a crash (0) or a full partition (1). Without pre-vote, a partly connected member would depose every leader.
         }
         if self.machines[&member].disk.is_corrupted() {
-            fault = 0; // As leader, it could have no intact snapshot for a lagging follower.
+            fault = 0; // Keep this member down. If it became leader, it might have no intact snapshot to send to a lagging follower.
         }
         let delay_factor = (SLOW_NS_MAX / self.setup.options.network.delay_ns).clamp(1, 20);
         self.recorder
@@ -186,7 +184,7 @@ impl World {
         members
     }
 
-    /// Gives the current phase the usual time to complete, from now on.
+    /// Restarts the timeout of the current recovery phase.
     fn reset_deadline(&mut self) {
         self.healing.deadline_ns = self.now_ns + self.setup.convergence_timeout_ns();
     }
@@ -219,10 +217,11 @@ impl World {
         }
     }
 
-    /// Runs the periodic check for the current phase, and advances to the next phase when it
-    /// passes. Returns `false` when the run is over.
+    /// Runs the periodic check for the current phase of recovery, and advances to the next phase
+    /// when the check passes. Returns `false` when the run is over.
     pub(super) fn poll_healing(&mut self) -> Result<bool, Violation> {
-        // The leader may be outside the healed quorum, as long as the quorum serves requests.
+        // Track how long the leader has been stable. If only a quorum is healed, the leader may be
+        // one of the members that are still faulty, as long as the quorum serves requests.
         let leader = self.leader();
         if self.healing.leader.0 != leader {
             self.healing.leader = (leader, self.now_ns);
@@ -296,9 +295,9 @@ impl World {
         round.healed.iter().any(is_lost) && 2 * machines.intact().len() <= machines.members().len()
     }
 
-    /// Sends a write, a read and a lease listing to each healed member that has not yet served both
-    /// kinds of request and delivered a watch event. Also requests the probe lease until it is
-    /// granted.
+    /// Sends the requests that prove liveness. Each healed member gets a write, a read and a lease
+    /// listing, until it has served a write and a read and has delivered a watch event. One member
+    /// is also asked to grant the lease `round.lease`, until that succeeds.
     fn send_probes(&mut self, round: &Round) {
         for &member in &round.healed {
             let (writes, reads) = round.served.get(&member).copied().unwrap_or_default();
@@ -353,10 +352,10 @@ impl World {
             self.schedule_poll();
             return Ok(true);
         }
-        // The log can advance between two members' checkpoints, for example when a lease expires.
-        // In that case, request new checkpoints.
-        let index_of = |member| self.machines[member].checkpoint_index;
-        let indexes: BTreeSet<_> = members.iter().map(index_of).collect();
+        // The Raft log can advance between two members' checkpoints, for example when a lease
+        // expires. If the checkpoint indexes differ, request new checkpoints.
+        let checkpoint_index = |member| self.machines[member].checkpoint_index;
+        let indexes: BTreeSet<_> = members.iter().map(checkpoint_index).collect();
         if indexes.len() > 1 {
             let indexes = show::list(indexes);
             self.check_deadline(format!("checkpoint indexes never converged: {indexes}"))?;

@@ -13,9 +13,11 @@ use crate::world::machine::Machines;
 use crate::world::workload::Workload;
 use crate::world::workload::call::{Call, Reply};
 
-/// The base for the IDs of probe leases, above any ID that clients use.
+/// The base for the IDs of the leases that the simulator requests to test liveness. It is above any
+/// ID that clients use.
 const PROBE_LEASES: i64 = 1 << 40;
-/// The leader must stay the same for this many election timeouts.
+/// The cluster counts as recovered only once it has had the same leader for this many election
+/// timeouts.
 const STABLE_ELECTIONS: u64 = 2;
 /// The number of detection steps (checkpoint, restart, write, compaction) after which every
 /// corruption check has had a chance to find the mismatch.
@@ -24,12 +26,12 @@ pub(super) const DETECTION_STEPS: u64 = 4;
 /// The state of the cluster's recovery from the injected faults.
 pub(crate) struct Healing {
     pub(crate) phase: Phase,
-    /// Whether a leader must still start a full corruption check before the cluster counts as
-    /// converged.
+    /// Whether a leader must still start its periodic `HashKV` comparison of all members before the
+    /// cluster counts as converged.
     pub(crate) awaits_corruption_check: bool,
     /// Randomness for choosing which members heal first.
     pub(super) stream: Stream,
-    /// The number of convergence rounds that have started.
+    /// The number of times that the run has entered `Phase::Converging`.
     rounds: i64,
     /// The current leader, and the time at which it was first observed in this phase.
     pub(super) leader: (Option<MemberId>, u64),
@@ -45,34 +47,39 @@ pub(crate) enum Phase {
     Converging(Round),
     /// A member's data was silently corrupted, and the cluster must detect it.
     DetectingCorruption(Detection),
-    /// All members write a checkpoint, so that the files can be compared. A power loss follows
-    /// unless `is_final` is set.
+    /// All members write a checkpoint, so that the files can be compared. Unless `is_final` is set,
+    /// all machines then lose power and must converge again.
     Checkpointing { is_final: bool },
     /// The run waits for the remaining leases to expire. A new leader restarts the lease timers.
     ExpiringLeases,
 }
 
-/// One round of convergence.
+/// One wait for a set of members to catch up and serve requests again. A run can have up to three:
+/// for a quorum, for all members, and after a final power loss.
 #[derive(Clone)]
 pub(crate) struct Round {
     /// The members that must converge: all members, or a quorum.
     pub(crate) healed: BTreeSet<MemberId>,
     /// Whether only a quorum is healed, while the other members stay faulty.
     pub(super) is_partial: bool,
-    /// Whether this is the last round, which no power loss follows.
+    /// Whether this is the run's last round. If it is not, either the remaining members are healed
+    /// or all machines lose power, and another round follows.
     pub(super) is_final: bool,
-    /// The ID of the probe lease. It must be granted and, if `is_partial` is set, also expire.
+    /// The ID of a lease that the simulator requests to test liveness. The lease must be granted
+    /// and, if `is_partial` is set, must also expire.
     pub(super) lease: i64,
     /// The number of (writes, reads) that each member has served in this round.
     pub(super) served: BTreeMap<MemberId, (u64, u64)>,
 }
 
-/// The progress of corruption detection, with the members' responses to probe requests.
+/// The progress of the phase in which the cluster must detect injected corruption, with the
+/// members' responses to the simulator's test requests.
 #[derive(Default)]
 pub(crate) struct Detection {
     /// The number of detection steps taken so far.
     pub(super) steps: u64,
-    /// The revision of the probe compaction, which ran while the cluster was otherwise idle.
+    /// The revision of the compaction that the last detection step requested, once it has
+    /// succeeded. The cluster was otherwise idle at that time.
     pub(super) compacted: Option<Revision>,
     /// The number of writes that each member rejected because of the CORRUPT alarm.
     pub(super) rejected_writes: BTreeMap<MemberId, u64>,
@@ -120,7 +127,8 @@ impl Healing {
         }
     }
 
-    /// Counts a member's response to a probe during the corruption detection phase.
+    /// Counts a member's response to one of the simulator's test requests, during the phase in
+    /// which the cluster must detect injected corruption.
     pub(crate) fn track_corruption_probe(&mut self, member: MemberId, call: &Call, result: &Reply) {
         let Phase::DetectingCorruption(probes) = &mut self.phase else {
             return;
@@ -136,7 +144,7 @@ impl Healing {
                 let compaction = request.compaction.as_ref();
                 probes.compacted = compaction.map(|it| Revision(it.revision));
             }
-            // Other results prove nothing: the member may not have applied the alarm yet.
+            // Other results prove nothing: the member may not have applied the CORRUPT alarm yet.
             _ => {}
         }
     }
@@ -181,8 +189,8 @@ impl Healing {
                     "has not caught up with commit index {last} ({position})"
                 ));
             }
-            if let Some((Ticket(id), open)) = process.pending.first_key_value() {
-                let call = &open.call;
+            if let Some((Ticket(id), pending)) = process.pending.first_key_value() {
+                let call = &pending.call;
                 return unmet(&format!("has not responded to request {id:x} ({call})"));
             }
         }

@@ -18,8 +18,8 @@ const USERS: [&str; 3] = ["ann", "bob", ""];
 const ROLES: [&str; 3] = ["one", "two", "three"];
 /// The base64-encoded password hash that `add_user` gives every user.
 const PASSWORD_HASH: &str = "cGFzc3dvcmQ=";
-/// Password hashes for the login workload, including etcd's edge cases: Go's base64 decoder skips
-/// line breaks, and invalid characters result in no password.
+/// Password hashes for the login workload, including two of etcd's edge cases. Go's base64 decoder
+/// skips line breaks, and a hash with invalid characters leaves the user without a password.
 const PASSWORD_HASHES: [&str; 5] = [PASSWORD_HASH, "bmV3", "b2xk\r\nZXI=", "", "?"];
 
 impl Client {
@@ -50,7 +50,8 @@ impl Client {
     }
 
     /// Generates the permission check that the server makes before it lists, inspects or renews
-    /// leases. The lease ID comes from the ranges of the first three clients.
+    /// leases. The lease ID is one of the first eight IDs that one of the first three clients would
+    /// request.
     fn sample_lease_permission(&mut self) -> Call {
         let stream = &mut self.stream;
         let (client, lease) = (stream.between(1, 3), stream.between(1, 8));
@@ -141,7 +142,7 @@ impl Client {
     fn sample_grant(&mut self, name: String) -> Call {
         let (mut key, mut range_end) = self.sample_key_range();
         if range_end.len() > 1 && self.operation.is_multiple_of(3) {
-            std::mem::swap(&mut key, &mut range_end); // An inverted range must be rejected.
+            std::mem::swap(&mut key, &mut range_end); // Swapping the bounds makes the range invalid, so the member must reject it.
         }
         let perm = Some(Permission {
             perm_type: self.stream.below(3) as i32,

@@ -36,8 +36,8 @@ pub(crate) enum Call {
     TimeToLive(i64),
     /// Lists all leases.
     Leases,
-    /// Checks whether the user may access a lease, or list all leases if the ID is `None`. The flag
-    /// is `true` for a renewal and `false` for a read.
+    /// Checks whether the user may access the lease with this ID, or may list all leases if the ID
+    /// is `None`. The `bool` is `true` for a renewal and `false` for a read.
     Permit(Option<i64>, bool),
     /// Forces an immediate checkpoint.
     Checkpoint,
@@ -111,7 +111,7 @@ impl Call {
     }
 
     /// Returns whether a member serves the call from its local store, without ReadIndex.
-    pub(crate) fn is_local(&self) -> bool {
+    pub(crate) fn is_serializable_read(&self) -> bool {
         match self {
             Self::SerializableRead(_) => true,
             Self::ReadTxn(txn) => is_serializable(txn),
@@ -181,7 +181,7 @@ impl fmt::Display for Call {
     }
 }
 
-/// The prefix of the shared workload keys. One letter follows it.
+/// The prefix of the keys that most simulated clients share. One letter follows it, as in `key-a`.
 const KEY_PREFIX: &str = "key-";
 
 /// Returns the shared workload key with this number: `key-a` for 0, `key-b` for 1, and so on.
@@ -190,7 +190,8 @@ pub(crate) fn key(number: u64) -> Bytes {
     Bytes::from(format!("{KEY_PREFIX}{letter}"))
 }
 
-/// Builds a proposal. `fill` sets the one request field that it uses.
+/// Builds a call that is proposed through the Raft log. `fill` sets one field of an empty
+/// `InternalRaftRequest`, such as `put`.
 pub(crate) fn propose(fill: impl FnOnce(&mut pb::InternalRaftRequest)) -> Call {
     let mut request = pb::InternalRaftRequest::default();
     fill(&mut request);
@@ -288,12 +289,13 @@ pub(crate) fn operation(request: Request) -> pb::RequestOp {
     }
 }
 
-/// Returns the key that liveness probes write to.
+/// Returns the key that the simulator itself writes, to check that a member still serves requests.
 pub(crate) fn probe_key() -> Bytes {
     Bytes::from_static(b"probe")
 }
 
-/// Returns a liveness probe that writes `number` to the probe key.
+/// Returns a put of `number` to the key `probe`. The simulator sends it to check that a member
+/// still serves writes.
 pub(crate) fn probe_put(number: u64) -> Call {
     put(put_key(probe_key(), number.to_string(), 0))
 }

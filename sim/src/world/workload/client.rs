@@ -14,9 +14,9 @@ use crate::check::lock::LockAcquisition;
 use crate::load::Group;
 use crate::random::{Purpose, Stream};
 
-/// The pseudo client index for the simulator's own requests, such as liveness probes.
+/// The reserved client index for the simulator's own requests, such as those that test liveness.
 pub(crate) const PROBE: usize = usize::MAX;
-/// The pseudo client index for the operator's requests.
+/// The reserved client index for the requests of the simulated operator.
 pub(crate) const OPERATOR: usize = usize::MAX - 1;
 
 /// Identifies an operation by its client's index and the client's sequence number.
@@ -30,7 +30,8 @@ pub(crate) struct OperationId {
 pub(crate) struct Client {
     pub(crate) number: u64,
     pub(crate) stream: Stream,
-    /// The workload group that configures this client.
+    /// The settings that this client shares with the other clients of its group, such as the type
+    /// of requests and the number of keys.
     pub(crate) group: Group,
     /// The sequence number of the client's latest operation.
     pub(crate) operation: u64,
@@ -130,8 +131,8 @@ impl Client {
             .filter(|_| self.operation == operation)
     }
 
-    /// Updates the client's state with an operation's result. Returns a claim to verify if the
-    /// client now believes that it holds a lock or has won an election.
+    /// Updates the client's state with an operation's result. If the client now believes that it
+    /// holds a lock or has won an election, returns that claim for the checkers to verify.
     pub(crate) fn on_result(
         &mut self,
         now_ns: u64,
@@ -144,8 +145,8 @@ impl Client {
                 if let Call::Read(request) = call
                     && request.revision == 0
                 {
-                    // Assume that the key is absent; `track_range_revisions` corrects this if the
-                    // response contains it.
+                    // Assume that the key is absent (mod revision 0). If the response contains the
+                    // key, `track_range_revisions` overwrites this.
                     self.mod_revisions.insert(request.key.clone(), 0);
                 }
                 self.track_range_revisions(response);

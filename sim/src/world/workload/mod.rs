@@ -46,8 +46,8 @@ impl Workload {
         }
     }
 
-    /// Returns the identity that `process` assigns to the client's request, based on its current
-    /// auth state.
+    /// Returns the authenticated user and auth revision that `process` attaches to the client's
+    /// request, based on the current auth state of that process.
     pub(crate) fn identity(&self, process: &Process, client: usize) -> Identity {
         let rules = process.node.auth().rules();
         let client = self.clients.get(client);
@@ -62,8 +62,8 @@ impl Workload {
         }
     }
 
-    /// Creates or resets the probe watcher to which `member` must deliver an event. Returns the
-    /// watcher's index.
+    /// Creates or resets the probe watcher of `member`: a watcher that connects only to that
+    /// member, to verify that it delivers events after the faults end. Returns the watcher's index.
     pub(crate) fn start_probe_watcher(&mut self, seed: u64, member: MemberId) -> usize {
         let is_probe = |watcher: &Watcher| watcher.probed_member == Some(member);
         let number = self.watchers.iter().position(is_probe).unwrap_or_else(|| {
@@ -76,14 +76,16 @@ impl Workload {
         number
     }
 
-    /// Lets the probe watcher of a removed member connect to other members.
+    /// Lets the watcher that was tied to `member` for the liveness check connect to other members,
+    /// because `member` has been removed.
     pub(crate) fn unpin_probe_watcher(&mut self, member: MemberId) {
         for watcher in &mut self.watchers {
             watcher.probed_member = watcher.probed_member.filter(|probed| *probed != member);
         }
     }
 
-    /// Returns whether `member` has delivered an event to its probe watcher.
+    /// Returns whether `member` has delivered an event to the watcher that tests its liveness after
+    /// the faults end.
     pub(crate) fn has_delivered_watch_event(&self, member: MemberId) -> bool {
         let mut watchers = self.watchers.iter();
         watchers.all(|it| it.probed_member != Some(member) || it.events > 0)

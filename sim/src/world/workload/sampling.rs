@@ -15,17 +15,18 @@ use crate::load::Work;
 
 /// The size of each client's range of lease IDs.
 pub(crate) const LEASES_PER_CLIENT: u64 = 100_000;
-/// The prefix of the register keys. It sorts before the other workload keys, so open-ended range
-/// deletes never remove a register.
+/// The prefix of the keys that serve as read/write registers for the linearizability check. It
+/// sorts before the other workload keys, so open-ended range deletes never remove a register.
 const REGISTER_PREFIX: &str = "cell-";
 
-/// Returns the key of the register with this number.
+/// Returns the key of the register with this number. A register is a key whose history is checked
+/// for linearizability.
 fn register(number: u64) -> Bytes {
     Bytes::from(format!("{REGISTER_PREFIX}{number}"))
 }
 
-fn read(range: pb::RangeRequest, is_local: bool) -> Call {
-    if is_local {
+fn read(range: pb::RangeRequest, serializable: bool) -> Call {
+    if serializable {
         Call::SerializableRead(range)
     } else {
         Call::Read(range)
@@ -99,8 +100,9 @@ impl Client {
         Call::Read(get)
     }
 
-    /// Generates a single-key operation on a register. No other workload writes these keys, so
-    /// their history can be checked for linearizability without the Raft log.
+    /// Generates a put, read, compare-and-swap or delete of a single key, for the linearizability
+    /// check. No other workload writes these keys, so their history can be checked without the Raft
+    /// log.
     fn sample_register_call(&mut self) -> Call {
         let key = register(self.stream.below(self.group.keys));
         let value = Bytes::from(format!("{}.{}", self.number, self.operation));
@@ -208,7 +210,7 @@ impl Client {
     /// Generates a range read with random revision filters and sort options.
     fn sample_filtered_range(&mut self) -> Call {
         let range = self.sample_range();
-        let (is_local, seen) = (self.stream.chance(500_000), self.revision_seen.max(1));
+        let (serializable, seen) = (self.stream.chance(500_000), self.revision_seen.max(1));
         let known: Vec<_> = self.mod_revisions.values().copied().chain([seen]).collect();
         let mut bound = || match self.stream.below(6) {
             0 => self.stream.between(1, seen as u64) as i64,
@@ -224,7 +226,7 @@ impl Client {
             sort_target: self.stream.below(5) as i32,
             ..range
         };
-        read(range, is_local)
+        read(range, serializable)
     }
 
     fn sample_get(&mut self) -> pb::RangeRequest {

@@ -6,14 +6,10 @@
 //! The other contenders wait until all earlier keys are gone. They then confirm that their own key
 //! still exists, because their lease may have expired during the wait.
 //!
-//! ```text
-//!   Granting ─► Acquiring ─► Waiting ─► Confirming ─► Holding ─► Releasing ─► Acquiring
-//!      ▲                                    │            │
-//!      ├────────── own key is gone ─────────┘            ▼
-//!      └─────────────────────────────────────────── Abandoned (no more renewals)
-//! ```
-//!
-//! A session that loses its lease returns to `Granting`.
+//! A contender normally goes through the states `Granting`, `Acquiring`, `Waiting`, `Confirming`,
+//! `Holding` and `Releasing`, and then returns to `Acquiring`. Instead of releasing, it may enter
+//! `Abandoned`, in which it lets its lease expire. It returns to `Granting` after that, and
+//! whenever it finds that its lease or its key is gone.
 
 use bytes::Bytes;
 use quorate_core::boundary::Response;
@@ -77,7 +73,8 @@ enum SessionState {
     Holding { create_revision: i64, until_ns: u64 },
     /// Deleting the session's key.
     Releasing,
-    /// No longer renewing the lease, so that it expires.
+    /// No longer renewing the lease, so that it expires. The session requests a new lease at
+    /// `until_ns`.
     Abandoned { until_ns: u64 },
 }
 
@@ -143,8 +140,9 @@ impl Session {
         }
     }
 
-    /// Advances the state machine with an operation's result. Returns a claim for the lock checker
-    /// if the result shows that the client holds the lock or leads the election.
+    /// Advances the session's state machine with an operation's result. If the result shows that
+    /// the client holds the lock or leads the election, returns that claim for the checkers to
+    /// verify.
     pub(crate) fn on_result(
         &mut self,
         now_ns: u64,
@@ -246,7 +244,7 @@ impl Session {
                 None
             }
             SessionState::Confirming { create_revision } => match response.kvs.first() {
-                Some(own) if own.create_revision == create_revision => {
+                Some(kv) if kv.create_revision == create_revision => {
                     self.on_acquired(now_ns, create_revision, revision, stream)
                 }
                 _ => self.lose_lease(),
@@ -320,31 +318,34 @@ impl Session {
 
     fn acquire(&mut self, lease: &Lease) -> Call {
         self.state = SessionState::Acquiring;
-        let own = self.own_key(lease);
-        let put = put_key(own.clone(), self.number.to_string(), lease.id);
+        let own_key = self.own_key(lease);
+        let put = put_key(own_key.clone(), self.number.to_string(), lease.id);
         let first = pb::RangeRequest {
             limit: 1,
             ..self.all_contenders(SortOrder::Ascend)
         };
         let first = operation(Request::RequestRange(first));
         txn(pb::TxnRequest {
-            compare: vec![equals(own.clone(), TargetUnion::CreateRevision(0))],
+            compare: vec![equals(own_key.clone(), TargetUnion::CreateRevision(0))],
             success: vec![operation(Request::RequestPut(put)), first.clone()],
-            failure: vec![operation(Request::RequestRange(get_key(own))), first],
+            failure: vec![operation(Request::RequestRange(get_key(own_key))), first],
         })
     }
 
-    /// Returns a transaction that updates the election value if this client is still the election's
-    /// leader.
+    /// Returns a transaction like etcd's `Election.Proclaim`: it updates the value of the session's
+    /// key, provided that the key with which the session won the election still exists.
     fn proclaim(&self, lease: &Lease, create_revision: i64, revision: i64) -> Call {
-        let own = self.own_key(lease);
+        let own_key = self.own_key(lease);
         let put = put_key(
-            own.clone(),
+            own_key.clone(),
             format!("{} at {revision}", self.number),
             lease.id,
         );
         txn(pb::TxnRequest {
-            compare: vec![equals(own, TargetUnion::CreateRevision(create_revision))],
+            compare: vec![equals(
+                own_key,
+                TargetUnion::CreateRevision(create_revision),
+            )],
             success: vec![operation(Request::RequestPut(put))],
             failure: Vec::new(),
         })

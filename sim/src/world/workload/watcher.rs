@@ -19,8 +19,7 @@ use crate::world::machine::Process;
 
 /// The watch ID of a deliberately invalid create request, which every member must reject.
 const INVALID_WATCH_ID: i64 = 1_000;
-/// One in this many runs also requires idle watches to receive a progress notification before the
-/// run ends.
+/// In one of this many runs, idle watches must receive a progress notification before the run ends.
 const RUNS_PER_PROGRESS: u64 = 8;
 
 /// A simulated client with one watch stream.
@@ -29,18 +28,19 @@ pub(crate) struct Watcher {
     /// The typical delay before the watcher reads available responses.
     pub(crate) think_ns: u64,
     target: Target,
-    /// The probability that the watcher requests progress or reconnects after a read, in parts per
-    /// million.
+    /// The probability that the watcher sends a progress request or reconnects after reading
+    /// responses, in parts per million.
     pub(crate) churn_ppm: u32,
-    /// The only member that this watcher connects to, if it is a probe that checks that member's
-    /// watches during convergence.
+    /// The only member that this watcher connects to. It is set for a probe watcher, which verifies
+    /// that this member delivers events after the faults end.
     pub(crate) probed_member: Option<MemberId>,
-    /// The number of events received. A probe watcher's count is reset when a convergence phase
-    /// starts.
+    /// The number of events received. For a watcher with a `probed_member`, it is reset whenever
+    /// the simulator starts waiting for the cluster to converge.
     pub(crate) events: u64,
     /// Whether the watcher is still waiting for a periodic progress notification.
     awaits_progress: bool,
-    /// The rule for choosing the start revisions. It is consumed by the first connection.
+    /// Where the watches start on the first connection. It is `None` afterward, because later
+    /// connections resume where the watches left off.
     pub(crate) start: Option<WatchStart>,
     /// The watches on the stream. The watch at index `i` has the ID `i + 1`.
     pub(crate) watches: Vec<WatchChecker>,
@@ -89,7 +89,8 @@ impl Watcher {
         }
     }
 
-    /// Creates a watcher that watches the probe key on one fixed member.
+    /// Creates a probe watcher, which verifies that `probed_member` delivers events. It watches the
+    /// key that the simulator writes to test liveness.
     pub(crate) fn probe(seed: u64, number: u64, probed_member: MemberId) -> Self {
         let mut watcher = Self::new(seed, number, &Group::of(Work::Put), WatchWork::DEFAULT);
         watcher.probed_member = Some(probed_member);
@@ -107,7 +108,8 @@ impl Watcher {
         watcher
     }
 
-    /// Makes a probe watcher wait for a new event and, if enabled, a progress notification.
+    /// Forgets the events received so far, so that the liveness check waits for a new event and, if
+    /// enabled, a progress notification.
     pub(crate) fn reset_probe(&mut self) {
         (self.events, self.awaits_progress) = (0, self.progress_notify);
     }
@@ -150,7 +152,7 @@ impl Watcher {
     }
 
     fn requests(&self) -> impl Iterator<Item = pb::WatchRequest> {
-        let own = (1..).zip(&self.watches);
+        let valid = (1..).zip(&self.watches);
         let invalid = self.watches[..1].iter().flat_map(|watch| {
             let without_keys = WatchChecker {
                 range_end: watch.key.clone(),
@@ -161,7 +163,8 @@ impl Watcher {
         });
         let invalid = invalid.filter(|_| self.sends_invalid_requests);
         let invalid = invalid.map(|(id, watch)| self.request(id, &watch));
-        own.map(|(id, watch)| self.request(id, watch))
+        valid
+            .map(|(id, watch)| self.request(id, watch))
             .chain(invalid)
     }
 
@@ -251,8 +254,8 @@ impl Watcher {
         Ok(status)
     }
 
-    /// Returns the member that the watcher is connected to, or else the member that it is pinned
-    /// to.
+    /// Returns the member that the watcher is connected to. If it is disconnected but always
+    /// connects to the same member, returns that member.
     pub(crate) fn member(&self, number: usize, members: &[MemberId]) -> Option<MemberId> {
         let pinned = (self.target == Target::Each).then(|| members[number % members.len()]);
         let pinned = self.probed_member.or(pinned);

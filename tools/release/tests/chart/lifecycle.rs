@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::pods::Pods;
 use crate::release::Release;
 
-fn ctl(pods: &Pods, release: &Release, arguments: &str) -> bool {
+fn etcdctl(pods: &Pods, release: &Release, arguments: &str) -> bool {
     let line = format!("etcdctl --endpoints=http://127.0.0.1:2379 --dial-timeout=60s {arguments}");
     let command_line: Vec<_> = line.split(' ').collect();
     pods.exec(release, &command_line).status.success()
@@ -29,18 +29,18 @@ fn the_job_enables_auth_on_upgrade_from_any_partial_state() {
     let upgraded = Release::upgrade(&with_password()).unwrap();
     let hook = &upgraded.object("Job")["metadata"]["annotations"]["helm.sh/hook"];
     assert_eq!(hook, "post-install,post-upgrade");
-    for done in 1..=steps.len() {
+    for steps_done in 1..=steps.len() {
         let mut pods = Pods::new(&without_auth);
         pods.start(&installed);
         assert!(
-            steps[..done]
+            steps[..steps_done]
                 .iter()
-                .all(|step| ctl(&pods, &installed, step))
+                .all(|step| etcdctl(&pods, &installed, step))
         );
         pods.start(&upgraded);
         pods.run_job(&upgraded);
-        assert!(!ctl(&pods, &upgraded, "put a 1"));
-        assert!(ctl(&pods, &upgraded, "--user root:secret put a 1"));
+        assert!(!etcdctl(&pods, &upgraded, "put a 1"));
+        assert!(etcdctl(&pods, &upgraded, "--user root:secret put a 1"));
     }
 }
 
@@ -62,7 +62,7 @@ fn the_job_can_run_again_and_keeps_a_changed_password() {
     pods.run_job(&release);
     let stale = json!({"auth": {"rbac": {"rootPassword": "stale"}}});
     pods.run_job(&Release::upgrade(&stale).unwrap());
-    assert!(ctl(&pods, &release, "--user root:secret put a 1"));
+    assert!(etcdctl(&pods, &release, "--user root:secret put a 1"));
 }
 
 #[test]
@@ -117,7 +117,8 @@ fn a_single_member_without_a_volume_restarts_after_an_upgrade() {
     Pods::new(&values).start(&Release::upgrade(&values).unwrap());
 }
 
-/// `helm upgrade --reuse-values` does not add the defaults of a newer chart.
+/// `helm upgrade --reuse-values` does not add the defaults of a newer chart, so the templates must
+/// render without the values that were introduced after the first chart version.
 #[test]
 #[ignore = "needs helm: run ci/chart.sh"]
 fn values_that_the_first_release_lacked_may_be_missing() {

@@ -1,5 +1,5 @@
-//! Tests of the chart's safety checks that inspect the live release, against a mock Kubernetes API
-//! on loopback.
+//! Tests of the Helm chart's safety checks, which look up the objects that already exist in
+//! Kubernetes. A mock Kubernetes API server on loopback provides those objects.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -10,7 +10,8 @@ use tempfile::NamedTempFile;
 use crate::merged;
 use crate::release::{NAME, Release, text};
 
-/// Renders `values` while `objects` exist in the namespace.
+/// Renders the Helm chart with `values`, against a mock Kubernetes API server that reports
+/// `objects` as already existing.
 fn render(objects: &[Value], values: &Value, is_upgrade: bool) -> Result<Release, String> {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -99,7 +100,8 @@ fn three_members() -> Value {
     release.object("StatefulSet").clone()
 }
 
-/// Checks that upgrading `live` is rejected with `problem`, or accepted if that is empty.
+/// Renders a Helm upgrade to `values` while the `StatefulSet` `live` exists. Asserts that the chart
+/// fails with an error containing `problem`, or that it succeeds if `problem` is empty.
 #[track_caller]
 fn check_upgrade(live: &Value, values: &Value, problem: &str) {
     match render(std::slice::from_ref(live), values, true) {
@@ -115,7 +117,8 @@ fn scaling_down_needs_every_stopped_member_to_be_removed() {
     let last = [format!("{NAME}-2")];
     check_upgrade(&live, &json!({"replicaCount": 3}), "");
     check_upgrade(&live, &json!({"replicaCount": 4}), "");
-    // An upgrade that omits the earlier values falls back to the default of one replica.
+    // An upgrade that omits `replicaCount` falls back to the default of one replica, so it is
+    // rejected like any other scale-down.
     check_upgrade(&live, &json!({}), "member remove");
     check_upgrade(
         &live,

@@ -1,4 +1,4 @@
-//! Runs the containers of a release as local processes, in place of a kubelet.
+//! Runs the containers of a rendered Helm release as local processes, in place of a kubelet.
 //!
 //! Only addresses and paths are changed: pod addresses become loopback ports, and volumes become
 //! temporary directories. Secrets hold a certificate from a private CA.
@@ -18,16 +18,17 @@ use tempfile::TempDir;
 
 use crate::release::{Release, items, text};
 
-/// The root password to assume when it comes from an existing secret instead of the chart.
+/// The root password that the tests use when the chart refers to an existing Kubernetes Secret
+/// instead of creating one.
 const EXISTING_PASSWORD: &str = "-$(it's: odd)";
 
 pub(crate) struct Pods {
     members: BTreeMap<u64, Process>,
-    /// The local port for each pod ordinal and container port.
+    /// Maps `(pod ordinal, container port)` to the loopback port that replaces it.
     ports: BTreeMap<(u64, u64), u16>,
     directory: TempDir,
-    /// The release's values merged with the chart's defaults. They determine the file names in
-    /// secrets.
+    /// The Helm values, merged with the chart's defaults. They determine the file names in mounted
+    /// Secrets.
     values: Value,
     ca: CertificateAuthority,
 }
@@ -71,7 +72,7 @@ impl Pods {
         }
     }
 
-    /// Runs the auth job once.
+    /// Runs the chart's Kubernetes `Job` that enables auth, and asserts that it succeeds.
     pub(crate) fn run_job(&self, release: &Release) {
         let pod = release.pod("Job");
         assert!(pod["initContainers"].is_null());
@@ -80,8 +81,9 @@ impl Pods {
         assert!(output.status.success(), "{output:?}");
     }
 
-    /// Runs the commands from the chart's `NOTES.txt` in a shell with a stub `kubectl`, then runs
-    /// the `kubectl exec` command in the first pod.
+    /// Follows the instructions in the chart's `NOTES.txt`. A shell runs them with a stub `kubectl`
+    /// that prints the arguments of `kubectl exec`. The printed command then runs in the first pod,
+    /// and its output is returned.
     pub(crate) fn run_notes(&self, release: &Release) -> Output {
         let kubectl =
             r#"kubectl() { if [ "$1" = get ]; then echo "$SECRET"; else printf '%s\n' "$@"; fi; }"#;
@@ -150,7 +152,8 @@ impl Pods {
         let service = text(&set["spec"]["serviceName"]);
         let namespace = text(&set["metadata"]["namespace"]);
         let domain = text(&self.values["clusterDomain"]);
-        // The comma keeps port 1 from matching port 123.
+        // Append a comma, so that every URL in the list ends with one. The patterns below include
+        // that comma, which keeps port 1 from matching the start of port 123.
         let mut value = format!("{value},");
         for (&(pod, port), local) in &self.ports {
             let mut hosts = vec![format!("{name}-{pod}.{service}.{namespace}.svc.{domain}")];
@@ -185,14 +188,15 @@ impl Pods {
             }
             paths.push(path);
         }
-        // Do not rewrite `/tmp`, because the test's own temporary directory is usually below it.
+        // The caller moves the returned paths below `root`. Exclude `/tmp`, because the test's own
+        // temporary directory is usually below it.
         paths.retain(|path| *path != "/tmp");
         paths
     }
 
     fn fill_secret(&self, directory: &Path) {
-        let side = directory.file_name().and_then(|name| name.to_str());
-        let values = &self.values["auth"][side.unwrap()];
+        let auth_section = directory.file_name().and_then(|name| name.to_str());
+        let values = &self.values["auth"][auth_section.unwrap()];
         if let Some(method) = values["signMethod"].as_str() {
             let file = directory.join(text(&values["privateKey"]["filename"]));
             return fs::write(file, signing_key(method)).unwrap();
@@ -210,7 +214,7 @@ impl Pods {
     }
 
     /// Polls the readiness endpoint as the kubelet does. Waiting for a log line would not work,
-    /// because `logLevel` may suppress it.
+    /// because the chart's `logLevel` value may suppress that line.
     fn wait_until_ready(&mut self, container: &Value, ordinal: u64) {
         let probes = ["readinessProbe", "startupProbe"].map(|it| &container[it]["httpGet"]);
         let probe = probes.into_iter().find(|probe| probe["path"] == "/readyz");

@@ -7,10 +7,12 @@ use saphyr::{LoadableYamlNode as _, Yaml};
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-/// Name prefix of the pods of the release `store`. Each pod is named `<NAME>-<ordinal>`.
+/// Name prefix of the pods, given that the tests name their Helm release `store`. Each pod is named
+/// `<NAME>-<ordinal>`.
 pub(crate) const NAME: &str = "store-quorate";
 
-/// The objects that Helm would send to Kubernetes.
+/// A rendered Helm release: the objects that Helm would send to Kubernetes, and the text of
+/// `NOTES.txt`.
 #[derive(Debug)]
 pub(crate) struct Release {
     pub(crate) objects: Vec<Value>,
@@ -33,7 +35,8 @@ impl Release {
         flags: &[&str],
         kubeconfig: &OsStr,
     ) -> Result<Self, String> {
-        // `helm template` leaves out the notes, unless an object includes them.
+        // `helm template` does not print `NOTES.txt`, so add a `ConfigMap` that contains the
+        // rendered text.
         let notes = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: notes }\ndata:\n  \
                      notes: {{ include \"quorate/templates/NOTES.txt\" . | toJson }}";
         let mut values = values.clone();
@@ -43,8 +46,8 @@ impl Release {
             .unwrap_or_default();
         extra.push(notes.into());
         values["extraDeploy"] = extra.into();
-        // Pass the values as a file, because Helm parses numbers in a file as floats, unlike those
-        // in `--set`.
+        // Pass the values in a file instead of with `--set`. Helm parses numbers as floats only in
+        // a file, and the templates must handle that.
         let file = NamedTempFile::new().unwrap();
         std::fs::write(&file, values.to_string()).unwrap();
         let output = Command::new("helm")
@@ -73,12 +76,12 @@ impl Release {
         found.unwrap_or(&Value::Null)
     }
 
-    /// The pod specification of the `StatefulSet` or the `Job`.
+    /// Returns the pod spec of the object of `kind`, which is `StatefulSet` or `Job`.
     pub(crate) fn pod(&self, kind: &str) -> &Value {
         &self.object(kind)["spec"]["template"]["spec"]
     }
 
-    /// The value of an environment variable of the members.
+    /// Returns the value of the environment variable `name` in the `StatefulSet`'s container.
     pub(crate) fn variable(&self, name: &str) -> Option<&str> {
         let variables = items(&self.pod("StatefulSet")["containers"][0]["env"]);
         let found = variables.iter().rfind(|variable| variable["name"] == name);

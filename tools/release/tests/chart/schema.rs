@@ -1,7 +1,7 @@
-//! Tests that every value allowed by the chart's schema either starts a member or is rejected with
-//! an error that names it.
+//! Tests every setting in the Helm chart's schema with sample values. For each sample, either the
+//! rendered chart starts a working member, or Helm rejects it with an error that names the setting.
 //!
-//! The cases are derived from the schema, so a new value is covered as soon as it is declared.
+//! The cases are derived from the schema, so a new setting is covered as soon as it is declared.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,8 +12,9 @@ use crate::pods::{Pods, root_password};
 use crate::release::{Release, items, text};
 use crate::{merged, read};
 
-/// Returns base values that enable every optional feature. Each case changes one of them.
-fn everything_on() -> Value {
+/// Returns Helm values that enable every optional feature. Each test case starts from these and
+/// changes one setting.
+fn all_features_on() -> Value {
     let tls =
         json!({"secureTransport": true, "enableAuthentication": true, "existingSecret": "tls"});
     json!({
@@ -29,7 +30,8 @@ fn everything_on() -> Value {
     })
 }
 
-/// A test case: one chart value and the path of the key to set it at.
+/// A test case that sets the Helm setting at `path`, such as `["auth", "token", "type"]`, to
+/// `value`.
 struct Case {
     path: Vec<String>,
     value: Value,
@@ -38,10 +40,10 @@ struct Case {
     must_render: bool,
 }
 
-fn cases(schema: &Value, path: &[String], found: &mut Vec<Case>) {
+fn collect_cases(schema: &Value, path: &[String], found: &mut Vec<Case>) {
     if let Some(properties) = schema["properties"].as_object() {
         for (name, property) in properties {
-            cases(
+            collect_cases(
                 property,
                 &[path, std::slice::from_ref(name)].concat(),
                 found,
@@ -50,28 +52,31 @@ fn cases(schema: &Value, path: &[String], found: &mut Vec<Case>) {
         return;
     }
     let mut valid = [items(&schema["enum"]), items(&schema["examples"])].concat();
-    let mut odd = Vec::new();
+    let mut edge_cases = Vec::new();
     let types = schema["type"].as_array().cloned();
     for kind in types.unwrap_or_else(|| schema.get("type").into_iter().cloned().collect()) {
         match text(&kind) {
             "boolean" => valid.extend([json!(true), json!(false)]),
-            "string" => odd.extend(["", "123", "a: b, c"].map(Value::from)),
+            "string" => edge_cases.extend(["", "123", "a: b, c"].map(Value::from)),
             // Keep `replicaCount` small, because each replica runs as a process.
             "integer" if path == ["replicaCount"] => valid.extend([1, 2, 3].map(Value::from)),
             "integer" => {
                 valid.push(json!(1));
-                odd.push(schema.get("minimum").cloned().unwrap_or(json!(-1)));
-                odd.push(schema.get("maximum").cloned().unwrap_or(json!(1_000_000)));
-                odd.push(json!(2379));
+                edge_cases.push(schema.get("minimum").cloned().unwrap_or(json!(-1)));
+                edge_cases.push(schema.get("maximum").cloned().unwrap_or(json!(1_000_000)));
+                edge_cases.push(json!(2379));
             }
             "array" => valid.push(list_example(&path.join("."))),
             "object" => valid.push(json!({"example": "1"})),
             other => panic!("no samples for type {other}"),
         }
     }
-    assert!(!valid.is_empty() || !odd.is_empty(), "{path:?} has no type");
+    assert!(
+        !valid.is_empty() || !edge_cases.is_empty(),
+        "{path:?} has no type"
+    );
     let valid = valid.into_iter().map(|value| (value, true));
-    for (value, must_render) in valid.chain(odd.into_iter().map(|value| (value, false))) {
+    for (value, must_render) in valid.chain(edge_cases.into_iter().map(|value| (value, false))) {
         found.push(Case {
             path: path.to_vec(),
             value,
@@ -80,8 +85,8 @@ fn cases(schema: &Value, path: &[String], found: &mut Vec<Case>) {
     }
 }
 
-/// Returns a sample for the list value at `path`. Most lists go to Kubernetes unchanged, so only a
-/// few need realistic content.
+/// Returns a sample for the list-typed Helm setting at `path`. The chart passes most lists to
+/// Kubernetes unchanged, so only a few need realistic content.
 fn list_example(path: &str) -> Value {
     match path {
         "command" => json!(["etcd", "--snapshot-count=5000"]),
@@ -99,13 +104,13 @@ fn list_example(path: &str) -> Value {
 fn every_value_of_the_schema_starts_a_member_or_is_rejected_by_name() {
     let schema = serde_json::from_str(&read("values.schema.json")).unwrap();
     let mut all = Vec::new();
-    cases(&schema, &[], &mut all);
+    collect_cases(&schema, &[], &mut all);
     assert!(all.len() > 300);
     let (mut started, mut failed) = (BTreeSet::new(), Vec::new());
     for case in &all {
         let nest = |value, name: &String| json!({name: value});
         let change = case.path.iter().rfold(case.value.clone(), nest);
-        let values = merged(&everything_on(), &change);
+        let values = merged(&all_features_on(), &change);
         let check = || match Release::install(&values) {
             Ok(release) => check(&release, &values, &mut started),
             Err(error) => {
@@ -129,7 +134,8 @@ fn every_combination_of_tls_values_forms_a_cluster() {
             "secureTransport": bits & 1 != 0,
             "useAutoTLS": bits & 2 != 0,
             "enableAuthentication": bits & 4 != 0,
-            // A secret is needed only when TLS is enabled without auto TLS.
+            // A Kubernetes Secret is needed only when `secureTransport` is on and `useAutoTLS` is
+            // off.
             "existingSecret": if bits & 3 == 1 { "tls" } else { "" },
         });
         println!("{tls}");
@@ -141,11 +147,12 @@ fn every_combination_of_tls_values_forms_a_cluster() {
     }
 }
 
-/// Starts the pods of `release` and runs the commands in its notes. Skips that if `started` shows
-/// that identical processes were already tested.
+/// Checks the field types in `release`, starts its pods, and runs the commands in its `NOTES.txt`.
+/// `started` holds the process configurations that were already run, and a repeated configuration
+/// is not started again.
 fn check(release: &Release, values: &Value, started: &mut BTreeSet<String>) {
     release.objects.iter().for_each(check_types);
-    let process = |kind| {
+    let process_spec = |kind| {
         let container = &release.pod(kind)["containers"][0];
         let fields = ["command", "args", "env", "ports", "volumeMounts"];
         json!([
@@ -155,8 +162,8 @@ fn check(release: &Release, values: &Value, started: &mut BTreeSet<String>) {
     };
     let password = root_password(release);
     let key = json!([
-        process("StatefulSet"),
-        process("Job"),
+        process_spec("StatefulSet"),
+        process_spec("Job"),
         release.notes,
         password
     ]);
@@ -176,7 +183,8 @@ fn check(release: &Release, values: &Value, started: &mut BTreeSet<String>) {
     assert!(health.status.success(), "{health:?}");
 }
 
-/// Checks the fields that the templates interpolate, where YAML would read `123` as a number.
+/// Asserts that fields which must be strings are rendered as strings. If a template inserts a value
+/// such as `123` without quotes, YAML reads it as a number.
 fn check_types(node: &Value) {
     const STRINGS: [&str; 7] = [
         "name",

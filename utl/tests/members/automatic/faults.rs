@@ -1,6 +1,7 @@
-//! Tests automatic backups of real members under cloned clusters, deleted objects, leader changes
-//! and an upgrade. The backup state machine's own tests cover interleavings; these cover its driver
-//! and the commands.
+//! Tests automatic backups of real members with cloned clusters, deleted backup objects, leader
+//! changes and an upgrade. The unit tests of the backup state machine cover event orderings. The
+//! tests here cover the server code that drives that state machine, and the `quorateutl backup`
+//! commands.
 
 use std::path::Path;
 
@@ -85,12 +86,12 @@ async fn a_restore_drill_with_the_same_cluster_id_does_not_hide_an_idle_cluster(
     let revision = put(&production, 0).await.unwrap();
     until_restorable(target, revision).await;
 
-    // Restoring with production's peer URL gives the drill the same cluster ID. The drill still
-    // listens on its own address.
+    // Rehearse a restore while the production member is running. Restoring with production's peer
+    // URL gives the copy, `drill`, the same cluster ID. The copy then starts on its own address.
     let mut drill = backed_up_to(target, Member::single());
-    let own_url = std::mem::replace(&mut drill.peer_url, production.peer_url.clone());
+    let drill_url = std::mem::replace(&mut drill.peer_url, production.peer_url.clone());
     restore(target, &drill, &[]);
-    drill.peer_url = own_url;
+    drill.peer_url = drill_url;
     drill.start();
     drill.wait_for_log(SNAPSHOT_UPLOADED);
     let drilled = put(&drill, 1).await.unwrap();
@@ -144,7 +145,8 @@ async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
     let next = (first + 1) % 3;
     members[first].wait_for_log(SNAPSHOT_UPLOADED);
     let revision = put(&members[next], 0).await.unwrap();
-    // Backup timestamps are accurate only to one second.
+    // Backup timestamps are accurate only to one second, so wait that long to get a time that is
+    // clearly after the write.
     let written = Moment::now();
     wait_until("the clock advances", async || {
         Moment::now().0 > written.0 + 1000
@@ -160,8 +162,9 @@ async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
     let later = put(&members[next], 1).await.unwrap();
     until_restorable(target, later).await;
 
-    // On a stalled machine the write's time may be unknown, but the result must never be an older
-    // state.
+    // Restoring to `time` must include the first write. If the machine stalled, the backup may not
+    // know when that write happened and may report an error instead, but it must never return an
+    // older state.
     let arguments = ["backup", "verify", &target.address, "--time", &time];
     let output = quorateutl(".", &arguments);
     let combined = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -176,11 +179,11 @@ async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
 async fn writes_from_before_a_crash_are_not_silently_dated_after_it() {
     let target = &TestTarget::new();
     let mut member = start_member(target);
-    // Replace the target directory with a file, so the write cannot be uploaded.
+    // Replace the backup directory with a file, so that the member cannot upload the put below.
     let moved = target.root.with_extension("away");
     std::fs::rename(&target.root, &moved).unwrap();
     while std::fs::write(&target.root, "").is_err() {
-        // The member recreated the directory after the rename.
+        // The member recreated the directory after the rename. Remove it and try again.
         let _ = std::fs::remove_dir_all(&target.root);
     }
     let revision = put(&member, 0).await.unwrap();
@@ -222,7 +225,8 @@ async fn a_relative_symlink_with_foreign_files_works_as_the_target() {
 #[tokio::test]
 async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
     let target = &TestTarget::new();
-    // Enable backups on one member only, as if the next leader were also shutting down.
+    // Enable backups on only one member, `first`, and make it the leader. No later leader can then
+    // upload the writes that `first` leaves out when it shuts down.
     let mut members = Cluster::temporary(3).started();
     let follower = (members.leader().await + 1) % 3;
     let mut first = members.remove(follower);
@@ -230,7 +234,8 @@ async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
     let mut first = backed_up_to(target, first).started();
     let target_id = first.id().await;
     for member in members.iter() {
-        // Send the request to every member, because only the leader accepts it.
+        // Send the leadership transfer to each of the other members. Only the leader accepts it, so
+        // errors are ignored.
         let mut maintenance = member.maintenance();
         let _ = maintenance
             .move_leader(pb::MoveLeaderRequest { target_id })

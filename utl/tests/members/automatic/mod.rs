@@ -46,8 +46,8 @@ impl TestTarget {
     }
 }
 
-/// The recovery point objective: the longest period of writes that losing the whole cluster may
-/// cost.
+/// The recovery point objective: if the whole cluster is lost, only writes from this last period
+/// may be missing from the backup.
 const LOSS_MAX: Duration = Duration::from_secs(10);
 
 /// The message that a member logs once its backup is restorable.
@@ -85,7 +85,7 @@ async fn put(member: &Member, number: usize) -> Result<i64, tonic::Status> {
     Ok(response.into_inner().header.unwrap().revision)
 }
 
-/// Returns the numbers that the test keys currently hold as values, in ascending order.
+/// Returns the values of the keys that [`put_request`] writes, parsed as numbers and sorted.
 async fn stored_numbers(member: &Member) -> Vec<usize> {
     let found = member.range(requests::range("key", "kez")).await;
     let values = found.kvs.into_iter().map(|kv| kv.value);
@@ -122,7 +122,8 @@ fn objects(target: &TestTarget, prefix: &str) -> Vec<PathBuf> {
     found
 }
 
-// Polling the backup blocks this thread, so the writer task needs a worker thread.
+// The test blocks its own thread while it polls the backup, so the task that writes keys needs a
+// separate worker thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn total_cluster_loss_loses_at_most_ten_seconds_of_writes() {
     let target = &TestTarget::new();
@@ -152,7 +153,8 @@ async fn total_cluster_loss_loses_at_most_ten_seconds_of_writes() {
     member.start();
     let found = stored_numbers(&member).await;
     let last = *found.last().unwrap();
-    // The last write may have been committed without being acknowledged.
+    // Writes are numbered from 0, so `last` equals the count if the write in flight at the kill was
+    // committed but not acknowledged.
     assert!(last <= acknowledged.len(), "write {last} was never issued");
     assert!(last > 2 * KEYS, "{output}");
     let expected: Vec<_> = (last + 1 - KEYS..=last).collect();
@@ -166,18 +168,18 @@ async fn total_cluster_loss_loses_at_most_ten_seconds_of_writes() {
     }
 }
 
-/// Creates a backup from a member that writes 40 keys, restarts, compacts, and writes 50 more.
+/// Creates a backup from a member that performs 40 puts, restarts, compacts, and performs 50 more.
 ///
-/// Returns the stopped member, the hash at revision 30, the last revision with its hash, and a time
-/// at which the revision was 41.
+/// Returns the stopped member, the KV hash at revision 30, the last revision with its KV hash, and
+/// the time of the restart, at which the revision was 41.
 async fn write_backup_history(target: &TestTarget) -> (Member, u32, (i64, u32), String) {
     let mut member = start_member(target);
     for number in 0..40 {
         put(&member, number).await.unwrap();
     }
-    let middle = member.hash_kv(30).await;
+    let middle_hash = member.hash_kv(30).await;
     member.terminate();
-    let between = Moment::now().to_string();
+    let restart_time = Moment::now().to_string();
 
     member.start();
     member.kv().compact(physical_compaction(35)).await.unwrap();
@@ -186,15 +188,16 @@ async fn write_backup_history(target: &TestTarget) -> (Member, u32, (i64, u32), 
     for number in 40..90 {
         last = put(&member, number).await.unwrap();
     }
-    let end = member.hash_kv(last).await;
+    let end_hash = member.hash_kv(last).await;
     member.terminate();
-    (member, middle, (last, end), between)
+    (member, middle_hash, (last, end_hash), restart_time)
 }
 
 #[tokio::test]
 async fn restore_by_revision_or_time_reproduces_the_state() {
     let target = &TestTarget::new();
-    let (mut member, middle, (last, end), between) = write_backup_history(target).await;
+    let (mut member, middle_hash, (last, end_hash), restart_time) =
+        write_backup_history(target).await;
     assert_eq!(
         objects(target, "image-").len(),
         1,
@@ -203,7 +206,7 @@ async fn restore_by_revision_or_time_reproduces_the_state() {
     let verified = verify(target, &["--all"]);
     assert_contains(&verified, "is valid");
     assert_contains(&verified, &format!("revision {last} "));
-    assert_contains(&verified, &format!("HashKV:   {end} "));
+    assert_contains(&verified, &format!("HashKV:   {end_hash} "));
     let listed = run_ok(".", &["backup", "list", &target.address, "-w", "json"]);
     assert_contains(&listed, &format!(r#""toRevision":{last}"#));
 
@@ -214,8 +217,8 @@ async fn restore_by_revision_or_time_reproduces_the_state() {
         "{output}"
     );
     let hashed = run_ok(".", &["hashkv", path_str(&database)]);
-    assert_eq!(hashed, format!("{middle}, 30, -1\n"));
-    let output = restore(target, &member, &["--time", &between]);
+    assert_eq!(hashed, format!("{middle_hash}, 30, -1\n"));
+    let output = restore(target, &member, &["--time", &restart_time]);
     assert!(
         output.starts_with("Restored revision 41 as of "),
         "{output}"
@@ -223,12 +226,12 @@ async fn restore_by_revision_or_time_reproduces_the_state() {
 
     restore(target, &member, &[]);
     member.start();
-    assert_eq!(member.hash_kv(last).await, end);
+    assert_eq!(member.hash_kv(last).await, end_hash);
     let mut lease = member.lease();
     let leases = lease.lease_leases(pb::LeaseLeasesRequest {}).await;
     assert_eq!(leases.unwrap().into_inner().leases[0].id, 77);
-    // The restored member has the same IDs as before but a new Raft log, which must not be mistaken
-    // for a continuation of the old one.
+    // The restored member has the same member and cluster IDs as before, but a new Raft log. It
+    // must upload a new snapshot instead of continuing the backup of the old log.
     member.wait_for_log(SNAPSHOT_UPLOADED);
     let after = put(&member, 90).await.unwrap();
     member.terminate();
@@ -311,9 +314,9 @@ async fn new_leader_continues_the_backup() {
     let status = members[0].status().await;
     let new_leader = usize::from(status.header.unwrap().member_id != status.leader);
     members[new_leader].wait_for_log("resumed continuous backup");
-    let end = format!(r#""toRevision":{last}"#);
+    let last_revision = format!(r#""toRevision":{last}"#);
     let list = ["backup", "list", &target.address, "-w", "json"];
-    let is_complete = async || run_ok(".", &list).contains(&end);
+    let is_complete = async || run_ok(".", &list).contains(&last_revision);
     wait_until("every write is backed up", is_complete).await;
     let verified = verify(target, &[]);
     assert_contains(&verified, &format!("revision {last} "));

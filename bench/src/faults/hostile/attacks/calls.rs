@@ -71,8 +71,8 @@ async fn until_trailers(stream: &mut TcpStream) -> io::Result<()> {
     }
 }
 
-/// Encodes a call whose gRPC prefix has this compression flag and length, followed by 100 bytes
-/// regardless of the length.
+/// Encodes a put call with a forged gRPC message prefix, which holds the flag `compressed` and
+/// claims a size of `length` bytes. The actual payload is always 100 bytes.
 fn prefixed(compressed: u8, length: u32) -> Vec<u8> {
     let mut data = vec![compressed];
     data.extend(length.to_be_bytes());
@@ -82,7 +82,8 @@ fn prefixed(compressed: u8, length: u32) -> Vec<u8> {
     bytes
 }
 
-/// Encodes transactions nested `depth` deep. Field 2 is `success`, and field 4 is `request_txn`.
+/// Encodes transactions nested `depth` deep. Field 2 is `TxnRequest.success`, and field 4 is
+/// `RequestOp.request_txn`.
 fn nested(depth: usize) -> Vec<u8> {
     (0..depth).fold(Vec::new(), |inner, _| {
         wire::field(2, &wire::field(4, &inner))

@@ -13,7 +13,7 @@ use super::Attack;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
-/// The number of frames per write in a flood.
+/// The number of frames that a flood attack sends in each write to the socket.
 const BATCH: usize = 2_000;
 
 pub(super) const ATTACKS: &[Attack] = &[
@@ -65,9 +65,9 @@ async fn silent(mut stream: TcpStream) -> io::Result<()> {
 }
 
 /// Sends the same frame endlessly.
-async fn flood(mut stream: TcpStream, one: Vec<u8>) -> io::Result<()> {
+async fn flood(mut stream: TcpStream, frame_bytes: Vec<u8>) -> io::Result<()> {
     wire::send_preface(&mut stream, &[]).await?;
-    let many = one.repeat(BATCH);
+    let many = frame_bytes.repeat(BATCH);
     loop {
         stream.write_all(&many).await?;
     }

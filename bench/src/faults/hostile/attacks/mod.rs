@@ -1,7 +1,8 @@
-//! The catalog of attacks, and the loop that runs one on many concurrent connections.
+//! The catalog of attacks, and the loop that runs an attack on many concurrent connections.
 //!
-//! An attack is a function that is called with each new connection until time runs out. It returns
-//! an error when the server closes the connection, which is the correct reaction to most attacks.
+//! An attack is a function that takes a new connection. The loop keeps reconnecting and calling it
+//! until the attack's duration has passed. The function returns an error when the server closes the
+//! connection, which is the server's correct reaction to most attacks.
 
 mod calls;
 mod http1;
@@ -33,7 +34,7 @@ pub(super) struct Attack {
     per_connection: AttackFn,
 }
 
-/// The connection counts of an attack.
+/// The number of connections that an attack opened, and how many of them the server closed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ConnectionCounts {
     /// The number of connections opened.

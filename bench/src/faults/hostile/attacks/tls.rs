@@ -34,7 +34,8 @@ async fn stall_handshake(mut stream: TcpStream) -> io::Result<()> {
     http1::read_until_closed(stream).await
 }
 
-/// Disconnects after the first response byte, by which time the server has computed its signature.
+/// Sends a `ClientHello`, and disconnects after the first byte of the response. By then, the server
+/// has already spent the CPU time for its handshake signature.
 async fn abort_handshake(mut stream: TcpStream) -> io::Result<()> {
     stream
         .write_all(CLIENT_HELLO.get_or_try_init(client_hello).await?)
@@ -44,7 +45,8 @@ async fn abort_handshake(mut stream: TcpStream) -> io::Result<()> {
 
 async fn client_hello() -> io::Result<Vec<u8>> {
     let (client, mut server) = duplex(16 * 1024);
-    // The zero timeout drops the client right after it writes its `ClientHello`.
+    // With a zero timeout, the handshake is polled only until it has written its `ClientHello`. It
+    // is then dropped, which closes the in-memory pipe.
     let _ = timeout(Duration::ZERO, handshake(client)).await;
     let mut bytes = Vec::new();
     server.read_to_end(&mut bytes).await?;

@@ -65,7 +65,8 @@ impl Member {
         (0..len).map(|_| self.random.below(256) as u8).collect()
     }
 
-    /// Logs and applies a put. Every other put is wrapped in a nested transaction.
+    /// Appends a put to the WAL and applies it to both stores. In the WAL, every second put is
+    /// wrapped in a nested transaction, so that the offloader must find values there too.
     fn put(&mut self, key: &str, value: &[u8]) {
         self.index += 1;
         let put = pb::PutRequest {
@@ -203,7 +204,8 @@ fn rows_moved_by_compaction_do_not_pin_old_files() {
     }
     member.run_until_idle();
     member.checkpoint();
-    // Compact in the middle of the scan that moves values to the checkpoint.
+    // Compact in the middle of the scan that moves values to the checkpoint. The compaction can
+    // move rows behind the scan's cursor, and those rows must still end up in the checkpoint.
     member.offloader.poll();
     (0..4).for_each(|_| assert!(member.offloader.step()));
     member.compact();
@@ -242,7 +244,8 @@ fn corrupt_copies_are_never_used() {
     member.run_until_idle();
     member.assert_matches_oracle();
 
-    // At this point `first` is on the heap and `second` is backed by a segment.
+    // `first` stayed on the heap, because its copy in the WAL is corrupt, and `second` is backed by
+    // a WAL segment. Corrupt both in the new checkpoint: neither value may move there.
     member.checkpoint();
     member.corrupt(DATABASE, &first);
     member.corrupt(DATABASE, &second);
@@ -259,7 +262,8 @@ fn corrupt_copies_are_never_used() {
 fn checksum_collision_does_not_swap_values() {
     let mut member = Member::new();
     let one = member.random_bytes(VALUE_BYTES);
-    // XORing in the CRC polynomial leaves the checksum unchanged.
+    // Build a different value with the same length and checksum. XORing in the CRC polynomial
+    // leaves the checksum unchanged.
     let mut other = one.clone();
     for (byte, bits) in other.iter_mut().zip([0xf1, 0x76, 0xec, 0x05, 0x01]) {
         *byte ^= bits;

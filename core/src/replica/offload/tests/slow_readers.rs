@@ -1,4 +1,5 @@
-//! Tests that responses which stay open across checkpoints do not pin the replaced files.
+//! Tests that a range response which is still being sent when a checkpoint is replaced does not
+//! keep the old checkpoint file on disk.
 
 use super::*;
 use crate::mvcc::{Listing, StreamedListing};
@@ -68,7 +69,8 @@ fn stalled_readers_follow_the_store_to_each_new_checkpoint() {
     let mut readers = Vec::new();
     for _ in 0..5 {
         readers.push(Reader::begin(&member, false));
-        // The old version of this key is compacted, so the readers need a copy of it.
+        // Overwrite one key and compact its old value away. The open readers must copy that value
+        // to memory, so that only the new checkpoint stays mapped.
         member.overwrite_and_checkpoint(1);
         member.run_until_idle();
         assert_eq!(member.disk.live_maps(), 1);

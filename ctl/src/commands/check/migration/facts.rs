@@ -33,7 +33,8 @@ pub(super) struct Facts {
     pub(super) membership: Option<BTreeMap<u64, bool>>,
     /// The revision of the member's auth store.
     pub(super) auth_revision: Option<u64>,
-    /// The top-level keys and directories of its v2 store; `None` if it does not serve the v2 API.
+    /// The top-level keys and directories in the member's v2 store, or `None` if the member does
+    /// not serve the v2 API.
     pub(super) v2_keys: Option<Vec<String>>,
 }
 
@@ -61,8 +62,8 @@ struct DebugVars {
 }
 
 impl Facts {
-    /// Fetches the remaining HTTP endpoints and the member list from a member whose status is
-    /// known.
+    /// Fetches `/version`, `/debug/vars`, the top-level v2 keys and the member list from one
+    /// member, and combines them with `state`, its already fetched status and metrics.
     pub(super) async fn fetch(client: &Client, state: &MemberState) -> Self {
         let (versions, variables, v2_root, list) = tokio::join!(
             client.http_get("/version"),
@@ -84,8 +85,8 @@ impl Facts {
         }
     }
 
-    /// Extracts the facts from the status, the metrics and the bodies of `/version` and
-    /// `/debug/vars`. A malformed body is treated as missing.
+    /// Builds `Facts` from a member's status and metrics, and from the bodies of `/version`
+    /// (`versions`) and `/debug/vars` (`variables`). A malformed body is treated as missing.
     pub(super) fn parse(state: &MemberState, versions: &str, variables: &str) -> Self {
         let versions: Option<Versions> = serde_json::from_str(versions).ok();
         let variables: Option<DebugVars> = serde_json::from_str(variables).ok();

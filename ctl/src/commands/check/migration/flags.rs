@@ -22,9 +22,9 @@ const IGNORED: [&str; 16] = [
     "experimental-snapshot-catchup-entries",
 ];
 
-/// Flags to drop when a member restarts with the other server: etcd's legacy discovery flags and
-/// Quorate's own flags, which the other server does not know, and `force-new-cluster`, which would
-/// make the member leave its cluster at every start.
+/// Flags to remove when a member switches from etcd to Quorate or back. Quorate does not know
+/// etcd's legacy discovery flags, and etcd does not know Quorate's own flags. `force-new-cluster`
+/// would make the member leave its cluster at every start.
 const DROPPED_ON_RESTART: [&str; 9] = [
     "discovery",
     "discovery-proxy",
@@ -82,7 +82,8 @@ fn parse_all(mut arguments: &[String]) -> Vec<(Flag<'_>, &[String])> {
     flags
 }
 
-/// Returns the arguments to keep when the member restarts, and the names of the dropped flags.
+/// Returns the arguments to keep when a member switches between etcd and Quorate, and the names of
+/// the flags that were removed.
 pub(super) fn for_restart(arguments: &[String]) -> (Vec<String>, Vec<&str>) {
     let (mut kept, mut dropped) = (Vec::new(), Vec::new());
     for (parsed, raw) in parse_all(arguments) {

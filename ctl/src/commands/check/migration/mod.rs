@@ -1,13 +1,12 @@
 //! The `check migration` command: inspects a running etcd cluster, reports anything that blocks a
 //! migration to Quorate, and prints the migration and rollback steps.
 //!
-//! ```text
-//!   RPCs and HTTP endpoints ─► facts ─┬─► obstacles and their remedies ──┬─► text or JSON
-//!                                     └─► migration and rollback steps ──┘
-//! ```
+//! `facts` collects each member's version and configuration. From that information, `obstacles`
+//! finds blockers and their remedies, `outcome` predicts how data from old etcd versions is
+//! converted, and `plan` builds the steps. The report is printed as text or JSON.
 //!
-//! The command is read-only. The plan is a rolling, in-place replacement: members restart one at a
-//! time while the others serve clients.
+//! The command is read-only. The steps describe a rolling, in-place replacement: members restart
+//! one at a time while the others serve clients.
 
 mod facts;
 mod flags;
@@ -34,7 +33,7 @@ struct InspectedMember {
     /// The member's name, which is empty until the member has started.
     name: String,
     endpoint: String,
-    /// `None` if the member is unreachable.
+    /// The member's version and configuration, or `None` if it is unreachable.
     facts: Option<Facts>,
     /// The problems that `check health` would report for this member.
     findings: Vec<Finding>,
@@ -50,7 +49,8 @@ struct Report {
     auth: Option<bool>,
     members: Vec<MemberSummary>,
     obstacles: Vec<Obstacle>,
-    /// Predictions for the data of etcd 3.5 and older.
+    /// Messages that predict the membership and the dropped v2 keys after a migration from etcd 3.5
+    /// or older. Empty for newer versions.
     outcome: Vec<String>,
     #[serde(rename = "there")]
     migration: Vec<Step>,
@@ -92,8 +92,9 @@ async fn inspect(member: &Member, now: i64) -> InspectedMember {
     let fetched = health::fetch_state(member).await;
     let (facts, findings) = match (&fetched, &member.client) {
         (Ok(state), Ok(client)) => {
-            // Pass a commit index of 0 to skip the lag check. Lag matters only when another member
-            // stops, and each step of the plan first waits for a health check.
+            // Pass 0 as the cluster's commit index, so that replication lag is never reported. Lag
+            // matters only while another member is stopped, and the migration steps wait for a
+            // health check before they stop the next member.
             let findings = diagnosis::diagnose_member(state, 0, now);
             (Some(Facts::fetch(client, state).await), findings)
         }
@@ -111,7 +112,7 @@ async fn inspect(member: &Member, now: i64) -> InspectedMember {
     }
 }
 
-/// Returns the facts of the reachable members.
+/// Returns the information collected from each reachable member.
 fn known_facts(members: &[InspectedMember]) -> impl Iterator<Item = &Facts> {
     members.iter().filter_map(|member| member.facts.as_ref())
 }

@@ -27,13 +27,14 @@ pub(super) struct Obstacle {
     pub(super) blocks: bool,
 }
 
-/// Groups identical obstacles, so that each is reported once. Maps `(is advisory, problem, remedy)`
-/// to the affected members.
+/// Groups identical obstacles, so that each is reported once. The key is
+/// `(is_advisory, problem, remedy)`, and the value lists the names of the affected members.
 #[derive(Debug, Default)]
-struct Notes(BTreeMap<(bool, String, String), Vec<String>>);
+struct ObstacleMap(BTreeMap<(bool, String, String), Vec<String>>);
 
-impl Notes {
-    /// Records an obstacle and returns its list of affected members, which starts empty.
+impl ObstacleMap {
+    /// Records an obstacle unless it is already present. Returns its list of affected members, to
+    /// which the caller can add a name.
     fn add(&mut self, blocks: bool, problem: impl Into<String>, remedy: &str) -> &mut Vec<String> {
         // Negate `blocks` so that blockers sort first.
         let key = (!blocks, problem.into(), remedy.to_owned());
@@ -43,7 +44,7 @@ impl Notes {
 
 /// Returns all obstacles of the members and of the cluster, blockers first.
 pub(super) fn find(members: &[InspectedMember]) -> Vec<Obstacle> {
-    let mut notes = Notes::default();
+    let mut notes = ObstacleMap::default();
     for member in members {
         check_member(member, &mut notes);
     }
@@ -58,7 +59,7 @@ pub(super) fn find(members: &[InspectedMember]) -> Vec<Obstacle> {
     notes.collect()
 }
 
-fn check_member(member: &InspectedMember, notes: &mut Notes) {
+fn check_member(member: &InspectedMember, notes: &mut ObstacleMap) {
     let mut add = |blocks: bool, problem: &str, remedy: &str| {
         let members = notes.add(blocks, problem, remedy);
         members.push(member.display_name());
@@ -130,7 +131,7 @@ fn check_member(member: &InspectedMember, notes: &mut Notes) {
     }
 }
 
-fn check_cluster(members: &[InspectedMember], notes: &mut Notes) {
+fn check_cluster(members: &[InspectedMember], notes: &mut ObstacleMap) {
     let known = || known_facts(members);
     let mut versions: Vec<_> = known()
         .filter(|facts| !facts.is_quorate)
@@ -152,8 +153,9 @@ fn check_cluster(members: &[InspectedMember], notes: &mut Notes) {
         let downgrade = facts.status.downgrade_info.as_ref()?;
         downgrade.enabled.then(|| downgrade.target_version.clone())
     });
-    // A rollback to etcd includes a downgrade, so a downgrade blocks only while some etcd member is
-    // not at its target version.
+    // An enabled downgrade is not always a blocker, because rolling back from Quorate to an older
+    // etcd also enables one. It blocks the migration only while some etcd member does not yet run
+    // the downgrade's target version.
     if let Some(target) = target
         && versions
             .iter()

@@ -1,8 +1,9 @@
-//! Predicts what Quorate does with the data of etcd 3.5 and older.
+//! Predicts which membership Quorate starts with, and which v2 keys it drops, when it takes over a
+//! data directory of etcd 3.5 or older.
 //!
-//! These versions serve their member list from the v2 store and the WAL, not from the `members`
-//! bucket. Quorate rebuilds the membership from the same sources, so the list that they serve is
-//! the prediction.
+//! These etcd versions build their member list from the v2 store and the WAL, not from the
+//! `members` bucket in bbolt. Quorate rebuilds the membership from the same sources, so it will
+//! start with the member list that etcd currently reports.
 
 use std::collections::BTreeSet;
 
@@ -32,13 +33,16 @@ pub(super) fn predict(members: &[InspectedMember]) -> Vec<String> {
 }
 
 fn membership(members: &[InspectedMember]) -> String {
-    // The role of an unreachable member is known only from another member's member list.
+    // An unreachable member cannot report whether it is a learner, so also consult the member list
+    // from a reachable member.
     let listed = known_facts(members).find_map(|it| it.membership.as_ref());
-    let role = |it: &InspectedMember| {
+    let has_learner_role = |it: &InspectedMember| {
         it.is_learner() || listed.is_some_and(|list| list.get(&it.id) == Some(&true))
     };
     let names = |is_learner: bool| {
-        let members = members.iter().filter(|it| role(it) == is_learner);
+        let members = members
+            .iter()
+            .filter(|it| has_learner_role(it) == is_learner);
         let names: Vec<_> = members.map(InspectedMember::display_name).collect();
         match names.is_empty() {
             true => "none".to_owned(),

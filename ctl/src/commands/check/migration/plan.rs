@@ -1,8 +1,9 @@
 //! Plans the rolling migration from etcd to Quorate, and the rollback. Each member in turn is
-//! stopped and restarted with the other server on the same data directory.
+//! stopped and then restarted on the same data directory, with Quorate for the migration or with
+//! etcd for the rollback.
 //!
-//! Both servers transfer leadership on graceful shutdown, so the plan needs no step to find or move
-//! the leader.
+//! Both etcd and Quorate transfer leadership on graceful shutdown, so the plan needs no step to
+//! find or move the leader.
 
 use serde::Serialize;
 
@@ -13,9 +14,10 @@ use crate::cobra::NAME;
 /// The etcd version that Quorate is compatible with. Rolling back to it needs no downgrade.
 const COMPATIBLE_VERSION: (u64, u64) = (3, 7);
 
-/// The downgrades needed to roll back to an older etcd, one minor version at a time. The first is
-/// enabled on Quorate, and the second on etcd 3.6. `expected_output` appears in `endpoint status`
-/// once a member has persisted the target version.
+/// The downgrades needed to roll back to an older etcd, one minor version at a time. The downgrade
+/// to 3.6 is enabled while the members run Quorate, and the downgrade to 3.5 while they run etcd
+/// 3.6. `expected_output` appears in the output of `endpoint status` once a member has persisted
+/// the target version.
 const DOWNGRADES: [Downgrade; 2] = [
     Downgrade {
         minor: 6,
@@ -48,7 +50,8 @@ pub(super) struct Step {
     pub(super) action: Action,
     /// The binary and its arguments.
     pub(super) command: Vec<String>,
-    /// Text that the command's output must contain for every member before the next step.
+    /// If set, the operator repeats the command until its output contains this text for every
+    /// member.
     #[serde(rename = "shows", skip_serializing_if = "Option::is_none")]
     pub(super) expected_output: Option<&'static str>,
 }
@@ -103,13 +106,13 @@ impl<'a> Planner<'a> {
     /// Quorate.
     pub(super) fn rollback(&self) -> Vec<Step> {
         let mut steps = self.back_up("before-etcd.db");
-        let (_, origin) = self.original_version();
+        let (_, original_minor) = self.original_version();
         let downgrades = DOWNGRADES
             .iter()
-            .filter(|downgrade| downgrade.minor >= origin);
+            .filter(|downgrade| downgrade.minor >= original_minor);
         for downgrade in downgrades.clone() {
             steps.extend(self.downgrade_steps(downgrade));
-            let is_last = downgrade.minor == origin;
+            let is_last = downgrade.minor == original_minor;
             steps.extend(self.replace_all(|member| match is_last {
                 true => etcd_binary(member).unwrap_or(downgrade.binary),
                 false => downgrade.binary,
@@ -141,9 +144,9 @@ impl<'a> Planner<'a> {
         vec![Step::new("", Action::Run, save)]
     }
 
-    /// Returns the steps that lower the cluster version so that an older etcd can join.
-    /// `downgrade enable` is retried, because it fails until the cluster version has caught up with
-    /// the members' version.
+    /// Returns the steps that lower the cluster version so that an older etcd can join. The
+    /// operator must repeat `downgrade enable` until it succeeds, because it fails while the
+    /// negotiated cluster version is still lower than the version that the members run.
     fn downgrade_steps(&self, downgrade: &Downgrade) -> Vec<Step> {
         let all = self.all_endpoints();
         let enable = self.ctl_command(&all, &["downgrade", "enable", downgrade.target]);
@@ -189,8 +192,8 @@ impl<'a> Planner<'a> {
         Step::new("", Action::Run, hashes)
     }
 
-    /// Returns the voting members. Learners reject every request in the plan except
-    /// `endpoint status`.
+    /// Returns the voting members. The planned commands are sent to voters, because a learner
+    /// rejects all of them except `endpoint status`.
     fn voters(&self) -> impl Iterator<Item = &&'a InspectedMember> {
         self.order.iter().filter(|member| !member.is_learner())
     }

@@ -53,7 +53,8 @@ fn quorate(mut member: InspectedMember) -> InspectedMember {
     member
 }
 
-/// Asserts that the report's blockers, one per line, match `expected`.
+/// Builds the migration report for `members`, and asserts that the obstacles that block the
+/// migration, one per line, match `expected`.
 fn assert_blockers(members: &[InspectedMember], expected: Expect) {
     let report = Report::new(members, None, &[]);
     let blocking = report.obstacles.iter().filter(|obstacle| obstacle.blocks);
@@ -66,8 +67,8 @@ fn assert_blockers(members: &[InspectedMember], expected: Expect) {
 
 #[test]
 fn healthy_cluster_gets_migration_and_rollback_steps() {
-    let access = ["--cacert=/etc/ca file.pem".to_owned()];
-    let report = Report::new(&cluster("3.7.4"), Some(false), &access);
+    let tls_flags = ["--cacert=/etc/ca file.pem".to_owned()];
+    let report = Report::new(&cluster("3.7.4"), Some(false), &tls_flags);
     expect![[r#"
         3 member(s), cluster version 3.7.0, auth off
           m1 (1, leader, http://10.0.0.1:2379): etcd 3.7.4, 1.2 GB of 8.0 GB
@@ -106,7 +107,7 @@ fn healthy_cluster_gets_migration_and_rollback_steps() {
 
 #[test]
 fn rollback_downgrades_one_minor_version_at_a_time() {
-    let back = |version| {
+    let rollback_for = |version| {
         let report = Report::new(&cluster(version), None, &[]);
         let starts_and_downgrades = report.rollback.iter().filter(|step| {
             step.action == plan::Action::Start && step.member == "m1"
@@ -124,13 +125,13 @@ fn rollback_downgrades_one_minor_version_at_a_time() {
     expect![[r#"
         quoratectl --endpoints ALL downgrade enable 3.6
         /usr/bin/etcd --name m1 --data-dir=/var/lib/etcd"#]]
-    .assert_eq(&back("3.6.17"));
+    .assert_eq(&rollback_for("3.6.17"));
     expect![[r#"
         quoratectl --endpoints ALL downgrade enable 3.6
         etcd-3.6 --name m1 --data-dir=/var/lib/etcd
         quoratectl --endpoints ALL downgrade enable 3.5
         /usr/bin/etcd --name m1 --data-dir=/var/lib/etcd"#]]
-    .assert_eq(&back("3.5.36"));
+    .assert_eq(&rollback_for("3.5.36"));
 }
 
 #[test]
@@ -224,12 +225,12 @@ fn migrated_members_are_skipped() {
     let all: Vec<_> = cluster("3.7.4").into_iter().map(quorate).collect();
     let report = Report::new(&all, None, &[]);
     assert!(report.ready && report.migration.is_empty());
-    let back = report
+    let first_start = report
         .rollback
         .iter()
         .find(|step| step.action == plan::Action::Start);
     assert_eq!(
-        back.unwrap().shell_command(),
+        first_start.unwrap().shell_command(),
         "etcd --name m2 --data-dir=/var/lib/etcd"
     );
 }

@@ -93,8 +93,8 @@ fn member_line(member: &MemberSummary) -> String {
     line + "\n"
 }
 
-/// Renders the steps as a numbered list. The stop, start and health check of one member share a
-/// number.
+/// Renders the steps as a numbered list. The three steps that stop, start and health-check one
+/// member form a single item.
 fn steps(steps: &[Step], current_server: &str) -> String {
     let mut text = String::new();
     let mut number = 0;

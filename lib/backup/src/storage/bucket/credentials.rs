@@ -12,7 +12,8 @@ use url::{Url, form_urlencoded};
 
 use crate::storage::http::{Failure, HttpClient, Request, xml_text};
 
-/// Credentials are refreshed this long before they expire, or at half of a shorter lifetime.
+/// Credentials are refreshed this long before they expire, or halfway through their lifetime if
+/// that is later.
 const REFRESH_MARGIN: SignedDuration = SignedDuration::from_mins(5);
 
 /// The timeout for refreshing credentials that are still valid. It limits how long the refresh can
@@ -57,8 +58,8 @@ impl Provider {
         }
     }
 
-    /// Discards credentials that S3 has rejected as expired, and makes that failure transient if
-    /// new ones can be obtained.
+    /// If S3 rejected temporary credentials as expired, discards them and marks `failure` as
+    /// transient, so that the retry obtains new credentials. Does nothing for static keys.
     pub(super) async fn on_failure(&self, failure: &mut Failure) {
         if let Self::WebIdentity(identity) = self
             && matches!(&*failure.code, "ExpiredToken" | "TokenRefreshRequired")

@@ -34,8 +34,9 @@ impl<'a> Download<'a> {
         }
     }
 
-    /// Returns the next chunk, or `None` at the end of the object. Each chunk resets the retry
-    /// budget, so a large download survives any number of interruptions.
+    /// Returns the next chunk, or `None` at the end of the object. Each call starts with a fresh
+    /// retry count, so a large download survives any number of interruptions as long as it makes
+    /// progress.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let mut retries = Retries::new(self.bucket);
         loop {

@@ -31,7 +31,8 @@ pub(super) use self::upload::BucketUpload;
 use super::BackupTargetError;
 use super::http::{Failure, HttpClient, Request};
 
-/// How long a signature is valid. The server may receive a request late, or its clock may differ.
+/// How long a presigned URL is valid. The margin allows for a request that arrives late, and for
+/// clock skew between this host and the server.
 const SIGNATURE_TTL: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug)]
@@ -41,13 +42,13 @@ pub(super) struct Bucket(Arc<Inner>);
 struct Inner {
     address: Address,
     credentials: Provider,
-    /// The key prefix of every object. Either empty or ending in a slash.
+    /// The prefix of every S3 object key. Either empty or ending in a slash.
     prefix: String,
     http: HttpClient,
     retry: RetryPolicy,
 }
 
-/// Executes the retry policy for one operation.
+/// The retry state of one S3 operation: how often it has failed, and when it started.
 struct Retries<'a> {
     client: &'a Inner,
     failures: u32,
@@ -122,7 +123,8 @@ impl Bucket {
         let key = self.key(path);
         let delete = || self.call(|s3, keys| signed(&s3.delete_object(Some(keys), &key)));
         match self.retry(delete).await {
-            // Some servers return `NoSuchKey`, for example when a successful delete is retried.
+            // A missing object counts as deleted. Some servers return `NoSuchKey` for it, for
+            // example when a successful delete is retried.
             Err(failure) if failure.code != "NoSuchKey" => Err(self.error("remove", &key, failure)),
             _ => Ok(()),
         }

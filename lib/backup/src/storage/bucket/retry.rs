@@ -1,6 +1,7 @@
 //! The retry policy for S3 requests: capped exponential backoff with jitter.
 //!
-//! The policy is pure. The caller supplies the elapsed time and the random number, and sleeps.
+//! The policy only computes delays. The caller supplies the elapsed time and the random number, and
+//! does the sleeping.
 
 use std::time::Duration;
 

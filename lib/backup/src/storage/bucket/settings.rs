@@ -15,8 +15,8 @@ impl Environment<'_> {
     /// Returns the endpoint, region and addressing style for `bucket`.
     pub(super) fn address(&self, bucket: &str) -> Result<Address, String> {
         let custom = self.endpoint("AWS_ENDPOINT_URL_S3")?;
-        // Custom servers rarely have a host name for each bucket, and AWS's wildcard certificate
-        // does not cover bucket names with dots.
+        // Default to path-style URLs in two cases. Servers other than AWS rarely have a host name
+        // for each bucket, and AWS's wildcard certificate does not cover bucket names with dots.
         let is_virtual_by_default = custom.is_none() && !bucket.contains('.');
         let endpoint = custom.map_or_else(|| self.aws_endpoint("s3"), Ok)?;
         let is_virtual = match self.first(&["AWS_S3_ADDRESSING_STYLE"]).as_deref() {
@@ -34,7 +34,8 @@ impl Environment<'_> {
         } else {
             UrlStyle::Path
         };
-        // Custom servers usually accept any region.
+        // A region is optional with a custom endpoint, because such servers usually accept any
+        // region.
         let region = self.region().unwrap_or_else(|| "us-east-1".to_owned());
         let host = endpoint.host_str().unwrap_or_default().to_owned();
         Address::new(endpoint, style, bucket.to_owned(), region).map_err(|_| {
@@ -42,7 +43,8 @@ impl Environment<'_> {
         })
     }
 
-    /// Static keys take precedence over a web identity token, as in the AWS SDKs.
+    /// Returns the source of S3 credentials. Static access keys take precedence over a web identity
+    /// token, as in the AWS SDKs.
     pub(super) fn credentials(&self) -> Result<Provider, String> {
         let token_file = self.first(&["AWS_WEB_IDENTITY_TOKEN_FILE"]);
         match (self.first(&["AWS_ACCESS_KEY_ID"]), token_file) {

@@ -1,7 +1,7 @@
-//! Uploads to S3: one PUT for an object that fits in a part, otherwise a multipart upload.
+//! Uploads to S3: one PUT for an object that fits in a single part, otherwise a multipart upload.
 //!
-//! Every body carries `Content-MD5`. Object Lock requires a checksum, and this is the one that all
-//! S3-compatible servers verify. Every step can be repeated without changing the result.
+//! Every body carries `Content-MD5`. S3 Object Lock requires a checksum, and MD5 is the checksum
+//! that all S3-compatible servers verify. Every step can be repeated without changing the result.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -187,8 +187,9 @@ impl Multipart {
         let Err(failure) = result else {
             return Ok(());
         };
-        // If only the response was lost, the upload has completed and the object exists. A key is
-        // never reused for different content, so an object of the expected size proves success.
+        // The upload may have completed with only the response lost, so look for the object. An S3
+        // key is never reused for different content, so an object of the expected size proves
+        // success.
         if failure.is_transient || failure.code == "NoSuchUpload" {
             let page = bucket.list_page(key, None).await?;
             let mut objects = page.contents.iter();

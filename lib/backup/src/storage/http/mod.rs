@@ -1,6 +1,7 @@
 //! A minimal HTTP/1.1 client for S3 and STS. It makes one attempt; callers retry.
 //!
-//! Each request has its own connection, because requests are either seconds apart or large.
+//! Each request opens its own connection. Pooling would gain little, because requests are either
+//! seconds apart or large.
 
 mod failure;
 mod proxy;
@@ -25,8 +26,8 @@ pub(super) use self::proxy::Proxy;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The timeout for the handshakes, sending the request (up to one part of a snapshot) and receiving
-/// the response headers.
+/// The total timeout for the handshakes, sending the request and receiving the response headers.
+/// The largest request is one part of a multipart upload.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest wait for the next bytes of a response body.

@@ -35,11 +35,12 @@ impl Proxy {
         }
         let url = Url::parse(&value).ok();
         let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
-        // A proxy on another host cannot reach this host's loopback interface.
+        // Connect directly to a loopback endpoint unless the proxy is also local. A proxy on
+        // another host cannot reach this host's loopback interface.
         if is_loopback(endpoint) && !url.as_ref().is_some_and(is_loopback) {
             return Ok(None);
         }
-        // The value stays out of the message because it may contain a password.
+        // The error message omits the proxy URL, because the URL may contain a password.
         let proxy = url.and_then(|url| Self::new(&url)).ok_or_else(|| {
             let host = endpoint.host_str().unwrap_or_default();
             format!(
@@ -62,7 +63,8 @@ impl Proxy {
 }
 
 fn is_excluded(endpoint: &Url, no_proxy: &str) -> bool {
-    // The matcher handles domains, addresses and CIDR blocks, but neither ports nor wildcards.
+    // hyper-util's `Matcher` handles domains, addresses and CIDR blocks, but neither ports nor
+    // wildcards, so strip those from the `NO_PROXY` items first.
     let port = format!(":{}", endpoint.port_or_known_default().unwrap_or_default());
     let entries: Vec<_> = no_proxy
         .split([',', ' '])

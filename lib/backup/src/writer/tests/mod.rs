@@ -20,7 +20,7 @@ fn world_with_backup(retention: Duration) -> World {
     world
 }
 
-/// Writes once per second, and returns the final state.
+/// Commits one write per second in `cluster` for `seconds`, and returns the cluster's final state.
 fn write_every_second(world: &mut World, cluster: usize, seconds: u32) -> State {
     for _ in 0..seconds {
         world.write(cluster);

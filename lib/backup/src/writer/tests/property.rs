@@ -15,17 +15,19 @@ use crate::{Moment, RestoreError, RestorePoint};
 const RETENTION: Duration = Duration::from_secs(60);
 const FAULTY_SECONDS: i64 = 180;
 
-/// The fault-free time at the end of a run. It covers the longest fault plus the time that a leader
-/// needs to repair the backup.
+/// The fault-free time at the end of each simulation. It covers the longest fault plus the time
+/// that a leader needs to repair the backup.
 const QUIET_SECONDS: i64 = 110;
 
-/// Seeds that reach rare cases: retention by a deposed leader, overlapping segments, and clones
-/// that continue a timeline that the original cluster has left or still writes.
+/// Seeds that reach rare cases: a deposed leader deletes expired objects, segments overlap, or a
+/// copy of the cluster continues a backup timeline that the original cluster has left or is still
+/// writing.
 const REGRESSION_SEEDS: [u64; 7] = [140, 274, 1199, 1227, 1619, 1897, 3206];
 
 struct Run {
     world: World,
-    /// The index of the production cluster, which outlives all of its clones.
+    /// The index in `world.clusters` of the production cluster. Every other cluster is a clone with
+    /// the same ID, and is destroyed before the test ends.
     production: usize,
     has_clones: bool,
     has_deletions: bool,
@@ -58,11 +60,11 @@ impl Run {
     fn describe(&self) {
         let (now, skew) = (Moment(self.world.now), self.skew_max);
         eprintln!("at {now}, production is {}, skew {skew}", self.production);
-        for (number, cluster) in self.world.clusters.iter().enumerate() {
+        for (index, cluster) in self.world.clusters.iter().enumerate() {
             let notices = cluster.notices.iter();
             let notices = notices.filter(|it| !matches!(it, Notice::Failed(_) | Notice::Recovered));
             let notices: Vec<_> = notices.collect();
-            eprintln!("cluster {number}, {:?}: {notices:?}", cluster.retention);
+            eprintln!("cluster {index}, {:?}: {notices:?}", cluster.retention);
         }
         for it in self.world.inventory().timelines() {
             let (name, heartbeat) = (it.name(), Moment(it.heartbeat));
@@ -101,8 +103,9 @@ impl Run {
                     let state = world.clusters[cluster].state_at(applied);
                     world.add_restored(state, Duration::from_secs(1))
                 };
-                // A copied cluster initially shares a timeline with its original, so it must also
-                // share the retention period.
+                // Sometimes the clone replaces the production cluster and gets its retention
+                // period. Skip that if the clone's source has a different retention period: a copy
+                // initially shares its source's backup, so the two must agree on retention.
                 let is_drill = world.clusters[cluster].retention != RETENTION;
                 if world.random.one_in(3) && !is_drill {
                     world.clusters[clone].retention = RETENTION;
@@ -135,8 +138,8 @@ impl Run {
         }
     }
 
-    /// Checks that no timeline mixes entries from different Raft logs, and that a state reported as
-    /// backed up stays restorable within the retention period.
+    /// Checks that no timeline in the backup mixes entries from different Raft logs, and that a
+    /// state reported as backed up stays restorable within the retention period.
     fn check_timelines(&mut self) {
         let (world, inventory) = (&self.world, self.world.inventory());
         let names = || inventory.timelines().iter().map(|it| Some(it.name()));
@@ -160,8 +163,8 @@ impl Run {
         }
     }
 
-    /// Checks that every restore without `--timeline` returns the expected state. Valid only while
-    /// there is a single cluster.
+    /// Checks that restores of the newest state, of a revision and of a time return the expected
+    /// state when no timeline is specified. Valid only while there is a single cluster.
     fn check_restores(&mut self) {
         let time = self.world.now - self.world.random.below(70_000) as i64;
         let (world, inventory) = (&self.world, self.world.inventory());
@@ -229,8 +232,8 @@ impl Run {
         self.check_recovery();
     }
 
-    /// Checks that after the faults end, either the latest state is restorable or a conflict is
-    /// reported.
+    /// Checks that after the faults end, either the latest state is restorable or the leader
+    /// reports a conflict with another cluster's backup.
     fn check_recovery(&mut self) {
         let (world, production) = (&mut self.world, self.production);
         let clones = (0..world.clusters.len()).filter(|it| *it != production);

@@ -15,7 +15,7 @@ use crate::{
 
 pub(super) const CLUSTER: u64 = 7;
 pub(super) const TICK_MS: i64 = 100;
-pub(super) const IMAGE_INTERVAL: Duration = Duration::from_secs(20);
+pub(super) const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(20);
 
 /// A `SplitMix64` pseudorandom number generator.
 pub(super) struct Random(pub(super) u64);
@@ -33,7 +33,7 @@ impl Random {
     }
 }
 
-/// A store, reduced to its revision and a hash of all writes.
+/// The state of a simulated key-value store, reduced to its revision and a hash of all writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) revision: i64,
@@ -58,7 +58,7 @@ pub(super) struct Committed {
 }
 
 pub(super) struct Cluster {
-    /// The state before the first entry.
+    /// The state of the store before the first entry of `log`.
     base: State,
     pub(super) log: Vec<Committed>,
     term: u64,
@@ -79,8 +79,8 @@ pub(super) struct Member {
     pub(super) skew: i64,
     pub(super) down_until: i64,
     pub(super) paused_until: i64,
-    /// The end of a network partition, during which the member neither applies entries nor learns
-    /// that it was deposed.
+    /// The time at which the member's network partition ends. Until then, the member neither
+    /// applies entries nor learns that it was deposed.
     pub(super) partitioned_until: i64,
     /// The earliest time at which the member's requests to the backup target take effect.
     pub(super) delayed_until: i64,
@@ -95,11 +95,12 @@ pub(super) struct World {
     pub(super) objects: BTreeMap<String, Bytes>,
     pub(super) clusters: Vec<Cluster>,
     pub(super) outage_until: i64,
-    /// Whether requests to the target are sometimes slow, or fail after taking effect.
+    /// Whether requests to the backup target are sometimes slow, or fail after taking effect.
     pub(super) is_flaky: bool,
-    /// Whether listing a whole cluster never finishes.
+    /// Whether every request to list all of a cluster's backup objects hangs forever.
     pub(super) listing_hangs: bool,
-    /// Requests of crashed members that are still in the network.
+    /// The writes and deletions that members sent to the backup target before they crashed, each
+    /// with the time at which it still takes effect.
     in_flight_after_crash: Vec<(Action, i64)>,
 }
 
@@ -161,8 +162,8 @@ impl World {
         self.add(base, Vec::new(), retention)
     }
 
-    /// Adds a clone with the same cluster ID and the original's log up to `index`, as
-    /// `--force-new-cluster` would create. Returns its index in `clusters`.
+    /// Adds a copy of the cluster `original`, with the same cluster ID and the same Raft log up to
+    /// `index`, as `--force-new-cluster` would create. Returns the copy's index in `clusters`.
     pub(super) fn add_copy(&mut self, original: usize, index: u64) -> usize {
         let original = &self.clusters[original];
         let log = original.log[..index as usize].to_vec();
@@ -274,12 +275,13 @@ impl World {
                     member: number as u64,
                     writer: random.below(u64::MAX),
                     lease_ttl_min: 1,
-                    image_interval: IMAGE_INTERVAL,
+                    image_interval: SNAPSHOT_INTERVAL,
                     retention: Some(cluster.retention),
                 })
             });
             let is_connected = member.is_connected(time) && cluster.leader.is_some();
-            // A member that wakes up from a pause acts on its old status first.
+            // For two ticks after a pause, the member's Raft status is not updated, so the writer
+            // first acts on its stale status.
             let is_connected = is_connected && time >= member.paused_until + 2 * TICK_MS;
             if is_connected {
                 member.applied = cluster.log.len() as u64;

@@ -35,7 +35,8 @@ async fn every_operation_survives_every_transient_failure() {
         for fault in errors {
             assert_survives(&setup, operation, fault, 8).await;
         }
-        // The server has executed these requests, so the retry must be idempotent.
+        // With the next two faults, the server executes the request but the response is lost or cut
+        // short, so the retry must be idempotent.
         assert_survives(&setup, operation, LoseResponse, 1).await;
         assert_survives(&setup, operation, Truncate, 1).await;
     }
@@ -151,8 +152,8 @@ async fn interrupted_downloads_resume_without_repeating_bytes() {
     let content: Vec<u8> = (0..100_000_u32)
         .map(|number| (number % 251) as u8)
         .collect();
-    // With range requests, every attempt makes progress, so the interruptions may exceed the retry
-    // limit.
+    // If the server honors `Range`, every attempt makes progress, so the download survives 12
+    // interruptions, which is more than the retry limit. A server that ignores `Range` gets only 3.
     for (ignores_range, interruptions) in [(false, 12), (true, 3)] {
         let (mock, bucket) = start().await;
         mock.state().objects.insert("key".into(), content.clone());

@@ -76,7 +76,7 @@ pub(super) struct State {
     pub(super) faults: VecDeque<(Operation, Fault)>,
     pub(super) requests: Vec<Request>,
     pub(super) ignores_range: bool,
-    /// Terminates TLS inside CONNECT tunnels.
+    /// The TLS configuration with which the mock acts as the HTTPS server inside a CONNECT tunnel.
     pub(super) tls: Option<ServerTls>,
     sessions: u32,
 }
@@ -234,7 +234,8 @@ impl State {
         }
     }
 
-    /// Lists one object per page.
+    /// Handles `ListObjectsV2`. Returns only one object per page, so that the client has to
+    /// paginate.
     fn list(&self, request: &Request) -> Response {
         let after = request.parameters.get("continuation-token");
         let mut objects = self.objects.iter().filter(|(key, _)| {
@@ -266,7 +267,8 @@ impl State {
         response
     }
 
-    /// Issues `key1`, `key2` and so on. `keyN` expires N hours from now.
+    /// Issues temporary credentials as STS does. The Nth call returns the access key `keyN`, which
+    /// expires N hours from now.
     fn assume_role(&mut self) -> Response {
         self.sessions += 1;
         let number = self.sessions;
@@ -286,8 +288,8 @@ impl Request {
         while !head.ends_with("\r\n\r\n") {
             head.push(stream.read_u8().await?.into());
         }
-        let mut words = head.split(' ');
-        let (method, target) = (words.next(), words.next().unwrap());
+        let mut tokens = head.split(' ');
+        let (method, target) = (tokens.next(), tokens.next().unwrap());
         let headers: BTreeMap<_, _> = (head.lines().filter_map(|line| line.split_once(": ")))
             .map(|(name, value)| (name.to_lowercase(), value.to_owned()))
             .collect();

@@ -27,7 +27,7 @@ fn retry_policy(bucket: &mut Bucket) -> &mut RetryPolicy {
     &mut Arc::get_mut(&mut bucket.0).unwrap().retry
 }
 
-/// Opens `bucket` with static keys.
+/// Opens the bucket named "bucket" with static access keys and the environment `variables`.
 fn open_with_keys(variables: &[(&str, &str)]) -> Bucket {
     open("bucket", &[variables, &KEYS].concat()).unwrap()
 }
@@ -50,7 +50,8 @@ async fn upload(bucket: &Bucket, path: &str, part_bytes: usize) -> Result<(), Ba
     upload.finish().await
 }
 
-/// Runs every operation and checks its result.
+/// Uploads, lists, reads and deletes two objects, one of them as a multipart upload, and checks
+/// each result.
 async fn run_all_operations(bucket: &Bucket) -> Result<(), BackupTargetError> {
     upload(bucket, "multipart", 10).await?;
     upload(bucket, "single", 100).await?;

@@ -35,7 +35,7 @@ impl Setup {
     }
 }
 
-/// Returns the access key that the bucket would sign with `minutes` from now.
+/// Returns the AWS access key ID that `bucket` would sign requests with, `minutes` from now.
 async fn key_after(bucket: &Bucket, minutes: i64) -> Result<String, String> {
     let now = Timestamp::now() + SignedDuration::from_mins(minutes);
     match bucket.0.credentials.get(now).await {
@@ -144,7 +144,7 @@ async fn sts_has_its_own_proxy_decision() {
     assert_eq!(targets, ["http://localhost:1/"]);
 }
 
-/// Inspects only the configuration; no request is sent to these endpoints.
+/// This test inspects only the configuration. It sends no request to the endpoints that it names.
 #[tokio::test]
 async fn the_sts_endpoint_defaults_to_the_shared_override_and_then_the_region() {
     let setup = Setup::new().await;
