@@ -1,36 +1,27 @@
-//! Caller-runs policy: decides which batches of requests an event loop may pass to the Raft node
-//! *inline*, on its own thread, instead of waking the consensus thread.
+//! Caller-runs policy: decides when an event loop may run the node on its own thread.
 //!
-//! Waking the consensus thread takes longer than starting a read, so running the node inline lowers
-//! the latency of a lightly loaded member. Only inputs that take constant time qualify. Inputs that
-//! can commit entries never qualify, so entries are always applied on the consensus thread.
+//! Waking the consensus thread takes longer than starting a linearizable read, so running the node
+//! inline lowers the read latency of a lightly loaded member. Writes gain too little from it, so
+//! they are always proposed and applied on the consensus thread.
 
 use quorate_core::boundary::{Input, Request};
 
-/// The state of the Raft node that determines whether an event loop may process a batch on its own
-/// thread.
+/// The state of the node that determines whether a batch of inputs may run inline.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InlinePolicy {
-    /// Whether an MVCC compaction is in progress. The node may then do part of the compaction
-    /// during any batch, so no batch is cheap.
+    /// Whether an MVCC compaction is in progress. The node then runs a slow compaction step with
+    /// every batch, which would stall the event loop.
     pub(super) is_compacting: bool,
 }
 
 impl InlinePolicy {
     pub(super) fn allows(self, inputs: &[Input]) -> bool {
-        !self.is_compacting && inputs.iter().all(is_cheap)
+        let is_read = |input: &Input| match input {
+            Input::Request { request, .. } => matches!(request, Request::ReadIndex),
+            _ => false,
+        };
+        !self.is_compacting && inputs.iter().all(is_read)
     }
-}
-
-fn is_cheap(input: &Input) -> bool {
-    use Request::{LeaseRenew, Propose, ReadIndex};
-    matches!(
-        input,
-        Input::Request {
-            request: Propose(_) | ReadIndex | LeaseRenew(_),
-            ..
-        }
-    )
 }
 
 #[cfg(test)]
@@ -45,20 +36,21 @@ mod tests {
     }
 
     #[test]
-    fn only_constant_time_requests_run_inline_and_never_during_compaction() {
+    fn only_reads_run_inline_and_never_during_compaction() {
         let allows =
             |is_compacting, inputs: &[Input]| InlinePolicy { is_compacting }.allows(inputs);
         let read = || request(Request::ReadIndex);
         assert!(allows(false, &[read(), read()]));
         assert!(!allows(true, &[read()]));
         let (from, message) = (MemberId(2), Default::default());
-        for expensive in [
+        for other in [
+            request(Request::Propose(Default::default())),
             request(Request::LeaseLeases),
             Input::Written(WriteNumber(1)),
             Input::Receive { from, message },
             Input::Unreachable(from),
         ] {
-            assert!(!allows(false, &[read(), expensive]));
+            assert!(!allows(false, &[read(), other]));
         }
     }
 }
