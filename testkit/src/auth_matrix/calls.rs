@@ -118,7 +118,7 @@ pub(super) fn fixtures() -> Vec<Call> {
         ("root", "root"),
         ("alice", "keeper"),
         ("reader", "viewer"),
-        ("stranger", ""),
+        ("outsider", ""),
     ] {
         calls.push(call("Auth/UserAdd", user_add(user)));
         if !role.is_empty() {
@@ -352,7 +352,7 @@ fn users() -> Vec<Row> {
         row("Auth/UserAdd", "no name", user_add("")),
         row("Auth/UserAdd", "no password", no_password).after(delete_guest()),
         row("Auth/UserGet", "alice", get("alice")),
-        row("Auth/UserGet", "stranger", get("stranger")),
+        row("Auth/UserGet", "outsider", get("outsider")),
         row("Auth/UserGet", "unknown", get("nobody")),
         row("Auth/UserList", "", pb::AuthUserListRequest {}),
         row("Auth/UserDelete", "guest", delete("guest"))

@@ -58,7 +58,7 @@ const COLUMNS: [(&str, Caller); 10] = [
     ("auth off", Caller::AuthDisabled),
     ("no token", Caller::NoToken),
     ("wrong token", Caller::WrongToken),
-    ("stranger", Caller::User("stranger")),
+    ("outsider", Caller::User("outsider")),
     ("reader", Caller::User("reader")),
     ("alice", Caller::User("alice")),
     ("root", Caller::User("root")),
