@@ -21,6 +21,8 @@ document() (
     # The tool ignores hidden items, but aliases and internal modules must keep working too.
     find . -name '*.rs' -exec sed -i 's/#\[doc(hidden)\]//' {} +
     rm -f "$CARGO_TARGET_DIR"/doc/quorate_*.json
+    # The items that are no longer hidden have no documentation.
+    sed -i '/^missing_docs/d' Cargo.toml
     RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS="-Zunstable-options --output-format=json --document-private-items --cap-lints=allow" \
         cargo doc --quiet --locked --workspace --lib --no-deps --features quorate-sim/museum
     cp "$CARGO_TARGET_DIR"/doc/quorate_*.json .
@@ -32,6 +34,7 @@ git ls-files -z --cached --others --exclude-standard | tar --create --null --ign
 
 status=0
 for baseline in "$work"/release/quorate_*.json; do
+    basename "$baseline" .json
     cargo semver-checks --release-type minor \
         --baseline-rustdoc "$baseline" --current-rustdoc "$work/current/${baseline##*/}" || status=1
 done
