@@ -336,8 +336,8 @@ impl Member {
         Log::new(self.process.log().path()).text()
     }
 
-    /// Returns the first Raft index that this member's WAL may still hold. etcd and Quorate use the
-    /// same WAL file names.
+    /// Returns a lower bound on the Raft indexes in this member's WAL, based on the WAL's file
+    /// names. etcd and Quorate name these files in the same way.
     pub(crate) fn first_wal_index(&self) -> Result<u64, String> {
         let directory = self.process.data_dir.join("member/wal");
         let names = std::fs::read_dir(&directory).context(directory.display())?;

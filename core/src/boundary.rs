@@ -2,9 +2,9 @@
 //!
 //! A driver (the server or the simulator) passes inputs to `Node::handle`, calls `Node::flush` once
 //! per batch and executes the outputs in order. The driver needs no knowledge of Raft, because
-//! `flush` releases a message or reply only after all state that it depends on is durable. The
-//! driver's only obligation is to report [`Input::Written`] after that write, and every earlier
-//! write, is on disk.
+//! `flush` releases a message or reply only after all state that the message or reply depends on is
+//! durable. The driver has only one obligation: it must report [`Input::Written`] for a WAL write
+//! after that write and all earlier writes are on disk.
 
 use bytes::Bytes;
 use quorate_proto::raftpb;
@@ -20,7 +20,7 @@ pub use crate::request_ids::RequestIds;
 pub use crate::response::Response;
 use crate::types::{Index, LeaseId, MemberId, Revision, Term, Ticket, WriteNumber};
 
-/// An event that the driver passes to the node.
+/// An event that is passed to the node by its driver (the server or the simulator).
 #[derive(Debug)]
 pub enum Input {
     /// A timer wakeup, which only advances the node's clock.
@@ -49,16 +49,17 @@ pub enum Input {
         /// The entries that were read, possibly fewer than requested.
         entries: Vec<raftpb::Entry>,
     },
-    /// The result of [`Output::Checkpoint`]: the new checkpoint either failed or has durably
-    /// replaced the previous one.
+    /// The result of [`Output::Checkpoint`]. Either writing the new checkpoint failed, or the new
+    /// checkpoint has durably replaced the previous one.
     Checkpointed {
         /// The applied index of the checkpoint.
         index: Index,
         /// Whether the checkpoint was written successfully.
         done: bool,
     },
-    /// A snapshot arrived from a peer, and its file has been stored and loaded. The node responds
-    /// with an [`Output::Write`] that carries an [`Install`], or with [`Output::Discard`].
+    /// A snapshot arrived from a peer, and its file has been stored and loaded. If the node accepts
+    /// the snapshot, it emits an [`Output::Write`] that contains an [`Install`]. Otherwise it emits
+    /// [`Output::Discard`].
     SnapshotReceived {
         /// The sender.
         from: MemberId,
@@ -94,7 +95,7 @@ pub enum Input {
     },
 }
 
-/// The key-value hashes that the driver collected for a corruption check.
+/// The `HashKV` results that were collected from this member and its peers for a corruption check.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GatheredHashes {
     /// The sequence number of the [`Output::GatherHashes`] request.
@@ -154,12 +155,12 @@ pub enum Request {
 /// An action for the driver to execute. Outputs must be executed in order.
 #[derive(Debug)]
 pub enum Output {
-    /// Send a Raft message. The state that it depends on is already durable. Delivery is best
-    /// effort.
+    /// Send a Raft message. Any state that must be persisted before this message is sent is already
+    /// durable. Delivery is best effort.
     Send {
         /// The receiver.
         to: MemberId,
-        /// The message; `from`, `to` and `term` are set.
+        /// The Raft message. Its `from`, `to` and `term` fields are already filled in.
         message: raftpb::Message,
     },
     /// Send this message followed by the current checkpoint file, then report
@@ -192,8 +193,8 @@ pub enum Output {
         /// The response or error.
         result: Result<Response, RequestError>,
     },
-    /// The store's revision or compact revision advanced, so the driver should deliver new events
-    /// to its watch streams.
+    /// The store's revision or compact revision advanced. The driver (the server or the simulator)
+    /// should now deliver new events to its watch streams.
     StoreAdvanced,
     /// Apply this change to the server's auth tokens. The driver must do so before it sends any
     /// reply that the same call to `Node::flush` returned.
@@ -203,8 +204,8 @@ pub enum Output {
     GatherHashes {
         /// A sequence number that matches the result to this request.
         number: u64,
-        /// The revision to hash at. With `None`, hash the local store at its latest revision first
-        /// and query the peers at that revision.
+        /// The revision to hash at. If it is `None`, first hash the local store at its latest
+        /// revision, and then ask the peers for their hashes at that same revision.
         revision: Option<Revision>,
         /// The peers to query.
         peers: Vec<MemberId>,

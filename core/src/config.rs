@@ -40,8 +40,9 @@ pub struct Config {
     pub compact_hash_check_interval: Option<Duration>,
     /// Whether the LeaseCheckpoint feature gate is on.
     pub lease_checkpoint: bool,
-    /// A checkpoint is due once the Raft entries applied since the last checkpoint total at least
-    /// this many bytes, and at least the size that the store had at that checkpoint.
+    /// A checkpoint is due once the Raft entries applied since the last checkpoint total this many
+    /// bytes. If the store was larger than this at the last checkpoint, that larger size is the
+    /// threshold instead.
     pub checkpoint_bytes_min: u64,
     /// The size limit for applied entries cached in memory for lagging followers. Older entries are
     /// read from the WAL.

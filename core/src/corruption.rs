@@ -84,8 +84,9 @@ pub enum FindingKind {
     OtherHash {
         /// The check that found the mismatch.
         look: CorruptionCheck,
-        /// The expected hash. This is the local member's hash, except in a compaction check, where
-        /// it is the hash that a majority of the members reported.
+        /// The expected hash. In the leader's periodic check of compaction hashes, this is the hash
+        /// that a majority of the members reported. In the other checks, it is the local member's
+        /// hash.
         own: HashKv,
         /// The affected member's hash.
         other: HashKv,
@@ -188,24 +189,30 @@ pub fn compare_at_start(local: HashKv, peers: &[PeerHash]) -> Vec<Finding> {
     findings.collect()
 }
 
-/// The hash that the leader computes at the start of a periodic check. It then asks its peers for
-/// their hashes at the same revision.
+/// The hash that the leader computes at the start of a periodic corruption check. The leader then
+/// asks its peers for their hashes at the same revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InitialHash {
     /// The leader's hash.
     pub hash: HashKv,
-    /// Whether all healthy members have the same hash at the hashed revision (see
-    /// [`crate::mvcc::View::is_hash_comparable_at`]). If `false`, the check ignores the hashes and
-    /// only verifies that no peer's revision or compact revision is ahead of the leader's.
+    /// Whether healthy members are guaranteed to have equal hashes at the hashed revision (see
+    /// [`crate::mvcc::View::is_hash_comparable_at`]). If `false`, the corruption check ignores the
+    /// hashes. It then only verifies that no peer is ahead of the leader in revision or compact
+    /// revision.
     pub is_telling: bool,
 }
 
-/// Runs the leader's periodic check of all data.
+/// Runs the leader's periodic corruption check, which covers all data.
 ///
-/// `first` and `second` are both hashes of the leader's store. `first` was computed before the
-/// peers were asked for their hashes at its revision. `second` was computed afterward, following a
-/// linearizable read, so no healthy follower can be ahead of its revision. The caller should raise
-/// an alarm for the first finding that indicates corruption.
+/// `first` and `second` are both hashes of the leader's store. The inputs were obtained in this
+/// order:
+///
+/// 1. The leader computed `first`.
+/// 2. The leader requested the hashes in `peers`, at the revision of `first`.
+/// 3. The leader performed a linearizable read and then computed `second`. No healthy follower can
+///    therefore have reported a revision above that of `second`.
+///
+/// The caller should raise an alarm for the earliest finding that indicates corruption.
 pub fn compare_with_leader(
     leader: MemberId,
     first: InitialHash,
@@ -258,7 +265,7 @@ pub enum CompactionAgreement {
     /// The available hashes are equal, but some members returned no comparable hash. The caller
     /// should check an earlier compaction next.
     Incomplete,
-    /// The hashes differ. The caller should raise an alarm for each finding's member.
+    /// The hashes differ. Each `Finding` names a member for which the caller should raise an alarm.
     Broken(Vec<Finding>),
 }
 

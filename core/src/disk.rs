@@ -26,15 +26,16 @@ pub trait Disk {
     /// Creates `directory` and its parents. Succeeds if it already exists.
     fn make_directory(&mut self, directory: &str) -> Result<(), DiskError>;
 
-    /// Creates or replaces a file of `length` zero bytes. The space is preallocated, so writes
-    /// within it cannot fail for lack of space if the file system guarantees that.
+    /// Creates a file filled with `length` zero bytes, replacing any existing file. The space is
+    /// preallocated. On file systems that guarantee preallocated space, writes within `length`
+    /// therefore cannot fail because the disk is full.
     fn create(&mut self, path: &str, length: u64) -> Result<Self::File, DiskError>;
 
     /// Opens a file for reading and writing.
     fn open(&mut self, path: &str) -> Result<Self::File, DiskError>;
 
-    /// Maps a file that will not be written again, although another handle may have it open. The
-    /// content stays valid after the file is replaced or removed.
+    /// Memory-maps a file. The file must not be written again, but it may still be open through
+    /// another handle. The returned content stays valid after the file is replaced or removed.
     fn map(&mut self, path: &str) -> Result<Content, DiskError> {
         self.open(path)?.content()
     }
@@ -51,8 +52,8 @@ pub trait Disk {
     /// Called when the WAL cannot continue because the disk is full. Returns whether the WAL should
     /// retry. `_retries` is the number of earlier calls for the same file.
     ///
-    /// An implementation whose disk is shared with other threads sleeps before it returns, so that
-    /// a checkpoint in progress can finish, or fail and free its space.
+    /// If other threads use the same disk, the implementation sleeps before it returns. That gives
+    /// a checkpoint in progress the time either to finish, or to fail and free its space.
     fn wait_for_space(&mut self, _retries: u32) -> bool {
         false
     }
@@ -111,7 +112,8 @@ pub trait DiskFile {
     fn sync(&mut self) -> Result<(), DiskError>;
 }
 
-/// The number of bytes that may be read from a [`Content`] before its pages are released.
+/// A [`Content`] releases its memory-mapped pages each time that about this many bytes have been
+/// read from it.
 const UNRELEASED_BYTES_MAX: usize = 16 << 20;
 
 /// A file's bytes, usually memory-mapped, with a hook that releases the pages already read.
@@ -126,8 +128,8 @@ pub struct Content {
 type PrefetchHook = dyn Fn(&[u8]) + Send + Sync;
 
 impl Content {
-    /// Wraps `bytes`. The `release` hook drops all resident pages; later accesses read them from
-    /// disk again.
+    /// Wraps `bytes`, which are usually a memory-mapped file. The `release` callback must drop all
+    /// resident pages of the mapping. A later access then reads the pages from disk again.
     pub fn new(bytes: Bytes, release: impl Fn() + Send + Sync + 'static) -> Self {
         let release: Arc<dyn Fn() + Send + Sync> = Arc::new(release);
         Self {
@@ -155,7 +157,8 @@ impl Content {
         &self.bytes
     }
 
-    /// Records that `bytes` more bytes were read, and periodically releases the resident pages.
+    /// Records that another `bytes` bytes were read. After every `UNRELEASED_BYTES_MAX` bytes,
+    /// releases the file's resident pages from memory.
     pub fn on_read(&mut self, bytes: usize) {
         self.unreleased += bytes;
         if self.unreleased >= UNRELEASED_BYTES_MAX {
@@ -163,7 +166,7 @@ impl Content {
         }
     }
 
-    /// Releases the resident pages.
+    /// Drops the file's pages from memory. Later accesses read them from disk again.
     pub fn release(&mut self) {
         self.unreleased = 0;
         if let Some(release) = &self.release {

@@ -2,12 +2,12 @@
 //!
 //! An applied entry is matched to its waiting request by ID, so reusing the ID of a request that is
 //! still in flight would deliver the wrong response. etcd prevents reuse by starting its IDs at the
-//! wall clock time. However, the clock may be set back or may start at the same time on every boot,
-//! and above 256 requests per millisecond the IDs run ahead of the clock.
+//! wall clock time. That is unreliable, because the clock can be set back or can start at the same
+//! time on every boot. Also, above 256 requests per millisecond, the IDs run ahead of the clock.
 //!
-//! Quorate therefore starts above the member's IDs in its own Raft log. It adds a margin for
-//! proposals that were in flight to the leader, and a random offset of up to about a minute for
-//! used IDs that the log does not show.
+//! A Quorate member therefore also looks up its own earlier IDs in its Raft log, and starts above
+//! them. It adds a margin for proposals that were in flight to the leader. It also adds a random
+//! offset of up to about a minute, in case it used other IDs that are not in the log.
 //!
 //! ```text
 //!   63        48 47                            8 7         0
@@ -28,18 +28,20 @@ const COUNT_BITS: u32 = 8;
 const TIME_BITS: u32 = 40;
 const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 
-/// How far after the last ID in its Raft log a restarted member starts, in units of the ID's
-/// timestamp field. The gap skips the IDs of proposals that were still in flight to the leader. At
-/// 256,000 requests per second, a member takes a minute to use this many IDs.
+/// The gap between the last request ID in a restarted member's Raft log and the first ID that the
+/// member uses next. The gap is measured in the ID's timestamp field, in milliseconds.
+///
+/// The gap skips the IDs of proposals that were still in flight to the leader. At 256,000 requests
+/// per second, a member takes a minute to use this many IDs.
 const IN_FLIGHT_MS: u64 = 60_000;
 
-/// The exclusive upper bound of the random offset added to the start time, so that restarts with
-/// the same clock reading use different IDs.
+/// Request IDs include the process's start time plus a random offset, so that two restarts with the
+/// same clock reading use different IDs. The offset is below this many milliseconds.
 const JITTER_MS: u64 = 1 << 16;
 
 /// A generator of request IDs in etcd's format: 16 bits of member ID, 40 bits of start time, and an
-/// 8-bit counter that overflows into the time by design. If a member has `n` generators, each takes
-/// every `n`th ID, so they never collide.
+/// 8-bit counter. The counter deliberately overflows into the time bits. If a member has `n`
+/// generators, each generator takes every `n`th ID, so no two generators return the same ID.
 #[derive(Clone, Debug)]
 pub struct RequestIds {
     prefix: u64,
@@ -48,8 +50,8 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
-    /// Creates one of a member's `slots` generators. `slot` is its zero-based number, and
-    /// `begin_ms` is the timestamp at which the member's IDs start.
+    /// Creates generator number `slot` (zero-based) for a member that has `slots` generators in
+    /// total. `begin_ms` is the initial value of the timestamp field in the IDs.
     pub fn new(member: MemberId, begin_ms: u64, slot: u64, slots: u64) -> Self {
         assert!(
             slot < slots,
@@ -71,8 +73,10 @@ impl RequestIds {
     }
 }
 
-/// Returns the timestamp at which a starting member's IDs begin: the wall clock time or, if later,
-/// a time past every ID that its previous run can have used, plus jitter.
+/// Returns the timestamp at which the request IDs of a starting member begin.
+///
+/// The base is the later of two times: the wall clock time, and a time past every ID that the
+/// member can have used before it restarted. Random jitter is added to that base.
 pub(crate) fn begin_ms(member: MemberId, unix_ms: u64, entropy: u64, entries: &[Entry]) -> u64 {
     let own_ids = entries
         .iter()
@@ -159,8 +163,9 @@ mod tests {
     fn ids_are_never_reused_after_clock_changes() {
         let mut used = std::collections::BTreeSet::new();
         let mut log = Vec::new();
-        // Each time is the wall clock at one restart. The clock moves forward, goes back by a day,
-        // repeats a reading, and finally reaches the wraparound of the 40-bit timestamp.
+        // Each loop iteration simulates a restart at the wall-clock time `unix_ms`. Across the
+        // restarts, the clock moves forward, goes back by a day, repeats a reading, and finally
+        // reaches the point where the 40-bit timestamp in a request ID wraps around.
         let hours = [0, 30, 6, 6, 6, 0];
         let times = hours.map(|hour| NOW_MS + hour * 3_600_000);
         for unix_ms in times.into_iter().chain([2 * TIME_MASK, 0, 2 * TIME_MASK]) {

@@ -26,7 +26,8 @@ pub enum Response {
     AuthChanged(pb::ResponseHeader),
     /// The result of an auth status query.
     AuthStatus(pb::AuthStatusResponse),
-    /// The result of a login, whose password was verified before it was proposed.
+    /// The result of an `Authenticate` request. The password was verified before the request was
+    /// proposed to Raft.
     Authenticate(pb::AuthenticateResponse),
     /// The requested user.
     UserGet(pb::AuthUserGetResponse),
@@ -36,10 +37,11 @@ pub enum Response {
     RoleGet(pb::AuthRoleGetResponse),
     /// The list of all roles.
     RoleList(pb::AuthRoleListResponse),
-    /// The user has the requested access to the leases.
+    /// The permission check for a lease request succeeded: the user may access the keys attached to
+    /// the requested leases.
     Permitted,
-    /// A proposal that has no result was applied, such as an update of the cluster version, of
-    /// member attributes or of a lease checkpoint.
+    /// A proposal was applied and has no result to return. Examples are a cluster version update, a
+    /// member attribute update and a lease checkpoint.
     Done,
     /// ReadIndex completed, so a read of the store is linearizable.
     ReadReady,

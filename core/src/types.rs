@@ -20,8 +20,8 @@ pub struct Term(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Index(pub u64);
 
-/// A main revision of the MVCC store. A new store is at 1, and the first write creates 2. Signed,
-/// as on the wire.
+/// A revision of the MVCC store (etcd's main revision). A new store is at revision 1, and the first
+/// write creates revision 2. The number is signed, as in etcd's API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub i64);
 
@@ -29,8 +29,8 @@ pub struct Revision(pub i64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub i64);
 
-/// The ID that matches a reply to its request. The driver never reuses the ticket of a pending
-/// request.
+/// The ID that matches a reply to its request. The driver (the server or simulator that runs the
+/// node) never reuses the ticket of a pending request.
 ///
 /// A proposal's ticket is the ID in its `RequestHeader`, so the node can find the waiting request
 /// when it applies the entry.
@@ -41,7 +41,8 @@ pub struct Ticket(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteNumber(pub u64);
 
-/// An instant on the driver's monotonic clock, in nanoseconds since an arbitrary epoch.
+/// A monotonic timestamp, in nanoseconds since an arbitrary epoch. The server or the simulator
+/// supplies the clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 

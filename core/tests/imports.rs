@@ -129,7 +129,8 @@ impl ImportGraph {
         imports
     }
 
-    /// Records the top-level modules, then the names that `use` items bring into the crate root.
+    /// Records the crate's top-level modules. Then records the names that the crate root imports
+    /// with `use`.
     fn read_root(&mut self, tokens: &[TokenTree]) {
         for pair in tokens.windows(2) {
             if is_ident(&pair[0], "mod") {
@@ -269,10 +270,10 @@ impl ImportGraph {
             None => self.reexports.get(name).map_or(ROOT, String::as_str),
         };
         let user = scope.module.first().map_or(ROOT, String::as_str);
-        // Imports of two modules do not count as dependencies. `compat` holds aliases for old
-        // public names, which other modules re-export but never use. `museum` holds the bugs that
-        // the simulator can inject. They act on the types of the modules that call them, but are
-        // absent from normal builds.
+        // An import from `compat` or `museum` does not count as a dependency. `compat` holds
+        // aliases for old public names, which other modules re-export but never use. `museum` holds
+        // the bugs that the simulator can inject. Those bugs use the types of the modules that call
+        // them, but are absent from normal builds.
         if used != user && !["compat", "museum"].contains(&used) {
             self.edges
                 .entry((user.to_owned(), used.to_owned()))

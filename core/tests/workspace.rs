@@ -72,8 +72,8 @@ fn top_level_directories_do_not_import_each_other() {
     }
     imports.retain(|(from, to)| from != to);
     assert!(imports.contains(&("server".into(), "testkit".into())));
-    // Repeatedly remove the imports of directories that import nothing themselves. If a round
-    // removes none, the remaining imports contain a cycle.
+    // Detect cycles by repeatedly removing each edge `(from, to)` whose `to` directory imports
+    // nothing. If a round removes no edge, the remaining edges contain a cycle.
     while !imports.is_empty() {
         let importers: BTreeSet<_> = imports.iter().map(|(from, _)| from.clone()).collect();
         let before = imports.len();
@@ -229,8 +229,8 @@ fn published_crates_contain_their_included_files() {
                 let (kind, rest) = rest.split_once("!(\"")?;
                 (kind == "str" || kind == "bytes").then(|| rest.split('"').next())?
             }) {
-                // `cargo package` follows symlinks, but does not include files reached through
-                // `..`.
+                // An included file must be inside the crate's directory. `cargo package` follows
+                // symlinks, but omits a file whose path leaves that directory through `..`.
                 let parent_segments = included.split('/').filter(|part| *part == "..").count();
                 let depth = path.parent().unwrap().strip_prefix(directory);
                 let depth = depth.unwrap().iter().count();
@@ -242,8 +242,9 @@ fn published_crates_contain_their_included_files() {
     assert!(checked > 5, "only {checked} files are included");
 }
 
-/// The web console (in `ctl`) and the simulator's HTML report each have a copy of the stylesheet,
-/// because a packaged crate contains only its own directory.
+/// The web console (in `ctl`) and the simulator's HTML report each have their own copy of the
+/// stylesheet, because a published crate cannot include files from outside its directory. The
+/// copies must stay identical.
 #[test]
 fn the_console_and_the_html_report_have_the_same_stylesheet() {
     let read = |path: &str| std::fs::read_to_string(root().join(path)).unwrap();

@@ -26,8 +26,8 @@ pub(crate) enum Exit {
     Arguments = 128,
 }
 
-/// The exit code that shells report for a process killed by SIGPIPE, as etcdctl is when its stdout
-/// is closed.
+/// The exit code that shells report for a process killed by SIGPIPE. etcdctl is killed by that
+/// signal when its stdout is closed.
 const SIGPIPE_EXIT_CODE: u8 = 128 + 13;
 
 /// The exit code and error output of a failed command.
@@ -84,7 +84,8 @@ impl Failure {
         Self::raw(Exit::General, String::new())
     }
 
-    /// Returns a failure that prints no message if `has_failed` is true, and `Ok` otherwise.
+    /// If `has_failed` is true, returns a failure without an error message. Otherwise, returns
+    /// `Ok`.
     pub(crate) fn silent_if(has_failed: bool) -> Result<(), Self> {
         if has_failed {
             Err(Self::silent())
@@ -108,8 +109,8 @@ impl From<ClientError> for Failure {
 }
 
 impl From<std::io::Error> for Failure {
-    /// Converts an I/O error. A broken pipe, as when the output goes to `head`, exits without a
-    /// message.
+    /// Converts an I/O error. After a broken pipe, as in `quoratectl ... | head`, the process exits
+    /// without an error message.
     fn from(error: std::io::Error) -> Self {
         if error.kind() == std::io::ErrorKind::BrokenPipe {
             return Self {
@@ -121,11 +122,12 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// Formats a client error as etcd's Go client does. A gRPC status whose message starts with
-/// `etcdserver:` is shown as just that message, and any other status also shows its code.
+/// Formats a client error as etcd's Go client does. If the message of a gRPC status starts with
+/// `etcdserver:`, only the message is shown. Other statuses also show their code, except that
+/// `DeadlineExceeded` is shown as "context deadline exceeded".
 ///
-/// etcdctl reports a connection failure as "context deadline exceeded". This function returns the
-/// same text, and logs the real cause to stderr.
+/// etcdctl also reports a connection failure as "context deadline exceeded". This function returns
+/// the same text, and logs the real cause to stderr.
 pub(crate) fn describe_error(error: &ClientError) -> String {
     match error {
         ClientError::Connect(reason) => {

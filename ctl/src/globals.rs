@@ -87,8 +87,8 @@ pub(crate) struct GlobalFlags {
     discovery_srv_name: String,
 }
 
-/// The global flags in alphabetical order. Each has an environment variable: `dial-timeout` is
-/// `ETCDCTL_DIAL_TIMEOUT`.
+/// The names of the global flags, in alphabetical order. Each flag can also be set through an
+/// environment variable, such as `ETCDCTL_DIAL_TIMEOUT` for `dial-timeout`.
 const FLAG_NAMES: [&str; 21] = [
     "auth-jwt-token",
     "cacert",

@@ -70,12 +70,13 @@ pub(crate) fn prefix_request(prefix: &[u8]) -> pb::RangeRequest {
     }
 }
 
-/// Updates a paginated `request` so that it reads the keys after `page`, the previous response, at
-/// the revision at which `page` was read.
+/// Updates `request` to read the next page of a range. `page` is the previous response. The updated
+/// request starts after the last key in `page`, and reads at the same revision as the previous
+/// request.
 pub(crate) fn continue_after(page: &pb::RangeResponse, request: &mut pb::RangeRequest) {
-    // A request without a revision read the latest one, which the header reports, so pin that
-    // revision. An explicit revision is kept, because the header reports the store's current
-    // revision and not the one that was read.
+    // If the request has no revision, the previous page was read at the latest revision, which its
+    // header reports. Read the remaining pages at that revision. If the request has a revision,
+    // keep it: the header always reports the store's current revision, which can be newer.
     if request.revision <= 0 {
         request.revision = page.header.map_or(0, |header| header.revision);
     }

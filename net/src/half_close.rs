@@ -1,10 +1,12 @@
-//! Serves HTTP/1 health checks whose client shuts down its write side after sending the request, as
-//! `nc -N` does.
+//! Serves HTTP/1 health checks from clients that close their write side after sending the request,
+//! as `nc -N` does.
 //!
-//! hyper cancels a request when it reads EOF. Its `half_close` option avoids that by not reading
-//! during a request, but then no disconnect is noticed: an abandoned watch would leak, and an
-//! abandoned lock request would still take the lock. So this module hides EOF from hyper only until
-//! the response to a `GET` or `HEAD` request is flushed.
+//! By default, hyper cancels a request when it reads EOF. With its `half_close` option, hyper does
+//! not read during a request, so it also misses real disconnects. An abandoned watch would then
+//! leak, and an abandoned lock request would still take the lock.
+//!
+//! This module instead hides EOF from hyper only during a `GET` or `HEAD` request, until the
+//! response is flushed.
 
 use std::io;
 use std::sync::Arc;
@@ -17,20 +19,21 @@ use hyper::body::Body;
 
 use crate::intercept::{Intercepted, Interceptor};
 
-/// Path of the CPU profiling endpoint. The client chooses how long a profile runs, so EOF must
-/// cancel this request even though it is a `GET`.
+/// Path of the CPU profiling endpoint. A `GET` request normally keeps running after the client's
+/// EOF. This one must be canceled by EOF, because the client chooses how long the profile runs.
 const CPU_PROFILE: &str = "/debug/pprof/profile";
 
-/// Lets a request handler delay the EOF of its connection, so that hyper does not cancel the
-/// request. There is one per connection, and clones share the state.
+/// Lets a request handler hide a client's half-close (EOF) from hyper until the response is
+/// flushed, so that hyper does not cancel the request. Each connection has one `HalfClose`, whose
+/// clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct HalfClose(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
     guards: AtomicUsize,
-    /// Whether a response is ready but not yet flushed. EOF would make hyper discard the rest of
-    /// it.
+    /// Whether a response is ready but not yet flushed. If hyper read EOF in this state, it would
+    /// discard the unsent part of the response.
     needs_flush: AtomicBool,
     reader: AtomicWaker,
 }
@@ -43,14 +46,17 @@ pub struct EofGuard(Arc<State>);
 pub type HalfCloseStream<S> = Intercepted<S, HalfClose>;
 
 impl HalfClose {
-    /// Wraps the connection's stream.
+    /// Wraps the connection's stream, so that its EOF is held back while an `EofGuard` exists.
     pub fn wrap<S>(&self, stream: S) -> HalfCloseStream<S> {
         Intercepted::new(stream, self.clone())
     }
 
-    /// Returns a guard that delays EOF if `request` should be served even after the client has shut
-    /// down its write side. Call this before the handler's future is first polled, and keep the
-    /// guard until the response is ready.
+    /// Returns a guard that hides the connection's EOF from hyper, so that `request` is served even
+    /// if the client shuts down its write side. Only `GET` and `HEAD` requests without a body get a
+    /// guard, and CPU profile requests never do.
+    ///
+    /// Call this before the handler's future is first polled, and keep the guard until the response
+    /// is ready.
     pub fn guard(&self, request: &Request<impl Body>) -> Option<EofGuard> {
         let is_probe = matches!(*request.method(), Method::GET | Method::HEAD)
             && request.body().is_end_stream()

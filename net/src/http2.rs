@@ -11,40 +11,46 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use tonic::body::Body;
 
-/// Flow control window of one stream. It holds most of a maximum-size value, so a client on a
-/// high-latency link rarely waits for window updates.
+/// Flow control window of one stream. The window is large enough for most of the bytes of a
+/// maximum-size value, so a client on a high-latency link rarely waits for window updates.
 pub const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 
 /// Flow control window shared by all streams of a connection.
 ///
-/// The window is this large because the `h2` crate also derives a second limit from it: each unread
-/// message counts as 256 bytes of overhead, and the total may not exceed half of the window. The
-/// smallest gRPC message has 5 bytes, so a stream window (1 MiB) full of them counts as about 50
-/// MiB. That is below the 64 MiB limit, so a client can queue any number of lease renewals while
-/// the member waits for its leader.
+/// The window is this large because the `h2` crate derives a second limit from it. `h2` charges 256
+/// bytes of overhead for each unread message, and limits the total overhead to half of this window
+/// (64 MiB).
+///
+/// The smallest gRPC message has 5 bytes. If such messages fill a stream's 1 MiB window, their
+/// overhead is about 50 MiB, which is below the limit. A client can therefore queue any number of
+/// lease renewals while the member waits for its leader.
 pub const CONNECTION_WINDOW_BYTES: u32 = 128 * 1024 * 1024;
 
-/// Maximum number of calls on one connection that the client has canceled before the server
-/// accepted them.
+/// Maximum number of calls per connection that the client has canceled while they were still
+/// waiting for the server to accept them.
 ///
-/// Such calls accumulate when a client times out while the member is stalled. Each costs as much as
-/// an open call. The server gives each connection a limited time slice, which bounds the effect on
-/// other connections.
+/// Such calls accumulate when a client times out while the member is stalled. A canceled call costs
+/// the server as much as an open call. The effect on other connections is bounded, because the
+/// server gives each connection a limited time slice.
 pub const CANCELLED_CALLS_MAX: usize = 16_384;
 
-/// Maximum number of HTTP/2 stream errors over the lifetime of a connection. A stream error is a
-/// frame that is invalid for its stream, or a call beyond the limit on concurrent calls.
+/// Maximum number of HTTP/2 stream errors over the lifetime of a connection. Each of these counts
+/// as a stream error:
 ///
-/// Frames that arrive too late also count, such as the body of a call that was already rejected.
-/// The limit is high because these errors use no memory, whereas closing a connection with all its
-/// calls blocks the thread for milliseconds.
+/// - A frame that is invalid for its stream.
+/// - A call that exceeds the limit on concurrent calls.
+/// - A frame that arrives too late, such as the body of a call that was already rejected.
+///
+/// Exceeding the limit closes the connection. The limit is high because stream errors use no
+/// memory, whereas closing a connection with all its calls blocks the thread for milliseconds.
 pub const STREAM_ERRORS_MAX: usize = 1 << 20;
 
 /// Maximum header size of one call, measured as RFC 9113 defines it. Auth tokens that list a user's
 /// groups can be tens of kilobytes long.
 pub const HEADER_BYTES_MAX: u32 = 1024 * 1024;
 
-/// Header size above which a call is charged to the connection's [`HeaderBudget`].
+/// If a call's headers total more than this many bytes, they count against the connection's
+/// [`HeaderBudget`].
 const LARGE_HEADER_BYTES: usize = 16 * 1024;
 
 /// Total size of large headers that the open calls of one connection may hold.
@@ -70,8 +76,8 @@ impl Default for HeaderBudget {
 }
 
 impl HeaderBudget {
-    /// Reserves budget for the request's headers if they are large. Returns `false` if the budget
-    /// is exhausted.
+    /// If the request's headers are large, reserves their size from the connection's memory budget.
+    /// Returns `false` if the budget has too little left.
     pub fn admit<B>(&self, request: &mut Request<B>) -> bool {
         let headers = request.headers().iter();
         let bytes: usize = headers

@@ -8,9 +8,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Callbacks for the I/O on an [`Intercepted`] stream.
 pub trait Interceptor {
-    /// Receives the size or the error of each completed read. If this returns `Pending`, the reader
-    /// never sees that result. Return `Pending` only for a result that the next read will repeat,
-    /// such as EOF.
+    /// Called with the byte count or the error of each completed read. If this method returns
+    /// `Pending`, the result is discarded and the reader never sees it. Return `Pending` only if
+    /// the next read will produce the same result again, as it does at EOF.
     fn on_read(&mut self, context: &Context<'_>, read: Result<usize, &io::Error>) -> Poll<()>;
 
     /// Runs after each successful flush.

@@ -34,8 +34,9 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, EncodingError> {
     }
 }
 
-/// Converts a file to UTF-8 for a PEM parser. Undecodable input is returned unchanged, because it
-/// may be DER, or PEM surrounded by comments in another encoding.
+/// Converts a file's contents to UTF-8 for a PEM parser. Input that is neither UTF-8 nor UTF-16 is
+/// returned unchanged, because it can still be valid: it may be DER, or PEM surrounded by comments
+/// in another encoding.
 pub fn for_pem(bytes: &[u8]) -> Cow<'_, [u8]> {
     match decode(bytes) {
         Ok(Cow::Borrowed(text)) => Cow::Borrowed(text.as_bytes()),

@@ -1,10 +1,11 @@
 //! Tests of the client's HTTP/2 keepalive ping interval.
 //!
-//! etcd closes the connection of a client that pings more often than every five seconds, which
-//! fails any long-running call.
+//! etcd closes the connection of a client that pings more often than every five seconds. Any
+//! long-running call on that connection then fails.
 //!
 //! The tests use tokio's paused clock, which jumps to the next timer when the runtime is idle. They
-//! use a Unix socket because written data is readable immediately, before the clock can jump.
+//! connect over a Unix socket, where written data is readable immediately. The clock therefore
+//! cannot jump while data is in transit.
 
 use std::path::Path;
 use std::time::Duration;

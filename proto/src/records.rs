@@ -1,5 +1,5 @@
-//! Constructors for messages that must encode exactly as in etcd, and enum accessors that report
-//! unknown values.
+//! Constructors for protobuf messages whose encoding must match etcd's exactly. Also provides
+//! accessors for enum fields, which report an unknown value as an error.
 //!
 //! As in etcd, the constructors omit an empty `Bytes` or a zero request ID from the encoding.
 
@@ -113,7 +113,8 @@ impl ConfChange {
         }
     }
 
-    /// Returns the type of change, or an error if etcd does not define its number.
+    /// Returns the type of the conf change, or an error if `type` holds an enum value that etcd
+    /// does not define.
     pub fn kind(&self) -> Result<ConfChangeType, UnknownEnumValue> {
         ConfChangeType::try_from(self.r#type)
     }

@@ -1,7 +1,8 @@
 //! Linear-time encoding of Raft entries, by writing transactions back to front.
 //!
-//! prost recomputes the length of a nested message at every level, so encoding costs size times
-//! depth. Any client can send a deeply nested transaction. When encoding in reverse, each message's
+//! prost recomputes the length of a nested message at every level, so its encoding time is
+//! proportional to the message's size multiplied by its nesting depth. That matters because any
+//! client can send a deeply nested transaction. This module encodes in reverse, so each message's
 //! length is already known when its header is written.
 
 use prost::Message;

@@ -108,7 +108,8 @@ fn encode_entry_is_equivalent_to_prost() {
             },
             _ => continue,
         };
-        // The field order may differ from prost's, so compare the length and the decoded request.
+        // `encode_entry` might write the fields in a different order than prost does, so the bytes
+        // cannot be compared. Compare the encoded length and the decoded request instead.
         let written = encode_entry(request.clone());
         assert_eq!(written.len(), request.encoded_len());
         assert_eq!(decode(written), Ok(request));
@@ -117,8 +118,9 @@ fn encode_entry_is_equivalent_to_prost() {
 
 #[test]
 fn deeply_nested_entry_with_many_keys_round_trips() {
-    // The puts end up inside 250 nested transactions, or 500 levels of messages. prost's encoder
-    // would recompute the length of every put at each level.
+    // The puts are wrapped in 250 nested transactions, which makes 500 levels of protobuf messages.
+    // prost's own encoder would be slow on this input, because it recomputes the length of every
+    // put at each level.
     let put = |key: usize| RequestOp {
         request: Some(Request::RequestPut(PutRequest {
             key: key.to_string().into(),

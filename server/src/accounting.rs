@@ -22,7 +22,8 @@ use crate::metrics::{Client, Cost, Costs};
 struct Account {
     client: Arc<Client>,
     spent: Cost,
-    /// The per-client totals, to which the cost is added after each poll.
+    /// The accumulated costs of each client. `spent` is added to them after each poll of the
+    /// connection.
     costs: Arc<Costs>,
 }
 
@@ -31,7 +32,8 @@ thread_local! {
     static CURRENT_ACCOUNT: RefCell<Option<Account>> = const { RefCell::new(None) };
 }
 
-/// Runs `connection` and charges its cost to the client at `remote`.
+/// Runs `connection`, and attributes its resource usage (requests, bytes and time) to the client at
+/// `remote`.
 pub(crate) async fn charge<F: Future>(
     remote: Remote,
     costs: Arc<Costs>,
@@ -63,8 +65,8 @@ pub(crate) async fn charge<F: Future>(
     .await
 }
 
-/// Counts a request on the connection that this thread is polling. If the client has no user name,
-/// the first `User-Agent` header that it sends becomes part of its identity.
+/// Counts a request for the connection that this thread is currently polling. A client without a
+/// user name is identified by its address and by the first `User-Agent` header that it sends.
 pub(crate) fn count_request(headers: &HeaderMap) {
     with_account(|account| {
         account.spent.requests += 1;
@@ -89,7 +91,8 @@ pub(crate) fn count_sent(bytes: usize) {
     with_account(|account| account.spent.sent_bytes += bytes as u64);
 }
 
-/// Charges the current connection to `user`, until a request names a different user.
+/// Attributes the current connection's resource usage to `user`, until a request names a different
+/// user.
 pub(crate) fn set_user(user: &str) {
     with_account(|account| {
         if account.client.user != user {

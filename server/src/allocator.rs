@@ -17,12 +17,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A thread is idle if it has used less CPU time than this since the previous check.
 const IDLE_CPU_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// The CPU time that a thread must have used before it releases its free memory again. Releasing
-/// the memory takes a few milliseconds, so it is only worthwhile after some work.
+/// The minimum CPU time that a thread must use between two releases of its free memory. A release
+/// takes a few milliseconds, so it is worthwhile only after the thread has done some work.
 const COLLECT_CPU_TIME_MIN: Duration = Duration::from_millis(50);
 
-/// The size of the buffer for mimalloc's JSON statistics, which is several times their usual
-/// length.
+/// The size of the buffer that receives mimalloc's JSON statistics. The buffer is several times
+/// larger than the usual output.
 const STATISTICS_BYTES: usize = 64 << 10;
 
 /// Installs a handler that logs a fatal error before a failed allocation aborts the process.
@@ -62,7 +62,7 @@ pub(crate) fn release_free_memory() {
     mi_collect(true);
 }
 
-/// Returns a thread's free memory to the kernel when the thread becomes idle.
+/// Releases a thread's unused allocator memory to the kernel when the thread becomes idle.
 #[derive(Debug)]
 pub(crate) struct IdleCollector {
     next_check: Instant,
@@ -113,7 +113,8 @@ impl IdleCollector {
     }
 }
 
-/// A task that periodically runs an [`IdleCollector`] for the thread of a single-threaded runtime.
+/// Runs an [`IdleCollector`] periodically, to return the thread's free memory to the kernel when
+/// the thread is idle. Spawn this task on a single-threaded runtime.
 pub(crate) async fn collect_when_idle() {
     let mut collector = IdleCollector::new();
     let mut interval = tokio::time::interval(CHECK_INTERVAL);

@@ -12,12 +12,13 @@ use crate::event_loop::EventLoop;
 pub use crate::retention::Retention;
 use crate::services;
 
-/// The interval between checks in revision mode, as in etcd.
+/// How often auto-compaction checks whether to compact with `--auto-compaction-mode=revision`. The
+/// value is the same as in etcd.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 /// The longest interval between compactions in periodic mode, as in etcd.
 const COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// How many times per compaction interval the revision is sampled and a failed compaction is
-/// retried.
+/// The number of checks per compaction interval in periodic mode. Each check samples the store's
+/// revision, and retries the last compaction if it failed.
 const CHECKS_PER_INTERVAL: u32 = 10;
 
 /// Decides when to compact, and up to which revision.
@@ -25,8 +26,9 @@ const CHECKS_PER_INTERVAL: u32 = 10;
 enum Schedule {
     Time {
         period: Duration,
-        /// The store's revision at each recent check, oldest first. Once the member has run for
-        /// `period`, the first sample is the revision from `period` ago.
+        /// The store's revision at each recent check, oldest first. Once the member has been
+        /// running for at least `period`, the oldest sample is the revision that the store had one
+        /// `period` ago.
         samples: VecDeque<i64>,
         /// The time of the last compaction, or of startup if there has been none.
         last_compaction: Instant,

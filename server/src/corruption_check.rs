@@ -1,7 +1,7 @@
 //! Fetches KV hashes from peers for the initial and periodic corruption checks.
 //!
-//! This module only makes the requests. The core schedules the periodic checks and interprets the
-//! results.
+//! This module only makes the requests. The `quorate_core` crate schedules the periodic checks and
+//! interprets the results.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -24,7 +24,8 @@ thread_local! {
     static DIRECTOR: RefCell<Option<Box<dyn Director>>> = const { RefCell::new(None) };
 }
 
-/// Installs the hooks for all members that are simulated on this thread.
+/// Installs `director`, the simulator's hooks for controlling and observing members. The hooks
+/// apply to all members that are simulated on this thread.
 pub fn direct(director: Box<dyn Director>) {
     DIRECTOR.set(Some(director));
 }

@@ -11,8 +11,8 @@ use crate::http::Member;
 use crate::metrics::{Counter, Gauges, Metrics};
 use crate::state::ServerState;
 
-/// The local member as the HTTP endpoints see it. Implements [`Member`] with the shared state and
-/// the request path of the current thread's event loop.
+/// The implementation of [`Member`] through which the HTTP endpoints access the local member. It
+/// reads the shared server state, and sends requests through the current thread's event loop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalMember<'a>(pub(crate) &'a EventLoop);
 
@@ -101,8 +101,9 @@ fn copy_peer_metrics(metrics: &Metrics, link: &PeerStatus) {
     if let Some(round_trip) = link.round_trip
         && peer.round_trip.snapshot().count() < link.probes
     {
-        // Each scrape records only the latest round-trip time. That loses few samples, because the
-        // transport probes a peer about as rarely as metrics are scraped.
+        // Each metrics scrape adds only the latest round-trip time to the histogram. Few samples
+        // are lost, because the transport measures a peer's round-trip time about once per scrape
+        // interval.
         peer.round_trip.observe(round_trip);
     }
 }

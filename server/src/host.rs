@@ -38,7 +38,8 @@ pub(crate) trait Worker: MaybeSend + 'static {
     /// Called once on the worker's thread, before the first batch.
     fn on_start(&self) {}
 
-    /// Returns when `work` must be called even if no item has arrived.
+    /// Returns the time at which `work` must be called even if no item has arrived, or `None` if
+    /// there is no such deadline.
     fn deadline(&self) -> Option<Instant> {
         None
     }
@@ -79,12 +80,13 @@ mod real {
     /// can take many milliseconds under load, while a check costs less than a microsecond.
     const EVENT_INTERVAL: u32 = 8;
 
-    /// How often, in task polls, the runtime gives priority to a task that another thread has
-    /// woken. In practice that is the task that delivers the consensus thread's replies
-    /// (`EventLoop::tick_forever`).
+    /// The number of task polls between checks of Tokio's global queue, which holds the tasks that
+    /// other threads have woken. In practice, the task in that queue is `EventLoop::tick_forever`,
+    /// which delivers the consensus thread's replies.
     const GLOBAL_QUEUE_INTERVAL: u32 = 2;
 
-    /// Equivalent to `Send` in a real process. Under madsim, every type implements this trait.
+    /// A bound that is equivalent to `Send` in a real process. In builds for the madsim simulator,
+    /// every type satisfies the bound.
     pub(crate) trait MaybeSend: Send {}
 
     impl<T: Send> MaybeSend for T {}
@@ -228,7 +230,8 @@ mod simulated {
     use crate::priority::ThreadPriority;
     use crate::queue::Queue;
 
-    /// Implemented for every type, because a simulation runs on a single thread.
+    /// Replaces `Send` in simulation builds. Every type implements this trait, because a
+    /// simulation runs on a single thread.
     pub(crate) trait MaybeSend {}
 
     impl<T> MaybeSend for T {}

@@ -1,4 +1,4 @@
-//! The Quorate server: the IO shell that drives the sans-IO core.
+//! The Quorate server. It performs all IO for `quorate-core` (the core), which does no IO itself.
 //!
 //! ```text
 //! clients ─► io (connections) ─► services ─► driver (consensus thread) ─► WAL, checkpoints
@@ -6,11 +6,11 @@
 //! ```
 //!
 //! The core makes all decisions about the store, the Raft log and the cluster. This crate provides
-//! it with threads, sockets, files and a clock.
+//! the core with threads, sockets, files and a clock.
 //!
-//! [`program::main`] is the `quorate` binary. It parses etcd's flags with [`config::parse`] and
-//! passes the result to [`run::run`], which serves until the process is told to stop. [`disk`] is
-//! the core's disk interface on real files.
+//! [`program::main`] is the entry point of the `quorate` binary. It parses etcd's flags with
+//! [`config::parse`] and passes the result to [`run::run`], which serves until the process is told
+//! to stop. [`disk`] implements the core's disk interface with real files.
 //!
 //! ```
 //! use quorate_server::config::{Outcome, parse};

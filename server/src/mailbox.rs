@@ -40,15 +40,16 @@ pub struct Mailbox {
 #[derive(Debug, Default)]
 struct Inner {
     delivery: Delivery,
-    /// Whether the event loop has been woken and has not yet taken the delivery.
+    /// Whether the event loop has been woken to process `delivery`, but has not taken it yet.
     woken: bool,
     /// Whether the event loop wants to be woken for each new revision of the store.
     subscribed_to_store: bool,
 }
 
 impl Mailbox {
-    /// Moves `replies` into the mailbox and wakes the event loop. `store_advanced` reports a new
-    /// revision, and is ignored unless the event loop has subscribed to the store.
+    /// Moves `replies` into the mailbox and wakes the event loop, if there is anything to deliver.
+    /// `store_advanced` says whether the store has reached a new revision. That flag is ignored
+    /// unless the event loop has called `subscribe_to_store` to request such notifications.
     pub fn deliver(&self, replies: &mut Vec<Reply>, store_advanced: bool) {
         if replies.is_empty() && !store_advanced {
             return;
@@ -63,8 +64,8 @@ impl Mailbox {
         self.wake(inner);
     }
 
-    /// Enables or disables wakeups for new revisions. An event loop that subscribes and then reads
-    /// the store misses no revision.
+    /// Sets whether the event loop is woken when the store reaches a new revision. To miss no
+    /// revision, the event loop must subscribe first and read the store afterward.
     pub(crate) fn subscribe_to_store(&self, subscribed: bool) {
         self.lock().subscribed_to_store = subscribed;
     }
@@ -82,17 +83,19 @@ impl Mailbox {
         self.tick.notify_one();
     }
 
-    /// Returns whether a delivery is waiting to be taken.
+    /// Returns whether the mailbox holds replies or notifications that the event loop has not taken
+    /// yet.
     pub(crate) fn has_delivery(&self) -> bool {
         self.lock().woken
     }
 
-    /// Waits until a delivery arrives or [`Self::schedule`] is called.
+    /// Waits until replies or a notification arrive in the mailbox, or until [`Self::schedule`] is
+    /// called.
     pub(crate) async fn wait(&self) {
         self.tick.notified().await;
     }
 
-    /// Moves the pending delivery into `into`, whose `replies` must be empty.
+    /// Moves everything that has arrived in the mailbox into `into`. `into.replies` must be empty.
     pub(crate) fn take(&self, into: &mut Delivery) {
         assert!(
             into.replies.is_empty(),

@@ -61,9 +61,8 @@ const IO_THREADS_MAX: usize = 4;
 pub struct Tuning {
     /// The preallocated size of a WAL segment.
     pub segment_bytes: u64,
-    /// The minimum number of bytes that must be appended to the WAL before the next checkpoint is
-    /// written. The appended bytes must also exceed the size of the data at the previous
-    /// checkpoint.
+    /// The minimum WAL growth, in bytes, that triggers a checkpoint. If the store was larger than
+    /// this at the previous checkpoint, the WAL must grow by that larger size instead.
     pub checkpoint_bytes_min: u64,
     /// The size limit of the Raft log cache. Followers that need older entries are served from the
     /// WAL.
@@ -110,7 +109,8 @@ struct Driver {
     /// Cancels a checkpoint that is being written at shutdown, because finishing a large one could
     /// exceed the shutdown timeout.
     cancel_checkpoint: CancelFlag,
-    /// This thread and the following ones are joined at shutdown in the order of their declaration.
+    /// At shutdown, the threads in this field and the following fields are joined in declaration
+    /// order.
     consensus_thread: Thread,
     wal_thread: Thread,
     checkpoint_thread: Thread,
@@ -118,14 +118,14 @@ struct Driver {
     compression_thread: Thread,
 }
 
-/// The handles through which the consensus and storage threads communicate with the peer and backup
-/// threads, and the lease settings for loading a received snapshot.
+/// The handles that the consensus and storage threads use to communicate with the peer and backup
+/// threads. Also holds the lease settings, which are needed to load a received snapshot.
 struct DriverLinks {
     transport: Arc<Transport>,
     /// The queue of the thread that stores incoming snapshots.
     snapshot_queue: Arc<Queue<snapshots::Work>>,
-    /// Carries the consensus thread's requests for KV hashes to the peer thread, which fetches them
-    /// for corruption checks.
+    /// A channel from the consensus thread to the peer thread. Each message asks the peer thread to
+    /// fetch KV hashes for a corruption check.
     hash_queries: mpsc::UnboundedSender<HashQuery>,
     /// Carries Raft entries from the WAL thread to the thread that uploads automatic backups.
     copies: mpsc::UnboundedSender<Copied>,
@@ -141,18 +141,20 @@ pub(crate) struct PeerNetwork {
     pub(crate) connections_max: usize,
 }
 
-/// Divides the request IDs (tickets) into interleaved sequences, called slots. Each thread draws
-/// IDs from its own slot, so the threads need no synchronization.
+/// Divides the request IDs (called tickets in the code) into interleaved sequences. Each thread
+/// generates IDs from its own sequence, its slot, so the threads need no synchronization.
 struct TicketSlots {
     metadata: Metadata,
     /// The timestamp, in milliseconds, from which request IDs start.
     start_ms: u64,
-    /// The number of slots. It is a power of two, so that the low bits of a request ID identify the
-    /// thread that must receive the reply.
+    /// The number of slots (interleaved sequences of request IDs). The number is a power of two, so
+    /// the low bits of a request ID identify its slot, and with it the thread that must receive the
+    /// reply.
     slots: usize,
 }
 
-/// Gives each event loop its own mailbox for replies, request ID generator and random seed.
+/// Gives each event loop its own reply mailbox, its own request ID generator, and its own random
+/// seed.
 struct LoopPartsFactory {
     parts: LoopParts,
     tickets: TicketSlots,
@@ -265,8 +267,8 @@ impl Member {
 }
 
 impl TicketSlots {
-    /// Allocates a sequence of request IDs for each IO thread, and one each for the main thread,
-    /// the peer thread and the Raft node's own proposals.
+    /// Reserves one sequence of request IDs for each IO thread, plus three more: for the main
+    /// thread, for the peer thread, and for the Raft node's own proposals.
     fn new(metadata: Metadata, start_ms: u64, io_count: usize) -> Self {
         let slots = (io_count + 3).next_power_of_two();
         Self {

@@ -37,9 +37,9 @@ use crate::state::ServerState;
 /// How often the leader polls the versions of its peers. etcd uses a similar interval.
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(4);
 
-/// How often the state of peer connections is polled. As in etcd, a membership change requires
-/// these connections to have been up for five seconds. Tools wait exactly that long, so a new
-/// connection must be noticed much sooner.
+/// How often the state of peer connections is polled. As in etcd, a membership change is accepted
+/// only after these connections have been up for five seconds. Tools that change the membership
+/// wait exactly five seconds, so a new connection must be detected with very little delay.
 const ACTIVITY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The handle of the running peer thread.

@@ -3,17 +3,18 @@
 //! | Class      | Work                         | Priority            | Time slice |
 //! |------------|------------------------------|---------------------|------------|
 //! | Critical   | Consensus, WAL               | Raised if permitted | 100 µs     |
-//! | Normal     | Client and peer connections  | The process's       | 400 µs     |
-//! | Background | Checkpoints, large responses | The process's       | 100 µs     |
+//! | Normal     | Client and peer connections  | Same as the process | 400 µs     |
+//! | Background | Checkpoints, large responses | Same as the process | 100 µs     |
 //!
-//! No thread runs below the process's priority or yields its CPU. Nice values are compared across
-//! the whole host, so a thread with a lower priority would starve behind other processes. That
-//! would delay clients, because even background work can block them, for example by holding the
-//! store's lock. A process that was started with a nice value other than 0 keeps it for all
-//! threads.
+//! No thread runs below the process's priority or yields its CPU. The kernel compares nice values
+//! across the whole host, so other processes would starve a thread with a lower priority. Even a
+//! starved background thread can delay clients, for example while it holds the store's lock.
 //!
-//! Since Linux 6.12 a thread can request short time slices without any privilege. That lowers the
-//! scheduling latency of the member's threads and leaves their CPU share unchanged.
+//! If the process was started with a nice value other than 0, all threads keep that value,
+//! including the critical ones.
+//!
+//! Since Linux 6.12, a thread can request short time slices without any privilege. Short slices
+//! lower the scheduling latency of the member's threads and leave their CPU share unchanged.
 
 /// The scheduling class of a thread, relative to the other threads of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,12 +44,13 @@ mod linux {
 
     use super::ThreadPriority::{self, Background, Critical, Normal};
 
-    /// The nice value of latency-critical threads. A lower one would gain nothing: at this value,
-    /// other threads already get only about a thirtieth of a contended CPU.
+    /// The nice value of latency-critical threads. At this value, other threads get only about a
+    /// thirtieth of a contended CPU, so a lower value would gain nothing.
     const CRITICAL_NICE: i32 = -15;
 
-    /// The shortest time slice that Linux allows. Background threads use it too, because a thread
-    /// that has run for a long slice waits correspondingly longer to be scheduled again.
+    /// The shortest time slice that Linux allows. Both latency-critical and background threads use
+    /// it. Background threads need it because the longer a thread's slice is, the longer the thread
+    /// then waits to be scheduled again.
     const SHORT_SLICE: Duration = Duration::from_micros(100);
 
     /// The time slice of threads that serve connections. It is shorter than the kernel's default on

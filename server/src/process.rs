@@ -85,8 +85,8 @@ impl ProcessStats {
     }
 }
 
-/// Reads the resident set size from `/proc/self/status`. The `stat` file reports it in pages, whose
-/// size would take another system call to find.
+/// Reads the resident set size from `/proc/self/status`. `/proc/self/stat` is not used because it
+/// reports the size in pages, and finding the page size would take another system call.
 fn resident_bytes() -> Option<f64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let kibibytes = status

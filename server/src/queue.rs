@@ -25,7 +25,8 @@ pub struct Queue<T> {
     notify: tokio::sync::Notify,
 }
 
-/// The consumer's logic, as an object that a producer can run inline while the consumer sleeps.
+/// The code that processes the queue's items. It normally runs on the consumer's thread, but while
+/// the consumer sleeps, a producer can run it inline on its own thread.
 pub(crate) trait InlineWorker<T>: Send {
     /// Returns whether `batch` is cheap enough to run on the producer's thread.
     fn can_run_inline(&self, batch: &[T]) -> bool;
@@ -33,7 +34,7 @@ pub(crate) trait InlineWorker<T>: Send {
     /// Processes and drains `batch`.
     fn work(&mut self, batch: &mut Vec<T>);
 
-    /// Returns when `work` must be called even if no item has arrived.
+    /// Returns the time at which `work` must be called even if no item has arrived.
     fn deadline(&self) -> Option<Instant>;
 
     /// Called once after the queue has been closed and drained.
@@ -52,15 +53,16 @@ type Guard<'a, T> = MutexGuard<'a, QueueState<T>>;
 #[derive(Debug)]
 struct QueueState<T> {
     items: Vec<T>,
-    /// Whether the consumer is asleep and has not been notified yet.
+    /// Whether the consumer is waiting for items and no producer has woken it yet.
     asleep: bool,
     /// Whether the queue is closed. The consumer exits after processing the remaining items.
     closed: bool,
-    /// The object that processes batches, which the consumer leaves here while it sleeps so that a
-    /// producer can run it. `None` while any thread is running it.
+    /// The worker that processes batches of items. The consumer stores it here before sleeping, so
+    /// that a producer can run the worker on the producer's own thread. `None` while any thread is
+    /// running the worker.
     parked_worker: Option<Box<dyn InlineWorker<T>>>,
-    /// Whether a producer is running the consumer's worker on its own thread. That producer wakes
-    /// the consumer afterward if necessary.
+    /// Whether a producer has taken `parked_worker` and is running it on the producer's own thread.
+    /// That producer wakes the consumer afterward if necessary.
     is_running_inline: bool,
     /// The time at which the sleeping consumer wakes up without a notification.
     wake_at: Option<Instant>,
@@ -103,9 +105,9 @@ impl<T> Queue<T> {
         self.wake(state);
     }
 
-    /// Like [`Queue::append`], but processes a cheap batch on the calling thread if the queue is
-    /// empty and the consumer is asleep. The caller must not hold any lock that processing the
-    /// batch may take.
+    /// Like [`Queue::append`], but can process `batch` on the calling thread. It does so if the
+    /// batch is cheap, the queue is empty and the consumer is asleep. The caller must not hold any
+    /// lock that is needed to process the batch.
     pub(crate) fn append_or_run_inline(&self, batch: &mut Vec<T>) {
         if batch.is_empty() {
             return;
@@ -171,8 +173,11 @@ impl<T> Queue<T> {
     }
 
     /// Like [`Queue::take`], but leaves `worker` in the queue while waiting, so that producers can
-    /// run it on their own threads. Waits no longer than the worker's deadline or `until`. Returns
-    /// the worker, and a flag that is `false` if the queue is closed and drained.
+    /// run the worker on their own threads. The wait ends no later than `until` or the worker's
+    /// deadline, whichever is earlier.
+    ///
+    /// Returns the worker and a flag. The flag is `false` if the queue is closed and has no items
+    /// left.
     #[cfg(not(madsim))]
     pub(crate) fn take_or_park(
         &self,
@@ -187,8 +192,9 @@ impl<T> Queue<T> {
             let due = |it: Option<Instant>| it.map_or(until, |deadline| deadline.min(until));
             state.wake_at = state.parked_worker.as_ref().map(|it| due(it.deadline()));
             state.asleep = true;
-            // `wake_at` is `None` while a producer is running the worker. Wait without a timeout in
-            // that case, because the producer wakes this thread afterward.
+            // `wake_at` is `None` while a producer has taken the worker to process a batch on the
+            // producer's own thread. Wait without a timeout in that case, because the producer
+            // wakes this thread when it has finished.
             let wake_at = state.wake_at;
             let has_work = state.closed || !state.items.is_empty();
             if wake_at.is_some_and(|wake_at| has_work || wake_at <= Instant::now()) {
@@ -322,7 +328,8 @@ mod tests {
         assert!(!queue.take(&mut taken, None));
     }
 
-    /// Reports each processed batch with the ID of the thread that processed it.
+    /// The channel on which the test worker sends each batch that it has processed, together with
+    /// the ID of the thread that it ran on.
     type Processed = std::sync::mpsc::Sender<(Vec<u8>, std::thread::ThreadId)>;
 
     const EXPENSIVE: u8 = 0;
@@ -357,8 +364,9 @@ mod tests {
         fn on_close(self: Box<Self>) {}
     }
 
-    /// Submits `item` to a queue whose consumer is asleep. Returns the next `batches` batches that
-    /// are processed, each with a flag that is true if it ran on the submitting thread.
+    /// Submits `item` to a queue whose consumer is asleep, and waits until `batches` batches have
+    /// been processed. Returns each batch with a flag that is true if the submitting thread
+    /// processed the batch itself.
     fn submit_to_parked_worker(item: u8, batches: usize) -> Vec<(Vec<u8>, bool)> {
         let queue = Arc::new(Queue::default());
         let (done, processed) = std::sync::mpsc::channel();

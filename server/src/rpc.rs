@@ -133,7 +133,7 @@ pub enum MethodType {
 pub(crate) enum Admission {
     /// Accepted only by a voter that is not overloaded.
     Voters,
-    /// Accepted by a voter or a learner that is not overloaded.
+    /// Accepted by both voters and learners, unless the member is overloaded.
     Learners,
     /// Accepted by any member, even under overload.
     Always,
@@ -154,7 +154,8 @@ pub(crate) enum Access {
 }
 
 impl Rpc {
-    /// The number of methods, at the start of `ALL`, for which etcd reports gRPC metrics.
+    /// The number of methods for which etcd reports gRPC metrics. These methods come first in
+    /// `ALL`.
     pub(crate) const METERED_COUNT: usize = 45;
 
     /// Looks up a method by its request path, such as `/etcdserverpb.KV/Put`.
@@ -173,7 +174,8 @@ impl Rpc {
         format!("/{}/{}", self.service(), self.name())
     }
 
-    /// Returns the method's index in the gRPC metrics, or `None` if etcd reports none for it.
+    /// Returns the method's index in the gRPC metrics, or `None` if etcd has no metrics for this
+    /// method.
     pub(crate) fn metrics_index(self) -> Option<usize> {
         let index = self as usize;
         (index < Self::METERED_COUNT).then_some(index)

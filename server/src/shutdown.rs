@@ -1,9 +1,10 @@
 //! Graceful shutdown, after a signal or when the member stops on its own.
 //!
 //! A graceful shutdown transfers leadership and writes a checkpoint, each with a timeout. As in
-//! etcd, further signals do not interrupt it, because signals often arrive twice: GNU `timeout`
-//! sends two, and so do scripts that signal a process and then its group. Only a later SIGINT
-//! (Ctrl-C) forces an immediate exit. If the shutdown hangs, a watchdog exits the process.
+//! etcd, a repeated signal normally does not interrupt the shutdown, because signals often arrive
+//! twice: GNU `timeout` sends two, and so do scripts that signal a process and then its group. The
+//! exception is a SIGINT (Ctrl-C) that arrives at least `DUPLICATE_SIGNAL_WINDOW` after the first
+//! signal, which forces an immediate exit. If the shutdown hangs, a watchdog exits the process.
 
 use std::time::Duration;
 
@@ -68,8 +69,9 @@ mod system {
             }
         }
 
-        /// Bounds the shutdown: the process exits on a later SIGINT, or when the shutdown timeout
-        /// expires.
+        /// Ensures that a graceful shutdown cannot hang. After this call, the process exits
+        /// immediately when the shutdown timeout expires, or when it receives a SIGINT that is not
+        /// a duplicate of the first signal.
         pub(crate) fn arm_forced_exit(mut self) {
             let since = Instant::now();
             tokio::spawn(async move {

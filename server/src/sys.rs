@@ -60,8 +60,8 @@ pub(crate) fn probe_write_lease(file: &File) -> io::Result<()> {
         // SAFETY: The descriptor is open, and these commands take only integers.
         check(unsafe { libc::fcntl(file.as_raw_fd(), command, value) }.into())
     };
-    // If anyone opens the file while the lease is held, the kernel signals this process. Choose
-    // SIGURG as that signal, because it is ignored by default.
+    // If any process opens the file while this file lease is held, the kernel sends a signal to the
+    // lease holder. Choose SIGURG as that signal, because it is ignored by default.
     set(F_SETSIG, libc::SIGURG)?;
     set(libc::F_SETLEASE, libc::F_WRLCK)?;
     set(libc::F_SETLEASE, libc::F_UNLCK)
@@ -173,8 +173,8 @@ static BEFORE_MAIN: extern "C" fn() = adapt_allocators_to_rlimits;
 extern "C" fn adapt_allocators_to_rlimits() {
     /// `mi_option_arena_reserve`: the KiB of address space that are reserved at a time.
     const OPTION_ARENA_RESERVE: c_int = 23;
-    /// The arena size under an rlimit. The default of 1 GiB can leave no address space for stacks
-    /// and mapped files.
+    /// The size of a mimalloc arena, in KiB, when an rlimit is set. The default size of 1 GiB can
+    /// leave no address space for stacks and mapped files.
     const LIMITED_ARENA_KIB: c_long = 32 << 10;
     let is_limited = |resource| getrlimit(resource).current.is_some();
     if is_limited(Resource::Data) || is_limited(Resource::As) {

@@ -64,8 +64,8 @@ fn closed_stdout_is_not_an_error() {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        // Close the read end of the stdout pipe. The binary takes longer than this to start, so its
-        // first write finds the pipe closed.
+        // Close the read end of the stdout pipe. This happens before the binary has finished
+        // starting, so the binary's first write finds the pipe closed.
         drop(process.stdout.take());
         let output = process.wait_with_output().unwrap();
         assert_eq!(output.status.code(), Some(0), "{output:?}");

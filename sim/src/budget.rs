@@ -1,11 +1,11 @@
-//! Deterministic work budgets: counts the events simulated on behalf of each thread.
+//! Deterministic work budgets, measured in simulated events. Each thread has its own event count.
 //!
-//! Shrinking (minimizing a failing run) and cause analysis stop after simulating a given number of
-//! events. A time limit would make their results depend on the machine and its load.
+//! Shrinking (minimizing a failing run) and root-cause analysis stop after simulating a given
+//! number of events. A time limit would make their results depend on the machine and its load.
 //!
-//! Events that worker threads simulate are added to the count of the thread that started the
-//! workers, but only the events that a sequential search would also have simulated. The count
-//! therefore does not depend on the number of threads either.
+//! When a thread starts workers for a parallel search, the workers' events are added to that
+//! thread's count. Only the events that a sequential search would also have simulated are added, so
+//! the count does not depend on the number of workers either.
 
 pub use crate::compat::budget::*;
 use std::cell::Cell;

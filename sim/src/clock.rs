@@ -64,8 +64,9 @@ impl Clock {
         Time(self.local_ns + local_ns)
     }
 
-    /// Returns the earliest simulation time at which the monotonic clock reaches `time` at its
-    /// current rate, or `None` if it never does.
+    /// Returns the earliest simulation time at which this machine's monotonic clock reads `time`,
+    /// assuming that the clock's rate does not change. Returns `None` if the clock never reaches
+    /// `time`.
     pub fn when(&self, time: Time) -> Option<u64> {
         if time == Time::NEVER || self.is_frozen {
             return None;

@@ -1,16 +1,19 @@
 //! Crash-point enumeration: replays one workload and cuts power at each disk operation in turn.
 //!
-//! A disk operation is a write, a sync, a truncation or a directory change. The workload comes from
-//! a fixed seed and has no other faults, so all runs are identical up to their crash point. Run `n`
-//! loses power during operation `n`. A series of such runs, called a *sweep*, ends with the first
-//! run that finishes before its crash point. A different subset of the unsynced data survives in
-//! each run.
+//! A disk operation is a write, a sync, a truncation or a directory change. Run `n` loses power
+//! during operation `n`, which is that run's crash point. The workload comes from a fixed seed and
+//! has no other faults, so all runs are identical up to their crash points. A different subset of
+//! the unsynced data survives in each run.
 //!
-//! Each run then continues as usual: all members must recover, serve requests and converge to
-//! identical data, and then survive a power loss on all machines.
+//! After the power loss, the run continues as usual: all members must recover, serve requests and
+//! converge to identical data, and then survive a power loss on all machines.
 //!
-//! The last sweep injects bit rot instead. Each run corrupts one sector on all disks but one and
-//! restarts all machines. Members must reject corrupted data and never serve it.
+//! A series of runs with increasing `n` is called a *sweep*. A sweep ends with the first run that
+//! finishes without reaching its crash point.
+//!
+//! The last sweep injects bit rot instead of a power loss. Each of its runs corrupts one sector on
+//! all disks but one and restarts all machines. Members must reject corrupted data and never serve
+//! it.
 
 use std::fmt;
 
@@ -46,13 +49,15 @@ pub struct Sweep {
 enum SweepFault {
     /// Cuts power on one machine.
     PowerLossOne { member: u64 },
-    /// Cuts power on all machines during a given disk operation of member 1.
+    /// Cuts power on all machines at once, at the moment when member 1 performs the disk operation
+    /// that is chosen as the crash point.
     PowerLossAll,
     /// Corrupts sectors instead of cutting power at a crash point.
     BitRot,
 }
 
-/// The sweeps that `cargo sim crash-points` runs.
+/// The sweeps that `cargo sim crash-points` runs. A sweep repeats one workload many times, and
+/// injects the same fault at a different moment each time.
 pub const SWEEPS: [Sweep; 6] = [
     Sweep::new(
         "power loss, single-member cluster",
@@ -78,10 +83,11 @@ pub const SWEEPS: [Sweep; 6] = [
     Sweep::new("bit rot on 2 of 3 members", 3, SweepFault::BitRot),
 ];
 
-/// The result of a sweep.
+/// The result of a sweep: a series of runs of one workload, each with the fault at a different
+/// point.
 #[derive(Clone, Debug)]
 pub struct SweepResult {
-    /// The sweep that was run.
+    /// The series of fault injection runs that this result describes.
     pub sweep: Sweep,
     /// The number of runs.
     pub runs: u64,
@@ -102,8 +108,8 @@ impl Sweep {
         }
     }
 
-    /// Runs the sweep on `jobs` threads. `every` is the stride: 1 tests every crash point, and 10
-    /// tests every tenth.
+    /// Runs the workload once for each selected crash point, on `jobs` threads. `every` selects the
+    /// crash points: 1 tests all of them, and 10 tests every tenth.
     pub fn run(self, every: u64, jobs: u64) -> SweepResult {
         let parts = std::thread::scope(|scope| {
             let part = |job| scope.spawn(move || self.run_part(every * job, every * jobs));
@@ -206,8 +212,9 @@ fn workload() -> Load {
     ])
 }
 
-/// Returns a fault plan that corrupts one sector on two members and then restarts all machines.
-/// `point` is the run's number in the sweep, and determines the members, the files and the time.
+/// Returns a fault schedule that corrupts one disk sector on each of two members, and then restarts
+/// all machines by cutting their power. `point` is the number of this run within the series of
+/// runs. It determines which members and files are corrupted, and when.
 fn bit_rot_plan(point: u64) -> Vec<Fault> {
     let rot_targets = [RotTarget::Log, RotTarget::Image, RotTarget::Anywhere];
     let at_ns = SECOND + point * 37 % 400 * SECOND / 100;
@@ -230,16 +237,16 @@ fn bit_rot_plan(point: u64) -> Vec<Fault> {
         Target::Any,
         at_ns + SECOND / 50,
     );
-    // A fault's index in the plan selects its random stream. Rotate the plan so that different runs
-    // make different random choices.
+    // A fault's position in this list selects its random number stream. Rotate the list so that
+    // different runs make different random choices.
     let mut plan = vec![rot(0), rot(1), restart];
     plan.rotate_left((point % 3) as usize);
     plan
 }
 
 impl SweepResult {
-    /// Returns the summary that starts the report of the first failure, or `None` if no run failed.
-    /// The failed run is repeated with recording enabled to collect the details.
+    /// Returns the opening summary for the report on the first failed run, or `None` if no run
+    /// failed. To collect the details, repeats that run with event recording enabled.
     pub fn headline(&self, command: &str) -> Option<Headline> {
         let (point, failure) = self.failures.first()?;
         let (_, record) = record(|| run_options(SEED, self.sweep.options(*point), false));

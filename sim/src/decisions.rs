@@ -1,8 +1,9 @@
-//! Record and replay of a run's random decisions, with optional overrides.
+//! Records and replays a run's random decisions, with optional overrides.
 //!
-//! All randomness comes from a [`Stream`](crate::random::Stream), whose values are a pure function
-//! of (seed, purpose, node, counter). A [`Log`] therefore stores only how many values each stream
-//! produced, and [`Log::value_of`] recomputes any of them. An *edit* overrides one value; a log
+//! All randomness comes from a [`Stream`](crate::random::Stream). Each value is a pure function of
+//! four inputs: the run's seed, the stream's purpose (such as disk behavior), the node that the
+//! stream belongs to, and a counter. A [`Log`] therefore stores only how many values each stream
+//! produced, and [`Log::value_of`] recomputes any of them. An *edit* overrides one value. A log
 //! with edits describes a different, equally deterministic run.
 //!
 //! Only runs started through [`record`] are recorded. In other runs the overhead is one comparison
@@ -27,7 +28,7 @@ use crate::prng::{self, Purpose};
 use crate::record::{self, RandomChoice};
 
 thread_local! {
-    /// The decision recorder for the run on this thread.
+    /// Records the random decisions of the simulation run on this thread.
     static RECORDER: RefCell<Option<Recorder>> = const { RefCell::new(None) };
     /// The sources of randomness that are enabled for the run on this thread.
     static RANDOM_SOURCES: Cell<RandomSources> = const { Cell::new(RandomSources::ALL) };
@@ -39,8 +40,8 @@ thread_local! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RandomSources(u32);
 
-/// The sources of randomness by their names in scenario files, each with the stream purposes that
-/// it covers.
+/// Maps the name of each source of randomness, as written in scenario files, to the random streams
+/// that the name covers. A stream is identified by its `Purpose`.
 pub const SOURCES: &[(&str, &[Purpose])] = &[
     ("clients", &[Purpose::Client]),
     ("members", &[Purpose::Node, Purpose::Restart]),
@@ -62,12 +63,14 @@ impl RandomSources {
     /// All sources enabled.
     pub const ALL: Self = Self(u32::MAX);
 
-    /// Returns whether streams with this purpose are random.
+    /// Returns whether randomness is enabled for `purpose`. If it is disabled, the random number
+    /// streams with that purpose always return the midpoint of the requested range.
     pub fn has(self, purpose: Purpose) -> bool {
         self.0 >> purpose as u32 & 1 == 1
     }
 
-    /// Returns a copy with the named source disabled. [`SOURCES`] lists the names.
+    /// Returns a copy of this set in which the source of randomness called `name`, such as
+    /// "network", is disabled. [`SOURCES`] lists the names.
     #[must_use]
     pub fn without(self, name: &str) -> Self {
         let named = SOURCES.iter().filter(|(known, _)| *known == name);
@@ -75,7 +78,7 @@ impl RandomSources {
         Self(purposes.fold(self.0, |left, purpose| left & !(1 << *purpose as u32)))
     }
 
-    /// Returns the names of the enabled [`SOURCES`].
+    /// Returns the names of the enabled sources of randomness, as listed in [`SOURCES`].
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         let left = SOURCES
             .iter()
@@ -97,18 +100,19 @@ pub(crate) fn current_random_sources() -> RandomSources {
     RANDOM_SOURCES.get()
 }
 
-/// A request to replay a run with different random values during one part of it. The part is given
-/// as a range of events in the run's trace.
+/// A request to replay a simulation run, but with different random values during a given range of
+/// its events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resample {
-    /// The range of trace event numbers. A random value is replaced if the last event before it was
-    /// sampled is in this range.
+    /// A range of event numbers in the run. Every random value that is sampled between an event in
+    /// this range and the next event is replaced.
     pub events: Range<u64>,
     /// The seed for the replacement values.
     pub salt: u64,
 }
 
-/// Identifies one random value by its stream (purpose and node) and its position in that stream.
+/// Identifies one random value in a run. `purpose` and `node` select a random number stream, and
+/// `counter` is the value's position in that stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Decision {
     /// The stream's [`Purpose`](crate::random::Purpose), as a number.
@@ -127,7 +131,8 @@ pub type Edits = BTreeMap<Decision, u64>;
 pub struct Log {
     /// The run's seed.
     pub seed: u64,
-    /// The number of values sampled from each stream, keyed by (purpose, node).
+    /// The number of values sampled from each random number stream. A stream is identified by its
+    /// purpose and by the number of the node, client or fault that owns it.
     pub streams: BTreeMap<(u64, u64), u64>,
     /// The values that were overridden instead of being derived from the seed.
     pub edits: Edits,
@@ -142,29 +147,31 @@ pub struct LogError {
 
 #[derive(Debug, Default)]
 struct Recorder {
-    /// The (purpose, node, number of values sampled) of each random stream. A stream's ID is its
-    /// index in this list plus one.
+    /// One tuple per random number stream: (the stream's purpose, the number of the node, client or
+    /// fault that owns the stream, the count of values sampled so far). A stream's ID is its index
+    /// in this list plus one.
     streams: Vec<(u64, u64, u64)>,
     stream_ids: BTreeMap<(u64, u64), u32>,
     edits: Edits,
-    /// The overrides that took effect, because the run actually sampled the value that they
-    /// replace.
+    /// The entries of `edits` that took effect. An entry overrides one random value, and takes
+    /// effect only if the run samples that value.
     applied_edits: Edits,
     resample: Option<Resample>,
-    /// The number of the most recent trace event.
+    /// The sequence number of the most recent event in the simulation's trace.
     event: u64,
 }
 
-/// Calls `run`, overriding the random values in `edits`. Returns the result of `run` and the log of
-/// its random decisions.
+/// Calls `run`, and replaces each random value that `edits` lists with the override given there.
+/// Returns the result of `run` and the log of its random decisions.
 ///
-/// `run` must create its own random streams, from `seed`.
+/// The random streams that `run` uses must be created inside `run`, from `seed`.
 pub fn record<T>(seed: u64, edits: Edits, run: impl FnOnce() -> T) -> (T, Log) {
     record_resampled(seed, edits, None, run)
 }
 
-/// Like [`record`], but also replaces the random values in a range of events. The returned log
-/// contains the replacements as edits.
+/// Like [`record`], but also replaces the random values that are sampled during the range of
+/// simulator events in `resample`. The returned log lists the replacement values as overrides
+/// (`edits`).
 pub fn record_resampled<T>(
     seed: u64,
     edits: Edits,
@@ -245,7 +252,7 @@ pub(crate) fn on_sample(number: u32, counter: u64, value: u64) -> u64 {
     })
 }
 
-/// Tells the recorder how many trace events have occurred so far.
+/// Reports the number of simulation events so far to the recorder of random decisions.
 pub(crate) fn on_event(event: u64) {
     #[cfg(feature = "museum")]
     quorate_core::museum::on_event(event);
@@ -257,7 +264,8 @@ pub(crate) fn on_event(event: u64) {
 }
 
 impl Log {
-    /// Returns the random value of `decision`, or `None` if the run never sampled it.
+    /// Returns the value that the run sampled for `decision`, which identifies one position in one
+    /// random number stream. Returns `None` if the run never sampled that position.
     pub fn value_of(&self, decision: Decision) -> Option<u64> {
         let Decision {
             purpose,
@@ -272,7 +280,8 @@ impl Log {
         Some(edited.unwrap_or_else(|| prng::sample_at(self.seed, purpose, node, counter)))
     }
 
-    /// Returns all of the run's decisions, grouped by stream.
+    /// Returns an identifier for each random value that the run sampled, grouped by random number
+    /// stream.
     pub fn decisions(&self) -> impl Iterator<Item = Decision> {
         self.streams
             .iter()
@@ -285,8 +294,8 @@ impl Log {
             })
     }
 
-    /// Calls `run` with the overridden values of this decision log plus those in `more`. Returns
-    /// the result of `run` and its decision log.
+    /// Calls `run` with some random values overridden: those that this log overrides, plus those in
+    /// `more`. Returns the result of `run` and the log of its random decisions.
     pub fn replay<T>(&self, more: &Edits, run: impl FnOnce() -> T) -> (T, Log) {
         let mut edits = self.edits.clone();
         edits.extend(more);

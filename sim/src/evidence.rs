@@ -15,8 +15,7 @@ use crate::record::path::PathSubject;
 use crate::record::{Event, EventIndex, EventKind, EventLocation, Operation, Record};
 use crate::run::{ASSERTED, Failure};
 
-/// The maximum number of events that a failure report lists as evidence. A longer list is too hard
-/// to read at a glance.
+/// The most events that a failure report lists as evidence, so that it can be read at a glance.
 const EVENTS_MAX: usize = 14;
 
 /// The kinds of fault that keep members from communicating or making progress while the fault is
@@ -94,7 +93,8 @@ fn numbers_after(text: &str, prefix: &str) -> impl Iterator<Item = u64> {
 }
 
 impl Record {
-    /// Returns the evidence for `failure` from this recorded run.
+    /// Selects the evidence for `failure` from this recorded run: the violated property, the
+    /// observed behavior, and the events that led to the violation.
     pub fn evidence(&self, failure: &Failure) -> Evidence {
         if failure.checker == ASSERTED {
             return self.evidence_of_assertion(&failure.message);
@@ -134,9 +134,10 @@ impl Record {
         }
     }
 
-    /// Returns the evidence for a failed assertion in a test that a user of this crate wrote. The
-    /// assertion presumably concerns the last completed client operation, so this selects the
-    /// operations that share a key with that operation, and the injected faults.
+    /// Returns the evidence for a failed assertion in a user-written simulation test. The evidence
+    /// consists of the injected faults and the relevant client operations. The assertion presumably
+    /// concerns the last completed operation, so an operation is relevant if it shares a key with
+    /// that last operation.
     fn evidence_of_assertion(&self, message: &str) -> Evidence {
         // The first line of `message` looks like `panicked at tests/lock.rs:1:2:`, and the
         // assertion's text follows.
@@ -243,9 +244,9 @@ impl Record {
                 relevant.extend(self.lifecycle_events(&mentions.members, None));
             }
             ("state" | "snapshot" | "converge", _) => {
-                // Members' states usually diverge when data is deleted without a client's delete
-                // request, so show the last lease revocation and the last compaction. Also show the
-                // last checkpoints and snapshot installs.
+                // Divergence between members usually starts with a lease revocation or a
+                // compaction, both of which remove data without a delete request. Show the last of
+                // each, and also the last checkpoints and snapshot installs.
                 relevant.extend(self.last_entry("revoke lease "));
                 relevant.extend(self.last_request("compact "));
                 relevant.extend(self.last_checkpoint_events(&mentions.members));
@@ -308,7 +309,8 @@ impl Record {
         })
     }
 
-    /// Returns the event that created the last Raft entry whose description begins with `prefix`.
+    /// Finds the last Raft entry whose description begins with `prefix`, and returns the event that
+    /// created that entry.
     fn last_entry(&self, prefix: &str) -> Option<EventIndex> {
         let mut entries = self.entries.iter().rev();
         let ((index, _), _) = entries.find(|(_, entry)| entry.text.starts_with(prefix))?;
@@ -338,8 +340,11 @@ impl Record {
         })
     }
 
-    /// Returns up to three events of `member`: the completion of its last durable WAL write, the
-    /// request for that write, and its last creation of a WAL segment.
+    /// Returns up to three events of `member`:
+    ///
+    /// - The event at which its last durable WAL write completed.
+    /// - The event at which it requested that write.
+    /// - The last event at which it created a WAL segment.
     fn last_synced(&self, member: MemberId) -> Vec<EventIndex> {
         let is_on_member = |event: &Event| event.place == EventLocation::Member(member);
         let mut relevant = self.last_where(1, |event| {
@@ -380,8 +385,8 @@ impl Record {
             let message = &self.messages[position];
             let is_vote = message.kind == MessageType::MsgVote
                 || message.kind == MessageType::MsgVoteResp && !message.rejects;
-            // Keep one event per voter and candidate. A vote request is the candidate's vote for
-            // itself, so its copies to different recipients count once.
+            // Keep one event per (voter, candidate) pair. A vote request counts as the candidate's
+            // vote for itself, so it is kept only once even if it was sent to several members.
             let candidate = match message.kind {
                 MessageType::MsgVote => message.from,
                 _ => message.to,
@@ -420,8 +425,8 @@ impl Record {
         newest.flat_map(|term| self.elections_won(term)).collect()
     }
 
-    /// Returns the events of the last crash, restart, pause and snapshot install of each of
-    /// `members`, omitting events before `since`.
+    /// Returns up to four events for each member in `members`: its last crash, its last restart,
+    /// its last pause and its last snapshot installation. Events before `since` are omitted.
     fn lifecycle_events(&self, members: &[MemberId], since: Option<EventIndex>) -> Vec<EventIndex> {
         let since = since.unwrap_or(0);
         let mut found = Vec::new();
@@ -442,8 +447,8 @@ impl Record {
         found
     }
 
-    /// Returns the events that started the last two faults that are still active and whose kind is
-    /// in `BLOCKING_FAULTS`.
+    /// Finds the active faults that keep members from communicating or making progress
+    /// (`BLOCKING_FAULTS`). Returns the start events of the last two of those faults.
     fn active_faults(&self) -> Vec<EventIndex> {
         let mut faults = BTreeMap::new();
         for (event_index, event) in self.events.iter().enumerate() {
@@ -460,8 +465,8 @@ impl Record {
         faults.into_values().rev().take(2).collect()
     }
 
-    /// Returns the events in which `member` requested its last two WAL writes that have not
-    /// completed.
+    /// Finds the last two WAL writes of `member` that have not completed, and returns the events in
+    /// which the member requested them.
     fn unsynced(&self, member: MemberId) -> Vec<EventIndex> {
         let is_on_member = |event: &Event| event.place == EventLocation::Member(member);
         let mut member_events = self.events.iter().rev().filter(|event| is_on_member(event));
@@ -511,8 +516,8 @@ impl Record {
         relevant
     }
 
-    /// Returns the last events of `watcher`, and the event in which it connected to its current
-    /// member.
+    /// Returns the last few recorded simulation events at the watch client `watcher`. Also returns
+    /// the event in which that client connected to its current member.
     fn watcher_events(&self, watcher: usize) -> Vec<EventIndex> {
         let location = EventLocation::Watcher(watcher);
         let mut relevant = self.last_where(5, |event| event.place == location);
@@ -530,7 +535,8 @@ impl Record {
         relevant
     }
 
-    /// Returns the last requests and responses that mention `lease`, and its revocations.
+    /// Returns the last few request and response events that mention `lease`, followed by the
+    /// events for the Raft entries that revoke the lease.
     fn lease_events(&self, lease: u64) -> Vec<EventIndex> {
         let word = format!("lease {lease}");
         let mentions_lease = |text: &str| {
@@ -552,8 +558,8 @@ impl Record {
         relevant
     }
 
-    /// Returns the last event in which a member received or responded to a request, and the start
-    /// of that request.
+    /// Returns up to two events: the last one in which a member received or responded to a request,
+    /// and the one in which that request started.
     fn last_operation(&self) -> Vec<EventIndex> {
         let last = self.last_where(1, |event| {
             matches!(event.what, EventKind::Answers(_) | EventKind::Asked(_))

@@ -1,10 +1,12 @@
-//! Workload definitions: groups of clients, each with one kind of operation, a key set, a think
-//! time and target members.
+//! Workload definitions. A workload consists of groups of clients. Each group has one kind of
+//! operation, a key set, a think time and target members.
 //!
 //! A workload is plain data. It is generated from a seed or read from a scenario, and the `world`
-//! module executes it. Groups share their keys (`key-a`, `key-b`, ...), so a scenario can make
-//! operations conflict, such as puts with watches or deletes with transactions. Locks, elections
-//! and registers use separate keys.
+//! module executes it.
+//!
+//! Most groups use the same keys (`key-a`, `key-b`, ...). A scenario can therefore make their
+//! operations interact, for example puts with watches, or deletes with transactions. The exceptions
+//! are the lock, election and `Register` workloads, which have their own keys.
 
 use crate::random::{Purpose, Stream};
 
@@ -46,8 +48,8 @@ pub struct Group {
 /// The maximum number of distinct keys that one group of clients uses.
 pub const KEYS_MAX: u64 = 20;
 
-/// The number of keys that [`Work::Bulk`] creates from each of its group's keys, by using that key
-/// as a prefix.
+/// The size of each key set in the [`Work::Bulk`] workload. Each key of the client group serves as
+/// the prefix of this many keys.
 pub const BULK_KEYS: u64 = 600;
 
 /// The policy by which a client chooses a member.
@@ -120,17 +122,18 @@ pub enum Work {
     Checkpoint,
     /// Snapshot backups, which the client downloads slowly.
     Backup,
-    /// Authentication requests: changing users and roles, and enabling and disabling
-    /// authentication. The clients also send requests that their user may or may not be permitted
-    /// to make. In a run with this workload, the clients of all other groups act as the root user.
+    /// Auth requests, which change users and roles, and enable and disable authentication. The
+    /// clients also send other requests, some of which their user lacks permission for. In a run
+    /// with this workload, the clients in all other client groups act as the root user.
     Auth,
-    /// The operations of [`Work::Auth`], plus logins by users with and without passwords, and user
-    /// and role queries.
+    /// All operations of [`Work::Auth`], plus two more kinds: logins, and queries about users and
+    /// roles. Some of the users that log in have no password.
     Login,
     /// Range reads with revision filters and any sort order, both linearizable and serializable.
     Selection,
-    /// Transactions, reads and deletes that cover up to 100 keys at once. To have enough keys, the
-    /// clients use each of the group's keys as a prefix for [`BULK_KEYS`] keys.
+    /// Transactions, reads and deletes that cover up to 100 keys at once. To get enough keys, the
+    /// clients expand each key of their client group into [`BULK_KEYS`] keys that have it as a
+    /// prefix.
     Bulk,
 }
 
@@ -154,8 +157,9 @@ pub struct WatchWork {
     pub start: Option<WatchStart>,
     /// The maximum number of watches per stream.
     pub watches_max: u64,
-    /// The probability that a watcher, after reading from its stream, requests a progress
-    /// notification or reconnects to another member, in parts per million.
+    /// The probability, in parts per million, that a watcher takes an extra action after it reads
+    /// from its stream. The action is either to request a progress notification or to reconnect to
+    /// another member.
     pub restless_ppm: u32,
 }
 
@@ -247,7 +251,7 @@ impl Load {
         }
     }
 
-    /// Returns whether any group uses authentication.
+    /// Returns whether any group of clients uses authentication.
     pub fn has_auth(&self) -> bool {
         self.groups.iter().any(|group| group.work.has_users())
     }
@@ -267,8 +271,8 @@ impl Load {
         }
     }
 
-    /// Creates a workload from `groups`, in which watch responses are fragmented at the default
-    /// size of 2 MiB.
+    /// Creates a workload from the client groups in `groups`. Watch responses are fragmented at the
+    /// default size of 2 MiB.
     pub fn of(groups: Vec<Group>) -> Self {
         Self {
             groups,
@@ -405,9 +409,9 @@ impl Work {
         matches!(self, Self::Auth | Self::Login)
     }
 
-    /// Returns the kinds of work with their names in scenario files, except for four kinds that
-    /// only [`Work::kinds`] returns. The array's length is part of the public API, so it cannot
-    /// grow.
+    /// Returns 18 kinds of work, each with its name in scenario files. Despite this function's
+    /// name, four kinds are missing: the array's length is part of the public API, so the array
+    /// cannot grow. [`Work::kinds`] returns all kinds.
     pub fn all() -> [(&'static str, Self); 18] {
         let session = SessionWork::DEFAULT;
         let mixed = Self::Mixed {

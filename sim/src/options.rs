@@ -32,8 +32,8 @@ const CORRUPTION_PPM: u32 = 120_000;
 /// The fraction of runs with a storage quota small enough to be reached, in parts per million.
 const QUOTA_PPM: u32 = 140_000;
 
-/// The operations per second that clients attempt in the configuration for benchmarking the
-/// simulator (`--standard`). Faults reduce the achieved throughput to about 20.
+/// The rate, in operations per second, at which clients send requests in the simulator's benchmark
+/// configuration (`--standard`). Because of faults, only about 20 operations per second complete.
 const STANDARD_RATE: u64 = 30;
 
 /// A test case: all the inputs that determine a run.
@@ -44,8 +44,8 @@ pub struct Case {
     /// The parts of the simulation, such as the network or the disks, that behave randomly during
     /// the run. A part that is not in this set gets a fixed value instead of random numbers.
     pub chance: RandomSources,
-    /// The policies by which the cluster changes its membership and transfers leadership
-    /// automatically. They are off unless a scenario enables them.
+    /// The policies for automatic membership changes and automatic leadership transfers. They are
+    /// off unless a scenario file enables them.
     pub policies: Policies,
     /// The cluster settings, workload and fault schedule.
     pub options: Options,
@@ -64,8 +64,8 @@ pub struct Options {
     pub pre_vote: bool,
     /// The server-side timeout of a client request.
     pub request_timeout: Duration,
-    /// The duration of the run's first phase, in which clients send requests while faults are
-    /// injected, in nanoseconds. All faults are undone afterward.
+    /// The duration in nanoseconds of the run's first phase. In that phase, clients send requests
+    /// while faults are injected. All faults are undone afterward.
     pub safety_ns: u64,
     /// Whether all members lose power at the end of the run, to test durability.
     pub final_power_loss: bool,
@@ -81,16 +81,16 @@ pub struct Options {
     pub clocks: ClockOptions,
     /// The fault schedule.
     pub plan: Vec<Fault>,
-    /// The approximate time after which a member is restarted if it went down and no fault
-    /// schedules its restart, in nanoseconds.
+    /// The approximate delay, in nanoseconds, before the simulator restarts a member that went
+    /// down. It does not apply if an injected fault schedules the restart itself.
     pub restart_ns: u64,
     /// The storage quota, in bytes above the size of an empty database. `None` means that the run
     /// does not test the quota.
     pub quota_room_bytes: Option<u64>,
     /// The corruption checks that compare the members' hashes.
     pub comparisons: ComparisonOptions,
-    /// Whether faults are at first undone for only a quorum of members when the fault phase ends.
-    /// That quorum must make progress while the other members stay faulty.
+    /// Whether only a quorum of members is healed at first when fault injection ends. That quorum
+    /// must make progress while the other members stay faulty.
     pub core_first: bool,
     /// The disk operation during which a member loses power. The `crash-points` subcommand sets
     /// this to each operation in turn.
@@ -159,14 +159,14 @@ pub struct DiskOptions {
     pub sync_ns: u64,
     /// The probability that an fsync stalls for 100 times its usual latency, in parts per million.
     pub stall_ppm: u32,
-    /// The probability that an unsynced disk sector that a power loss discards is left torn (partly
-    /// written), in parts per million.
+    /// The probability that a power loss leaves a disk sector torn (partly written), in parts per
+    /// million. It applies to each unsynced sector that does not survive the power loss.
     pub torn_ppm: u32,
 }
 
 impl Case {
-    /// Creates a case in which all sources of randomness are enabled, and automatic membership and
-    /// leadership changes are off.
+    /// Creates a test case with all sources of randomness enabled. Automatic membership changes and
+    /// automatic leadership transfers are disabled.
     pub fn new(seed: u64, options: Options) -> Self {
         Self {
             seed,
@@ -176,7 +176,7 @@ impl Case {
         }
     }
 
-    /// Returns a copy of this case with another seed.
+    /// Returns a copy of this test case that uses `seed` as its seed.
     pub(crate) fn with_seed(&self, seed: u64) -> Self {
         Self {
             seed,
@@ -225,8 +225,9 @@ impl Options {
             election_ticks,
             pre_vote: !stream.chance(150_000),
             request_timeout: Duration::from_nanos(2 * SECOND + 2 * election_ns),
-            // Keep the duration between 6 and 40 election timeouts. A longer run would mostly add
-            // heartbeats, which dominate the cost of the simulation.
+            // The duration of the phase in which faults are injected. Keep it between 6 and 40
+            // election timeouts. A longer phase would mostly add heartbeats, which dominate the
+            // cost of the simulation.
             safety_ns: (*stream.pick(&[2, 3, 4, 6, 12]) * SECOND)
                 .clamp(6 * election_ns, 40 * election_ns),
             final_power_loss: stream.chance(300_000),
@@ -285,14 +286,14 @@ impl Options {
         }
         self.quota_room_bytes = Some(*stream.pick(&[10_000, 16_000, 30_000]));
         for group in &mut self.load.groups {
-            // Some keys are deleted only by the client that wrote them. Keep values small, so that
-            // such keys alone cannot fill the quota.
+            // Some keys are deleted only by the client that wrote them, so no other client can free
+            // their space. Keep values small, so that those keys alone cannot fill the quota.
             group.value_bytes_max = group.value_bytes_max.min(700);
         }
     }
 
-    /// In some runs, silently corrupts one member's data and chooses how the corruption is to be
-    /// detected.
+    /// For some seeds, adds a fault that silently corrupts one member's data, and enables one of
+    /// the corruption checks that should detect it.
     fn plan_corruption(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Compare, 2);
         if self.members < 3 || !stream.chance(CORRUPTION_PPM) {
@@ -323,7 +324,7 @@ impl Options {
         }
     }
 
-    /// Returns whether the workload runs without faults, other than leadership transfers.
+    /// Returns whether these options inject no faults. Leadership transfers do not count as faults.
     pub(crate) fn is_fault_free(&self) -> bool {
         let network = &self.network;
         let is_transfer = |fault: &Fault| matches!(fault.kind, Kind::Transfer);

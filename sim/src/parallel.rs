@@ -34,7 +34,8 @@ pub fn parallel_for_each<T: Send>(
 }
 
 /// Calls `work` for each number in `0..end` on `jobs` threads, and returns the results in order.
-/// The events that the threads simulate are added to the calling thread's count in [`budget`].
+/// Simulation events that run on those threads count against the calling thread's event limit (see
+/// [`budget`]).
 pub fn parallel_map<T: Send>(jobs: usize, end: u64, work: impl Fn(u64) -> T + Sync) -> Vec<T> {
     if jobs <= 1 {
         return (0..end).map(work).collect();

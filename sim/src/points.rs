@@ -25,7 +25,8 @@ const fn point(name: &'static str, count: &'static str, meaning: &'static str) -
     }
 }
 
-/// All coverage points.
+/// All coverage points: the situations, such as a leader change, that a scenario can require at
+/// least one of its runs to reach.
 pub const POINTS: &[Point] = &[
     point("leader.elected", "leader elected", "a member became leader"),
     point(
@@ -430,7 +431,8 @@ pub const POINTS: &[Point] = &[
     ),
 ];
 
-/// Returns the name and hit count of every coverage point, given a run's counters.
+/// Returns the name and hit count of every coverage point, given a run's counters. A coverage point
+/// is a situation, such as a leader change, that at least one run must reach.
 pub fn reached(counts: &BTreeMap<&'static str, u64>) -> impl Iterator<Item = (&'static str, u64)> {
     POINTS.iter().map(|point| {
         let count = counts.get(point.count).copied();

@@ -1,7 +1,9 @@
-//! A counter-based pseudorandom number generator. Each value is a pure function of the run's seed,
-//! a [`Purpose`], the number of the node (such as a member or client) that uses it, and a counter.
+//! A counter-based pseudorandom number generator. Each value is a pure function of four inputs: the
+//! run's seed, a [`Purpose`], a node number and a counter. The node number identifies who uses the
+//! value, such as a member or a client.
 
-/// The use of a stream of random numbers. Each purpose has its own independent streams.
+/// Identifies what a stream of random numbers is used for. Each purpose has its own independent
+/// streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
 pub enum Purpose {
@@ -26,11 +28,11 @@ pub enum Purpose {
     Audit,
     /// Generating the run's workload.
     Load,
-    /// Generating the fault schedule, before the run starts.
+    /// Choosing which members to heal first once fault injection stops.
     Plan,
     /// A machine's downtime before it restarts.
     Restart,
-    /// Choosing the members whose faults are undone first when the fault phase ends.
+    /// Choosing which members have their faults undone first, when the run stops injecting faults.
     Heal,
     /// Choosing the values that a scenario leaves unspecified.
     Scenario,
@@ -67,8 +69,8 @@ pub(crate) fn sample(stream_key: u64, counter: u64) -> u64 {
     mix(stream_key.wrapping_add(counter.wrapping_mul(GOLDEN_GAMMA)))
 }
 
-/// Returns the `counter`-th random value (counting from 1) of the stream that `seed`, `purpose` and
-/// `node` identify.
+/// Returns one value from a stream of random numbers. `seed`, `purpose` and `node` identify the
+/// stream. `counter` is the value's position in the stream, counting from 1.
 pub(crate) fn sample_at(seed: u64, purpose: u64, node: u64, counter: u64) -> u64 {
     sample(stream_key(seed, purpose, node), counter)
 }

@@ -33,8 +33,8 @@ thread_local! {
 #[derive(Default)]
 struct PanicCapture {
     text: String,
-    /// Whether to keep the panic message off stderr, by not calling the panic hook that was
-    /// installed before [`catch_panics`].
+    /// Whether to keep the panic message off stderr. If set, the panic hook that [`catch_panics`]
+    /// installs does not call the previous hook, which would print the message.
     is_quiet: bool,
 }
 
@@ -152,8 +152,8 @@ pub fn catch_panics() {
     });
 }
 
-/// Calls `run` and catches a panic. With `is_quiet`, the panic is not printed, provided that
-/// [`catch_panics`] was called.
+/// Calls `run`, and returns any panic as an error. If `is_quiet` is set, the panic message is not
+/// printed. That requires the panic hook that [`catch_panics`] installs.
 pub(crate) fn with_panic_capture<T>(is_quiet: bool, run: impl FnOnce() -> T) -> Result<T, Panic> {
     start_panic_capture(is_quiet);
     let result = panic::catch_unwind(AssertUnwindSafe(run));

@@ -26,7 +26,8 @@ pub fn line(member: &str, event: impl fmt::Display, details: impl fmt::Display) 
     format!("{member:<4} {event:<23} {details}")
 }
 
-/// The trace of one run.
+/// The trace of one run: a rolling hash of all events, which verifies determinism, and optionally a
+/// line of text per event.
 #[derive(Debug)]
 pub struct Trace {
     hash: u128,

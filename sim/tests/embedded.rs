@@ -243,8 +243,9 @@ fn replacing_every_member_under_load_and_crashes_loses_no_write() {
         for old in 0..3 {
             let new = cluster.add_machine();
             let is_learner = (seed + old as u64).is_multiple_of(2);
-            // In one out of every three replacements, the old member is lost for good before it is
-            // removed from the cluster. Otherwise, it is shut down only afterward.
+            // In one of every three replacements, shut the old member down permanently before
+            // removing it from the cluster. In the others, it keeps running until after its
+            // removal.
             if (seed + old as u64).is_multiple_of(3) {
                 cluster.retire(old);
             }

@@ -93,8 +93,9 @@ fn failure_analysis_matches_the_injected_bug() {
 #[test]
 fn failures_are_grouped_by_bug() {
     catch_panics();
-    // These four injected bugs are hard to tell apart by their symptoms: two of them violate the
-    // property `raft.promise`, and two lose fsynced data. Collect five failures of each.
+    // These four injected bugs are hard to tell apart by their symptoms. Two of them acknowledge
+    // before the fsync (the property `raft.promise`), and two lose fsynced data. Collect five
+    // failures for each bug.
     let searches = bug_searches(&["B08", "B09", "B10", "B17"]);
     let grouping = Grouping::find(&searches, 5, SEARCH_SEED_STRIDE, 200, 2, |_| {});
     assert_eq!(grouping.bugs.len(), 20);
@@ -142,8 +143,8 @@ fn inspections_detect_damage_in_wal_rows_indexes_and_watches() {
         let search = bug_searches(&[bug]).remove(0);
         let origins =
             (0..500).filter_map(|seed| search.with_bug(|| Origin::find(&search.case(seed))));
-        // An injected bug can corrupt the state in more than one way, so the expected message only
-        // has to appear in one of the first five failures.
+        // An injected bug can corrupt the state in more than one way. It is therefore enough if one
+        // of the first five failing runs reports the expected message (`damage`).
         let is_expected = |it: &Origin| it.is_latent && it.damage.message.contains(damage);
         let origin = origins.take(5).find(is_expected).expect(bug);
         assert_eq!(origin.occasion, step_kind, "{bug}");

@@ -77,8 +77,9 @@ const IN_NAMESPACE_VARIABLE: &str = "QUORATE_TEST_INSIDE";
 /// Returns `true` if this process runs in a private network namespace whose system resolver is
 /// 127.0.0.1:53.
 ///
-/// Otherwise, reruns the calling test in such a namespace and returns `false`, and the caller
-/// should return. If the kernel does not permit namespaces, prints a notice and skips the test.
+/// Otherwise, reruns the calling test in such a namespace and then returns `false`. The calling
+/// test should then return without doing anything. If the kernel does not permit namespaces, this
+/// function prints a notice and the test is skipped.
 pub fn in_network_namespace() -> bool {
     if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
         return true;

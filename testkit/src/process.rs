@@ -96,7 +96,8 @@ impl Process {
         assert!(found == Some(true), "{text:?} was not logged");
     }
 
-    /// Checks for an exit without reaping the process, which would need `&mut self`.
+    /// Returns whether the process has exited. Does not reap the process, because reaping needs
+    /// `&mut self`.
     fn has_exited(&self) -> bool {
         use rustix::process::{WaitId, WaitIdOptions as Options, waitid};
         let options = Options::EXITED | Options::NOHANG | Options::NOWAIT;

@@ -41,7 +41,8 @@ pub async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> b
     wait_for(description, async || condition().await.then_some(())).await;
 }
 
-/// Retries `request` while it fails with `transient_error`. Panics on any other error.
+/// Retries `request` while it fails with `transient_error`, or with the error that a learner
+/// returns for unsupported RPCs. Panics on any other error.
 pub async fn until_accepted<T>(
     transient_error: &str,
     request: impl AsyncFn() -> Result<T, Status>,

@@ -102,9 +102,12 @@ pub(crate) fn for_new_wal(options: wal::Options) -> wal::Options {
     }
 }
 
-/// Returns whether a restore may use `directory`: it is missing or holds no data. The only entries
-/// allowed are `lost+found`, and subdirectories that are a path in `expected` or an ancestor of
-/// one. The same rule applies to the contents of those subdirectories.
+/// Returns whether a restore may use `directory`, which requires that it is missing or holds no
+/// data. It may contain only:
+///
+/// - `lost+found`.
+/// - Subdirectories that are listed in `expected`, or are ancestors of a path in `expected`. These
+///   subdirectories must themselves pass this check.
 fn is_vacant(directory: &Path, expected: &[&Path]) -> bool {
     if directory.symlink_metadata().is_err() {
         return true;

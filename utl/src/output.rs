@@ -50,8 +50,8 @@ impl Cell {
 }
 
 impl Format {
-    /// Parses `--write-out`. etcdutl recognizes `protobuf`, but cannot print any result in that
-    /// format.
+    /// Parses `--write-out`. `protobuf` is rejected with its own error message, to match etcdutl,
+    /// which recognizes that format name but cannot print any result in it.
     pub(crate) fn parse(name: &str) -> Result<Self, Failure> {
         match name {
             "simple" => Ok(Self::Simple),

@@ -194,8 +194,9 @@ fn restore(
     };
     match &replayed {
         Some(replayed) => derive_ids_from_state(&mut plan, replayed.state.fingerprint()),
-        // A file with a digest comes from `snapshot save` and never changes, so every member
-        // restores the same state from it. Keep the member IDs that etcdutl would assign.
+        // A file that has a digest was written by `snapshot save` and never changes, so every
+        // member restores the same state from it. The member IDs then need not depend on the state,
+        // so keep the IDs that etcdutl would assign.
         None if source.has_digest() => {}
         None => derive_ids_from_state(&mut plan, backup.fingerprint(revision)),
     }
@@ -212,8 +213,10 @@ fn restore(
 }
 
 /// Replays the WAL on top of a database that was copied from a data directory. If no usable WAL is
-/// found, warns that the database may lack recent writes. A file from `snapshot save`, which ends
-/// with a digest, is left as it is unless `--source-wal-dir` is given.
+/// found, warns that the database may lack recent writes.
+///
+/// A file that ends with a digest comes from `snapshot save`. For such a file, a WAL is replayed
+/// only if `--source-wal-dir` is given.
 fn replay_wal(
     source: &SnapshotFile,
     backup: &Backup,
@@ -256,12 +259,12 @@ fn replay_wal(
     }
 }
 
-/// Mixes `fingerprint`, a hash of the restored state, into the member IDs of a multi-member
-/// cluster.
+/// Mixes `fingerprint`, a hash of the restored state, into the member IDs. Does nothing for a
+/// single-member cluster.
 ///
-/// Members restored from different states would hold different data at the same Raft index and
-/// never converge. Because such members compute different IDs, they reject each other's messages
-/// instead.
+/// This guards against members that were restored from different states. They would hold different
+/// data at the same Raft index and never converge. With the fingerprint mixed in, they compute
+/// different member IDs, and so reject each other's messages.
 pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
     if plan.members.len() == 1 {
         return;
@@ -412,8 +415,8 @@ impl SnapshotFile {
     }
 }
 
-/// Monitors a restore: releases mapped pages as they are read, and lets the restore finish only if
-/// the digest matches.
+/// Monitors the restore of a memory-mapped snapshot file. It releases the file's pages after they
+/// have been read, and lets the restore finish only if the snapshot's digest matches its content.
 struct ReadMonitor<'scope, 'env> {
     mapped: &'env Mapped,
     /// Bytes read since the mapped pages were last released.
@@ -425,7 +428,8 @@ struct ReadMonitor<'scope, 'env> {
 }
 
 impl ReadMonitor<'_, '_> {
-    /// Waits for digest verification. A failure is returned only by the first call.
+    /// Waits until the SHA-256 digest has been verified. If verification failed, the first call
+    /// returns the error, and later calls return `Ok`.
     fn wait_for_digest(&mut self) -> Result<(), Failure> {
         self.may_end();
         self.failure.take().map_or(Ok(()), Err)

@@ -135,8 +135,8 @@ impl Requirements {
         let memory_used = BASE_MEMORY_BYTES + data_size.memory;
         // Allow the data to grow by 50% before the operator resizes the member.
         let grown = data_size.checkpoint / 2 * 3;
-        // Values are compressed in the background, so after a burst of writes up to this many bytes
-        // are in memory uncompressed.
+        // Values are compressed in the background. After a burst of writes, up to `uncompressed`
+        // bytes of values can therefore be waiting in memory to be compressed.
         let uncompressed = grown.min(COMPRESSION_BACKLOG_BYTES_MAX as u64);
         Self {
             memory_used,
@@ -145,8 +145,8 @@ impl Requirements {
                 + data_size.memory / 2
                 + uncompressed
                 + HEADROOM_BYTES,
-            // The disk must hold two checkpoints, because the current one is kept while the next is
-            // written, and the WAL.
+            // The disk must hold the WAL and two checkpoints. There are two because the current
+            // checkpoint is kept while the next one is written.
             disk: 2 * grown + grown.max(CHECKPOINT_BYTES_MIN) + EXTRA_SEGMENTS * SEGMENT_BYTES,
             quota: (2 * data_size.checkpoint)
                 .div_ceil(GIB)
@@ -212,7 +212,8 @@ fn add_node(store: &mut Store, node: u64, pods: u64, pod_bytes: usize) {
             txn.end();
         }
     };
-    // A node renews its Lease every ten seconds and updates its status every five minutes.
+    // Generate ten minutes of history. A Kubernetes node renews its Lease object every ten seconds,
+    // and updates its status every five minutes.
     let key = format!("/registry/leases/kube-node-lease/node-{node}");
     put(key, 500, 60);
     put(format!("/registry/minions/node-{node}"), 10_000, 3);

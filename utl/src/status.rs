@@ -29,8 +29,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reports a corrupt snapshot in etcdutl's wording. The error count is always 1, because
-/// verification stops at the first error.
+/// Returns the error for a corrupt snapshot, in etcdutl's wording. The message always says "1
+/// errors", because verification stops at the first error.
 pub(crate) fn integrity_error(error: impl std::fmt::Display) -> Failure {
     Failure::general(format!(
         "snapshot file integrity check failed. 1 errors found.\n{error}"

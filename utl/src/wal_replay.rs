@@ -1,7 +1,7 @@
-//! Brings a copy of `member/snap/db` up to date from the WAL that belongs to it.
+//! Brings a copy of `member/snap/db` up to date by replaying the member's WAL.
 //!
-//! That file is a checkpoint: writes since it was taken exist only in the WAL. The source may be
-//! the last copy of the data, or a read-only mount, so it is never modified.
+//! `member/snap/db` is a checkpoint, so later writes exist only in the WAL. The source files are
+//! never modified, because they may be the last copy of the data or be on a read-only mount.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -26,9 +26,11 @@ pub(crate) struct Replayed {
     pub(crate) entries: usize,
 }
 
-/// Finds the WAL directory that belongs to the file `checkpoint`, provided that the file is named
-/// `db`. The candidates are `../wal` if the file is in a `snap` directory, as in a data directory,
-/// and `wal` next to the file.
+/// Finds the WAL directory that belongs to the file `checkpoint`. Returns `None` unless the file is
+/// named `db`.
+///
+/// If the file is in a `snap` directory, as it is in a data directory, `../wal` is tried first.
+/// Then a `wal` directory next to the file is tried.
 pub(crate) fn find(checkpoint: &str) -> Option<PathBuf> {
     // First try the path without resolving symbolic links. `member/snap` may be a link to another
     // volume, while the WAL is still in `member/wal`.

@@ -1,12 +1,13 @@
-//! Translates the row labels of the result tables to the labels in the JSON results.
+//! Translates the row labels of the printed result tables into the labels of the JSON output.
 //!
-//! Scripts find a JSON row by its label, which is in the `what` field. That field therefore keeps
-//! the wording of version 0.1.0, even where the table's label is worded differently.
+//! Scripts find a JSON row by the label in its `what` field. To keep those scripts working, that
+//! field keeps the wording of version 0.1.0, even where the printed label differs.
 
 use serde::Serializer;
 
-/// Substring replacements for the row labels of the `compare` and `upkeep` benchmarks, as (text in
-/// the table, text in the JSON output).
+/// Substring replacements that turn a row label of the printed table into the row's name in the
+/// JSON output, as (table text, JSON text). This list is for the benchmarks named `compare` and
+/// `upkeep`.
 const COMPARE: &[(&str, &str)] = &[
     ("time to load", "load of"),
     ("after loading", "after the load"),

@@ -23,8 +23,9 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(3);
 pub(crate) struct Stalls(pub(crate) Vec<Range<Instant>>);
 
 impl Stalls {
-    /// Records stalls until `is_done` is set. Finds no stalls if real-time scheduling is not
-    /// permitted.
+    /// Records the intervals in which the whole machine stalls, until `is_done` is set. Detection
+    /// uses real-time threads, so the result is empty if this process is not permitted to use
+    /// real-time scheduling.
     pub(crate) fn record(is_done: &AtomicBool) -> Self {
         let allowed = sched_getaffinity(None).unwrap_or_default();
         let cores = (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core));

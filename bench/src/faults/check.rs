@@ -140,11 +140,12 @@ pub(super) async fn check_hashes_agree(urls: &[String], revision: i64) -> Result
     Ok(all[0])
 }
 
-/// Checks the clients' operations against `writes`, the committed writes that a watch reported. The
-/// linearizability checker does not see those.
+/// Checks the clients' operations against `writes`, the committed writes that a watch reported.
+/// This check is separate because the linearizability checker does not see the watch's events.
 ///
-/// Each value must be written at most once. A put that got a response must appear at the revision
-/// in that response, or not at all if it was conditional and its comparison failed.
+/// Each value must be written at most once. If a put got a response, it must appear in `writes` at
+/// the revision in that response. The exception is a conditional put whose comparison failed, which
+/// must not appear at all.
 fn check_write_history(history: &[Operation], writes: &WriteHistory) -> Result<(), String> {
     let puts = writes.iter().filter(|(_, _, value)| !value.is_empty());
     let mut revisions: BTreeMap<&str, i64> = BTreeMap::new();

@@ -53,7 +53,8 @@ impl ClientPool {
         );
     }
 
-    /// Signals the group that uses `urls` to stop after its current requests.
+    /// Tells the group of clients that uses `urls` to stop. Each client first finishes its current
+    /// request.
     pub(super) fn detach(&mut self, urls: &[String]) {
         if let Some(stop) = self.stop_flags.remove(urls) {
             stop.store(true, Ordering::Relaxed);

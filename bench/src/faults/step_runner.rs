@@ -63,8 +63,8 @@ pub(super) struct StepRunner {
     pub(super) write_log: WriteLog,
     pub(super) rows: Vec<StepResult>,
     clients: ClientPool,
-    /// The time at which the last measurement of write downtime ended. The next step is charged for
-    /// the downtime after this time.
+    /// The time at which the last measurement of write downtime ended. Any later downtime counts
+    /// toward the next step of the test.
     measured_since_ns: u64,
     directory: PathBuf,
     is_temporary: bool,
@@ -159,8 +159,8 @@ impl StepRunner {
         Ok(())
     }
 
-    /// Waits for a client write to succeed, then discards the downtime measured so far, so that no
-    /// step is charged for it.
+    /// Waits for a client write to succeed, then discards the downtime measured so far. That
+    /// downtime is then not attributed to any step of the test.
     pub(super) async fn reset_downtime(&mut self) -> Result<(), String> {
         self.wait_for_client_write().await?;
         self.take_downtime();

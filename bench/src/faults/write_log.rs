@@ -1,9 +1,9 @@
 //! Records every write to the keys that the test's clients use. A watch records the writes as they
-//! happen, so they can still be checked after the store has been compacted.
+//! happen, so the writes can still be checked after the store has been compacted.
 //!
-//! The watch fails over to the next member when its member stops responding. The test may compact
-//! only revisions that the watch has passed. The watch therefore requests progress notifications
-//! continually, which advance it even when only other keys are written.
+//! The watch fails over to the next member when its member stops responding. The test is allowed to
+//! compact a revision only after the watch has passed it. The watch therefore keeps requesting
+//! progress notifications, so that it advances even when only unwatched keys are written.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ use crate::error::Context as _;
 /// checked.
 pub(super) const CHECKED_KEYS: (&str, &str) = ("k", "l");
 
-/// The interval between progress requests, and between connection attempts.
+/// The interval between watch progress requests. The watch also waits this long between connection
+/// attempts.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// The watch moves to the next member if the current member sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,8 +47,8 @@ struct Recorded {
 }
 
 impl WriteLog {
-    /// Starts watching from revision 1. `members` holds the client URLs to use, and may change at
-    /// any time.
+    /// Starts a watch that records the cluster's writes from revision 1 on. `members` provides the
+    /// client URLs to connect to. The list of URLs can change at any time.
     pub(super) fn start(members: watch::Receiver<Vec<String>>) -> Self {
         let (sender, recorded) = watch::channel(Recorded::default());
         let task = tokio::spawn(follow(members.clone(), sender));
@@ -87,9 +88,10 @@ impl Recorded {
         if response.events.is_empty() && !response.created {
             self.revision = covered.max(response.header.unwrap_or_default().revision);
         }
-        // Drop events at or below `covered`, the revision that the watch had already reached.
-        // Sending such an event violates the watch guarantees. Dropping it makes the final check
-        // report the write as missing.
+        // `covered` is the revision that the watch had reached before this response. A server that
+        // sends an event at or below `covered` violates the watch guarantees. Such an event is
+        // dropped here, so the final check reports its write as missing, unless the watch already
+        // delivered that write.
         for write in writes_from_events(response.events).filter(|(at, ..)| *at > covered) {
             self.revision = self.revision.max(write.0);
             self.writes.push(write);
@@ -138,8 +140,9 @@ async fn follow_member(
     Ok(())
 }
 
-/// Reads the writes from revision `from` through `until` by opening a watch on one member. One of
-/// the [`CHECKED_KEYS`] must have been written at `until`, or the call times out.
+/// Opens a watch on the member at `url`, and returns the writes at revisions `from..=until`. The
+/// call waits for an event at revision `until`, so it times out unless that revision wrote a key in
+/// the range [`CHECKED_KEYS`].
 pub(super) async fn read_writes(url: &str, from: i64, until: i64) -> Result<WriteHistory, String> {
     let (_requests, mut responses) = open_watch(url, from, WAIT_TIMEOUT).await?;
     let mut writes = WriteHistory::new();

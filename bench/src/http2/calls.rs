@@ -53,8 +53,10 @@ impl Connection {
     }
 
     /// Waits for the end of `stream`, and returns its last message. The connection must have no
-    /// other calls in flight. Fails once `deadline` passes or, if there is no deadline, when a read
-    /// from the socket times out.
+    /// other calls in flight.
+    ///
+    /// With a `deadline`, fails once the deadline passes. Without one, fails when a read from the
+    /// socket times out.
     pub(crate) fn wait_for(
         &mut self,
         stream: u32,
@@ -135,8 +137,9 @@ impl Connection {
         }
     }
 
-    /// Sends `count` requests to the method `name` in a closed loop. Returns the responses in
-    /// arrival order, or an error if any request was rejected.
+    /// Sends `count` requests to the gRPC method `name`, with up to `in_flight` requests
+    /// outstanding at a time. Returns the responses in arrival order, or an error if any request
+    /// was rejected.
     pub(crate) fn call_each<Request: Message>(
         &mut self,
         name: &str,

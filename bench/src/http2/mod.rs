@@ -30,9 +30,9 @@ const FRAME_HEADER_BYTES: usize = 9;
 const MESSAGE_HEADER_BYTES: usize = 5;
 /// The `RST_STREAM` error code with which a client cancels a call.
 const CANCEL: u32 = 8;
-/// The largest flow control window that HTTP/2 allows, and the initial receive window of every
-/// stream. The client replenishes a stream's window only after receiving [`WINDOW_STEP`] bytes on
-/// that stream with no data for other streams in between.
+/// The largest flow control window that HTTP/2 allows. The client uses it as the initial receive
+/// window of every stream. The client sends a `WINDOW_UPDATE` for a stream only after receiving
+/// [`WINDOW_STEP`] bytes in a row on that stream. Data for any other stream resets the count.
 const WINDOW_MAX: u32 = (1 << 31) - 1;
 /// The size of a connection's flow control window before any `WINDOW_UPDATE`.
 const DEFAULT_WINDOW: u32 = 65_535;
@@ -68,14 +68,16 @@ pub(crate) struct Connection {
     /// Reusable buffer for encoding a message.
     scratch: Vec<u8>,
     next_stream: u32,
-    /// The bytes left in the connection's send window.
+    /// The number of bytes that the connection's HTTP/2 flow control window still allows this
+    /// client to send.
     send_window: i64,
     /// Messages that wait for flow control, as (stream ID, message, whether it ends the stream).
     blocked: VecDeque<(u32, Vec<u8>, bool)>,
     /// Bytes received since the connection's last `WINDOW_UPDATE`.
     received: u32,
-    /// The ID of the stream that last received data, and the bytes that it has received since
-    /// another stream last did or since its own last `WINDOW_UPDATE`.
+    /// The ID of the stream that last received data, and a count of the bytes that this stream has
+    /// received. The count restarts when data arrives for a different stream, and when a
+    /// `WINDOW_UPDATE` is sent for this stream.
     last_stream: (u32, u32),
     /// Partially received messages, by stream ID.
     partial: HashMap<u32, Vec<u8>>,

@@ -1,12 +1,12 @@
 //! The replicated state machine: applies committed Raft entries one at a time.
 //!
 //! [`State`] is a deterministic function of the applied entries, so members that apply the same
-//! entries write byte-identical checkpoints. The clock affects only local state (the lessor's
-//! expiration times), and the local database size affects only the response to the client, never
-//! the stored data.
+//! entries write byte-identical checkpoints. Two inputs differ between members, but neither changes
+//! the stored data. The clock affects only the lessor's local expiration times. The local database
+//! size affects only the response to the client.
 //!
-//! Checks run in etcd's order: admin permission, CORRUPT alarm, NOSPACE alarm, key permissions,
-//! quota, store.
+//! Each request is checked in the same order as in etcd: admin permission, the CORRUPT alarm, the
+//! NOSPACE alarm, key permissions, the quota, and finally the store's own validation.
 
 pub mod entry;
 pub mod kv;
@@ -48,11 +48,12 @@ pub struct State {
     pub(crate) lessor: Lessor,
     /// The cluster's members.
     pub(crate) membership: Membership,
-    /// Set while `membership` comes from a `db` file that etcd wrote and has not yet been checked
-    /// against the Raft log.
+    /// `Some` if `membership` was loaded from a `db` file that etcd wrote, until that membership
+    /// has been checked against the Raft log.
     pub(crate) unverified: Option<Box<reconcile::UnverifiedMembership>>,
-    /// The index of the last entry that `membership` reflects, if that is lower than `index`. This
-    /// happens when etcd's `db` file is ahead of the commit index in its WAL.
+    /// The index of the last Raft entry that `membership` reflects, or `None` if `membership` is up
+    /// to date with the applied index (`index`). The membership lags when etcd wrote the `db` file
+    /// and the file's applied index exceeds the commit index in etcd's WAL.
     pub(crate) membership_index: Option<Index>,
     /// Active alarms as (member ID, alarm type), as in etcd's `alarm` bucket.
     pub(crate) alarms: BTreeSet<(u64, i32)>,
@@ -117,10 +118,11 @@ impl State {
         Job::new(contents, &self.store.view())
     }
 
-    /// Applies a request. The caller must first set [`State::index`] to the index of its entry.
+    /// Applies a request. The caller must first set [`State::index`] to the index of the Raft entry
+    /// that holds the request.
     ///
-    /// On the leader, a new lease's TTL starts at `now`. Exceeding `quota_bytes` changes only the
-    /// response, not the state.
+    /// On the leader, a new lease's TTL starts at `now`. A write that exceeds `quota_bytes` is
+    /// still applied, but its response is a NOSPACE error.
     pub(crate) fn apply(
         &mut self,
         now: Time,
@@ -140,8 +142,9 @@ impl State {
             let reason = entry::unknown_kind(request);
             return Err(entry::apply_error(self.index.0, reason));
         };
-        // The database size can differ between members, so a write over the quota is still applied.
-        // Only the response reports NOSPACE.
+        // A write that exceeds the quota has still been applied, and only its response reports
+        // NOSPACE. The database size can differ between members, so skipping the write could make
+        // their states diverge.
         Ok(if fits {
             applied
         } else {

@@ -29,8 +29,8 @@ use crate::member::Membership;
 use crate::member::version::major_minor;
 use crate::types::{Index, MemberId, Term};
 
-/// The `members` bucket and `confState` key of a `db` file, which may be wrong because etcd wrote
-/// them.
+/// The cluster membership in a `db` file that etcd wrote: the `members` bucket and the `confState`
+/// key. Both can be wrong, because some etcd versions do not keep them accurate.
 #[derive(Clone, Debug)]
 pub(crate) struct UnverifiedMembership {
     bucket: Membership,
@@ -38,7 +38,7 @@ pub(crate) struct UnverifiedMembership {
     conf_state: ConfState,
     index: Index,
     term: Term,
-    /// Whether etcd 3.5 or older may have written the file.
+    /// Whether the `db` file could have been written by etcd 3.5 or older.
     is_legacy: bool,
 }
 
@@ -56,10 +56,12 @@ pub(crate) struct BaseSnapshot {
 #[derive(Debug)]
 pub(crate) struct Reconciled {
     pub(crate) membership: Membership,
-    /// The index of the last entry that `membership` reflects. It is lower than the file's
-    /// consistent index if etcd applied entries before its WAL recorded them as committed.
+    /// The index of the last entry that `membership` reflects. This is lower than the consistent
+    /// index in the `db` file if etcd applied entries before its WAL recorded them as committed.
     pub(crate) index: Index,
-    /// The term of the entry at the file's consistent index, as far as it is known.
+    /// The term of the last entry that was applied to the `db` file (the entry at its consistent
+    /// index). If the WAL does not give the exact term, this is the highest term that is known up
+    /// to that entry.
     pub(crate) term: Term,
     pub(crate) report: Reconciliation,
 }
@@ -69,17 +71,17 @@ pub(crate) struct Reconciled {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reconciliation {
-    /// The errors in the `members` bucket, by member id.
+    /// The errors that were found in the `members` bucket of the `db` file, sorted by member ID.
     pub corrections: Vec<Correction>,
-    /// Top-level keys and directories of the v2 API in the Raft snapshot. Quorate does not keep
-    /// them.
+    /// The top-level keys and directories that the Raft snapshot holds for etcd's v2 API. Quorate
+    /// discards them.
     pub dropped_v2_keys: Vec<String>,
     /// Whether the `db` file's membership is wrong, so that a new checkpoint should replace the
     /// file.
     pub(crate) is_file_stale: bool,
 }
 
-/// One error in the `members` bucket.
+/// One error that was found in the `members` bucket of a `db` file that etcd wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Correction {
@@ -87,13 +89,14 @@ pub enum Correction {
     Voter(MemberId),
     /// A learner was recorded as a voter.
     Learner(MemberId),
-    /// The bucket listed a member that is not in the cluster.
+    /// The `members` bucket listed a member that is not in the cluster.
     Zombie(MemberId),
-    /// The bucket did not list a member.
+    /// A current member was missing from the `members` bucket.
     Missing(MemberId),
-    /// A current member was listed as removed.
+    /// The bucket listed a member as removed, although the member is still in the cluster.
     NotRemoved(MemberId),
-    /// The peer URLs were out of date; these are the current ones.
+    /// The member's peer URLs in the `members` bucket were out of date. The second field holds the
+    /// current URLs.
     PeerUrls(MemberId, Vec<String>),
     /// The name or the client URLs were out of date.
     Attributes(MemberId),
@@ -115,8 +118,8 @@ pub(crate) fn reconcile(
     if !has_history {
         return stored.without_history();
     }
-    // By Raft's log matching property, a matching index and term prove that the `db` file was built
-    // from these entries.
+    // If the log has an entry with the `db` file's index and term, then by Raft's log matching
+    // property the file was built from these entries.
     let logged = entries.iter().find(|entry| entry.index == stored.index.0);
     let is_covered = logged.is_some_and(|entry| entry.term == stored.term.0);
     let index = match is_covered {
@@ -129,16 +132,18 @@ pub(crate) fn reconcile(
     applied.iter().for_each(|entry| replay.apply(entry));
     let membership = replay.membership.clone();
     let is_complete = index == stored.index;
-    // The replay is trusted without confirmation only if it starts from the beginning of the Raft
-    // log, or from the v2 store of etcd 3.5 or older. etcd 3.6 generates its v2 store from the
-    // `members` bucket, so that store repeats the bucket's errors.
+    // The replayed membership is known to be exact only for the files of etcd 3.5 or older, and
+    // only if the replay starts from the v2 store or from the beginning of the Raft log. An inexact
+    // result may need to be confirmed against the `db` file. The v2 store of etcd 3.6 is not
+    // trusted, because it is generated from the `members` bucket and repeats that bucket's errors.
     let is_exact = stored.is_legacy && (base.store.is_some() || base.index == Index(0));
     let needs_confirmation = if is_complete {
         !is_exact && applied.iter().any(|entry| conf_change(entry).is_some())
     } else {
-        // The replay stopped short of the `db` file's index. If the WAL lacks the remaining
-        // entries, a follower gets them from its leader, but a sole voter would elect itself with a
-        // possibly outdated membership.
+        // The replay did not reach the `db` file's index, so `membership` may be outdated. If the
+        // WAL lacks the remaining entries, a follower will get them from its leader. A sole voter,
+        // however, would elect itself with this membership, so in that case the `db` file must
+        // confirm it.
         let last = entries.last().map_or(base.index.0, |entry| entry.index);
         last < stored.index.0 && membership.voters().count() == 1
     };
@@ -153,7 +158,8 @@ pub(crate) fn reconcile(
     }
 
     // etcd 3.4 writes the `members` bucket before it advances its consistent index, so the bucket
-    // may already reflect later entries. A difference that those entries explain is not an error.
+    // may already include changes from the Raft entries after that index. Do not report a
+    // difference that disappears once those later entries are replayed.
     let mut corrections = corrections(&stored.bucket, &membership);
     let is_file_stale = membership != stored.bucket || membership.conf_state() != stored.conf_state;
     if !corrections.is_empty() {
@@ -179,13 +185,16 @@ pub(crate) fn reconcile(
 }
 
 impl UnverifiedMembership {
-    /// Returns the membership records in `contents`, or `None` if they can be trusted: the file was
-    /// written by Quorate or by etcd 3.6 or newer, and its `members` bucket agrees with
-    /// `confState`.
+    /// Returns the membership records in `contents` if they need to be verified, and `None` if they
+    /// can be trusted. They are trusted if both of these hold:
+    ///
+    /// - The file was written by Quorate, or by etcd 3.6 or newer.
+    /// - The file's `members` bucket agrees with its `confState` key.
     pub(crate) fn from_contents(contents: &Contents) -> Option<Self> {
         let removed = contents.members_removed.clone();
-        // If etcd 3.5 or older ran on a Quorate checkpoint, the file still has Quorate's storage
-        // version, so the cluster version is checked as well.
+        // Detect a file from etcd 3.5 or older by its cluster version as well as by a missing
+        // storage version. If such an etcd ran on a checkpoint that Quorate wrote, the file still
+        // has Quorate's storage version.
         let cluster_version = contents.cluster_version.as_deref().and_then(major_minor);
         let stored = Self {
             bucket: Membership::restore(contents.members.clone(), removed),
@@ -201,7 +210,8 @@ impl UnverifiedMembership {
         (stored.is_legacy || !is_consistent).then_some(stored)
     }
 
-    /// The file's consistent index.
+    /// Returns the consistent index of the `db` file: the index of the last Raft entry applied to
+    /// it.
     pub(crate) fn index(&self) -> Index {
         self.index
     }
@@ -238,8 +248,8 @@ impl UnverifiedMembership {
         })
     }
 
-    /// Fails unless the `members` bucket or `confState` has the same voters and learners as
-    /// `membership`.
+    /// Checks that `membership` has the same voters and learners as at least one of the two copies
+    /// in the `db` file: the `members` bucket and `confState`.
     fn confirm(&self, membership: &Membership) -> Result<(), RecoverError> {
         let derived = membership.conf_state();
         if derived == self.conf_state || derived == self.bucket.conf_state() {
@@ -262,7 +272,8 @@ impl UnverifiedMembership {
 }
 
 impl BaseSnapshot {
-    /// Creates a base snapshot from a snapshot record in the WAL. Such a record has no v2 store.
+    /// Creates the snapshot from which the WAL's entries continue, using a snapshot record in the
+    /// WAL. Unlike a `.snap` file, such a record does not contain etcd's v2 store.
     pub(crate) fn new(index: Index, term: Term, conf_state: &ConfState) -> Self {
         Self {
             index,
@@ -272,7 +283,8 @@ impl BaseSnapshot {
         }
     }
 
-    /// Creates a base snapshot from a `.snap` file or a leader's snapshot message.
+    /// Creates the base snapshot, from which the entries in the WAL continue. `snapshot` comes from
+    /// a `.snap` file or from a leader's snapshot message.
     pub(crate) fn from_snapshot(snapshot: &Snapshot) -> Self {
         let metadata = &snapshot.metadata;
         let (index, term) = (Index(metadata.index), Term(metadata.term));
@@ -283,18 +295,21 @@ impl BaseSnapshot {
     }
 }
 
-/// Replays Raft entries on a membership, accepting and rejecting the same conf changes as etcd did.
+/// Rebuilds the cluster membership by replaying Raft entries. The replay accepts exactly those conf
+/// changes that etcd accepted.
 struct MembershipReplay<'a> {
     stored: &'a UnverifiedMembership,
     membership: Membership,
-    /// Learners that etcd lists as voters, because its `member update` clears `is_learner`. Raft
-    /// still counts them as learners, and etcd rejects their promotion.
+    /// Learners that etcd wrongly lists as voters, because etcd's `member update` clears the
+    /// `is_learner` flag. Raft still counts these members as learners, but etcd rejects requests to
+    /// promote them.
     unpromotable: BTreeSet<MemberId>,
 }
 
 impl<'a> MembershipReplay<'a> {
-    /// Starts a replay at `base`. The Raft configuration determines the members and voters; the v2
-    /// store and the `members` bucket only supply their names and URLs.
+    /// Starts replaying membership changes from the Raft snapshot `base`. The snapshot's
+    /// `ConfState` determines which members exist and which of them are voters. The v2 store and
+    /// the `members` bucket supply only the members' names and URLs.
     fn new(stored: &'a UnverifiedMembership, base: &BaseSnapshot, entries: &[Entry]) -> Self {
         let listed = base.store.as_ref().map_or(&[][..], |store| &store.members);
         let ConfState {
@@ -313,8 +328,9 @@ impl<'a> MembershipReplay<'a> {
             Some(store) => store.removed.clone(),
             None if base.index == Index(0) => Vec::new(),
             None => {
-                // The `members_removed` bucket may include removals that the replay has yet to
-                // reach, so leave out every member that a conf change in `entries` refers to.
+                // The `members_removed` bucket can be ahead of `base`: it can list members that are
+                // removed by `entries`, which have not been replayed yet. So ignore a listed member
+                // if any conf change in `entries` refers to that member.
                 let changes = entries.iter().filter_map(conf_change);
                 let changed: BTreeSet<_> = changes.map(|change| change.node_id).collect();
                 let removed = stored.bucket.removed();
@@ -357,8 +373,9 @@ impl<'a> MembershipReplay<'a> {
 }
 
 impl State {
-    /// Replaces an unverified membership with the reconciled one and reports the differences.
-    /// Returns `None` if the membership needs no reconciliation.
+    /// If the membership was loaded from a `db` file that etcd wrote, where it can be wrong,
+    /// rebuilds it from the Raft snapshot `base` and the log `entries`. Returns the differences
+    /// that were corrected, or `None` if the membership did not need this check.
     pub(crate) fn reconcile(
         &mut self,
         base: &BaseSnapshot,
@@ -381,9 +398,11 @@ impl State {
         self.membership_index.unwrap_or(self.index)
     }
 
-    /// Records that the membership now reflects the committed entry at `index`, which etcd had
-    /// already applied to the key-value store. If the entry's `data` publishes a member's name and
-    /// client URLs, they are applied here. The caller applies conf changes.
+    /// Advances the membership to the committed entry at `index`. The membership can lag behind the
+    /// key-value store in data that etcd wrote, so the store already includes this entry.
+    ///
+    /// If `data` publishes a member's name and client URLs, this method applies them. If the entry
+    /// is a conf change, the caller must apply it.
     pub(crate) fn catch_up_membership(&mut self, index: Index, term: Term, data: Option<&Bytes>) {
         if let Some(data) = data {
             v2::apply_publication(&mut self.membership, data);

@@ -34,13 +34,14 @@ pub enum RecoverError {
     NotAMember(MemberId),
 }
 
-/// A snapshot from the leader that is durable in a separate file and loaded, but not yet installed.
+/// A snapshot that was received from the leader but is not installed yet. It has been synced to a
+/// separate file and loaded into memory.
 #[derive(Debug)]
 pub struct ReceivedSnapshot {
     pub(crate) state: State,
     pub(crate) install: Install,
-    /// Whether [`Self::reconcile`] corrected the membership, so that a new checkpoint should
-    /// replace the received file.
+    /// Whether the membership in the received file was wrong and [`Self::reconcile`] corrected it
+    /// in memory. If so, a new checkpoint should replace that file.
     pub(crate) is_stale: bool,
     path: String,
 }
@@ -64,12 +65,12 @@ impl ReceivedSnapshot {
         })
     }
 
-    /// Corrects the membership in a snapshot from an etcd leader, using the Raft configuration and
-    /// the v2 store in the leader's snapshot `message`. Returns `None` if the snapshot needs no
-    /// correction or was already corrected.
+    /// Corrects the member list in a snapshot that an etcd leader sent. The correct membership
+    /// comes from the Raft configuration and the v2 store in `message`, the leader's snapshot
+    /// message. Returns `None` if the snapshot needs no correction or was already corrected.
     ///
-    /// The node calls this method before it installs the snapshot. A driver that wants to log the
-    /// corrections can call it earlier.
+    /// The node calls this method before it installs the snapshot. The code that drives the node
+    /// can call it earlier in order to log the corrections.
     ///
     /// # Errors
     /// Fails if the membership cannot be determined. The node then discards the snapshot.
@@ -86,9 +87,9 @@ impl ReceivedSnapshot {
         };
         let report = state.reconcile(&BaseSnapshot::from_snapshot(snapshot), &[], state.index)?;
         self.is_stale = report.as_ref().is_some_and(|report| report.is_file_stale);
-        // The received `db` file is installed with its errors. `Install` writes the corrected
-        // membership to the accompanying `.snap` file, from which a restart corrects the `db` file
-        // again.
+        // The received `db` file is installed unchanged, even if the membership in it is wrong.
+        // `Install` writes the corrected membership to the accompanying `.snap` file. After a
+        // restart, recovery uses the `.snap` file to make the same correction again.
         let contents = Contents {
             consistent_index: state.index,
             term: state.term,

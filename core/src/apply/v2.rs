@@ -1,8 +1,8 @@
-//! The v2 requests in which etcd 3.5 and older publish a member's attributes and the cluster
-//! version.
+//! Applies the v2 requests that etcd 3.5 and older use to publish a member's attributes and the
+//! cluster version.
 //!
-//! They are applied like their v3 counterparts, so that every member reports the same names and
-//! client URLs. No other v2 request has an effect here.
+//! These requests are applied like their v3 counterparts, so that every member reports the same
+//! names and client URLs. All other v2 requests are ignored.
 
 use bytes::Bytes;
 use prost::Message;
@@ -27,14 +27,15 @@ struct Request {
     path: String,
     #[prost(string, tag = "4")]
     value: String,
-    /// Always encoded. This field's wire type makes the entry invalid as a v3 request, which is how
-    /// etcd recognizes a v2 request.
+    /// This field is always encoded, even when false, because etcd relies on it to recognize a v2
+    /// request: the field's wire type makes decoding the entry as a v3 request fail.
     #[prost(bool, required, tag = "5")]
     is_directory: bool,
 }
 
-/// The `cluster_member_attr_set` field of `InternalRaftRequest`. Decoding this type skips all other
-/// fields, however deeply they nest.
+/// An `InternalRaftRequest` reduced to its `cluster_member_attr_set` field, which publishes a
+/// member's name and client URLs. The decoder skips all other fields, no matter how deeply they are
+/// nested.
 #[derive(Clone, PartialEq, Message)]
 struct V3Publication {
     #[prost(message, optional, tag = "1301")]
@@ -42,8 +43,9 @@ struct V3Publication {
 }
 
 impl State {
-    /// Applies a Raft entry that holds a v2 request, for which [`super::entry::read`] returns
-    /// `None`. Returns the member's ID if the request publishes a member's name and client URLs.
+    /// Applies a Raft entry that holds an etcd v2 request. Call this when [`super::entry::read`]
+    /// returns `None` for the entry. If the request publishes a member's name and client URLs,
+    /// returns that member's ID.
     pub(crate) fn apply_v2(&mut self, entry: &Bytes) -> Option<MemberId> {
         let request = decode_put(entry)?;
         if request.path == "/0/version" && major_minor(&request.value).is_some() {

@@ -104,8 +104,8 @@ impl Auth {
 
     /// Issues a token. The member that proposed the request has already verified the password.
     ///
-    /// The token ends with a Raft index, which a member must have applied before it validates the
-    /// token. As in etcd, this is the index of the entry before this request.
+    /// The token ends with a Raft index. A member must have applied that index before it validates
+    /// the token. As in etcd, the index is that of the entry just before this request.
     fn authenticate(
         &mut self,
         index: Index,
@@ -119,8 +119,9 @@ impl Auth {
             return Err(RequestError::AuthFailed);
         }
         let token = format!("{}.{}", request.simple_token, index.0.saturating_sub(1));
-        // `simple_token`, the token's random prefix, is empty if the proposing member issues JWTs.
-        // Do not register the token then, because it is only a Raft index and could be guessed.
+        // A simple token is a random prefix (`simple_token`) followed by a Raft index. The prefix
+        // is empty if the proposing member issues JWTs. In that case, do not register the token,
+        // because a bare Raft index is easy to guess.
         if !request.simple_token.is_empty() {
             self.token_changes.push(TokenChange::Assigned {
                 token: token.clone(),
@@ -146,7 +147,7 @@ impl Auth {
 
 type ChangeResult = Result<Changed, RequestError>;
 
-/// Whether a successful auth request changed the rules.
+/// Whether a successful auth request changed the auth state (`Rules`), such as the users and roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Changed {
     Yes,
@@ -155,8 +156,9 @@ enum Changed {
 }
 
 impl Rules {
-    /// Applies the change in `request`, or returns `None` if it is not an auth change. The caller
-    /// passes a copy of the rules, and discards it after an error or [`Changed::No`].
+    /// Applies the auth change in `request` to `self`. Returns `None` if `request` is not an auth
+    /// change. Call this on a copy of the rules, and discard the copy if the result is an error or
+    /// [`Changed::No`].
     fn change(&mut self, request: &pb::InternalRaftRequest) -> Option<ChangeResult> {
         if request.auth_enable.is_some() {
             return Some(self.enable());
@@ -313,8 +315,8 @@ impl Rules {
         if self.roles.contains_key(name.as_bytes()) {
             return Err(RequestError::RoleAlreadyExist);
         }
-        // Users can hold the `root` role before it exists. Their key ranges do not change here,
-        // because a new role has no permissions.
+        // A user can be granted the `root` role before that role is created. The key ranges that
+        // such a user can access need no update here, because a new role has no permissions.
         self.put_role(Role {
             name: Bytes::copy_from_slice(name.as_bytes()),
             key_permission: Vec::new(),
@@ -346,8 +348,9 @@ impl Rules {
         }
         let mut role = self.existing_role(&grant.name)?;
         let permissions = &mut role.key_permission;
-        // Like etcd, consider only the first permission with this key for an update. If its range
-        // end differs, add a new permission, even if a later permission has the requested range.
+        // A role can have several permissions with the same start key. Like etcd, update only the
+        // first of them, and only if its range end matches too. Otherwise add a new permission,
+        // even if a later one has exactly the requested range.
         let first = permissions.partition_point(|existing| existing.key < requested.key);
         match permissions.get_mut(first) {
             Some(existing)
@@ -357,8 +360,8 @@ impl Rules {
             }
             _ => {
                 let after = permissions.partition_point(|existing| existing.key <= requested.key);
-                // Copy the keys. During WAL replay they are slices of a memory-mapped WAL segment,
-                // which they would otherwise keep mapped forever.
+                // Copy the keys. During WAL replay, the keys are slices of a memory-mapped WAL
+                // segment. Storing those slices would keep the segment mapped forever.
                 let permission = Permission {
                     perm_type: requested.perm_type,
                     key: Bytes::copy_from_slice(&requested.key),
@@ -392,7 +395,8 @@ pub(super) fn is_without_password(user: &User) -> bool {
 
 /// Decodes a base64 password hash, ignoring line breaks as Go does.
 ///
-/// Clients can supply the hash themselves. If Quorate and etcd members disagreed on whether it is
+/// This function must accept exactly the same inputs as etcd, because clients can supply the hash
+/// themselves. If the Quorate and etcd members of a mixed cluster disagreed on whether a hash is
 /// valid, their auth revisions would diverge.
 fn decode_password_hash(base64: &str) -> Result<Bytes, RequestError> {
     let chars: Vec<u8> = base64

@@ -1,20 +1,21 @@
 //! Authentication and role-based access control: users, roles and key permissions.
 //!
-//! [`Auth`] is the only writer, and is a deterministic function of the applied Raft entries.
-//! Entries carry password hashes and the random part of tokens, so this module never hashes,
-//! generates or expires anything. Applying an entry can have two effects:
+//! Only [`Auth`] modifies the auth state, and that state is a deterministic function of the applied
+//! Raft entries. The entries already contain the password hashes and the random part of each token.
+//! This module therefore never hashes passwords, generates random values or expires tokens.
+//! Applying an entry can have two effects:
 //!
-//! - It publishes new [`Rules`], the immutable set of users and roles. Requests in the Raft log are
-//!   checked against the rules when they are applied. Reads, watches and logins are checked up
-//!   front on other threads, through an [`AuthView`].
+//! - It publishes new [`Rules`], the immutable set of users and roles. A request that goes through
+//!   the Raft log is checked against the rules when its entry is applied. Reads, watches and logins
+//!   are checked on other threads before they run, through an [`AuthView`].
 //! - It emits a [`TokenChange`], with which the server updates its table of valid tokens.
 //!
-//! Each user's key ranges are merged from its roles when a role changes and when a checkpoint is
-//! loaded. The merged ranges are a cache that is never persisted; [`Rules::check`] verifies them.
+//! Each user has a cache of the key ranges that its roles permit. The cache is rebuilt when a role
+//! changes and when a checkpoint is loaded, and is never persisted. [`Rules::check`] verifies it.
 //!
-//! Invariant: new rules are published before the next entry is applied. A read is therefore
-//! authorized if the auth revision did not change between its permission check and the end of the
-//! read.
+//! Invariant: new rules are published before the next entry is applied. A read that passed its
+//! permission check is therefore still authorized if the auth revision is unchanged when the read
+//! ends.
 
 mod change;
 mod permit;
@@ -63,8 +64,8 @@ pub struct Auth {
     shared: Arc<Shared>,
     /// Token changes that [`Self::take_token_changes`] has not returned yet.
     token_changes: Vec<TokenChange>,
-    /// Whether [`Self::check`] has verified the current rules. Rules are immutable, so once is
-    /// enough.
+    /// Whether [`Self::check`] has verified the invariants of the current users and roles. The
+    /// result stays valid until they change, which resets this flag.
     is_checked: Cell<bool>,
 }
 
@@ -82,7 +83,8 @@ struct Shared {
 }
 
 impl Auth {
-    /// Restores the auth store from a checkpoint. Default `contents` give a new member's store.
+    /// Restores the auth store from a checkpoint. To create the store of a new member, pass
+    /// `AuthContents::default()`.
     pub fn restore(contents: AuthContents) -> Self {
         let rules = Arc::new(Rules::restore(contents));
         Self {
@@ -107,7 +109,7 @@ impl Auth {
         self.rules.export()
     }
 
-    /// Returns the current rules.
+    /// Returns the current users, roles and permissions.
     pub fn rules(&self) -> &Rules {
         &self.rules
     }
@@ -119,14 +121,15 @@ impl Auth {
         }
     }
 
-    /// Returns the token changes since the last call, in the order in which they were applied.
+    /// Removes and returns the changes to auth tokens (new tokens and invalidations) since the last
+    /// call, in the order in which they were applied.
     pub fn take_token_changes(&mut self) -> Vec<TokenChange> {
         std::mem::take(&mut self.token_changes)
     }
 
-    /// Returns the header for a request that this member proposes on its own behalf. The revocation
-    /// of an expired lease sets `as_root`, as in etcd, because the lease's keys may belong to any
-    /// user.
+    /// Returns the header for a request that this member proposes on its own behalf. Set `as_root`
+    /// to revoke an expired lease: the lease's keys can belong to any user, so the request needs
+    /// root's permissions, as in etcd.
     pub(crate) fn internal_request_header(&self, id: u64, as_root: bool) -> pb::RequestHeader {
         if as_root && self.rules.is_enabled() {
             return pb::RequestHeader {

@@ -35,8 +35,8 @@ pub(crate) fn permit_admin(
     }
 }
 
-/// Checks the permissions for a request in the Raft log, except for the admin requests that
-/// [`permit_admin`] checks.
+/// Checks that `identity` is authorized to make `request`, which is an entry of the Raft log. Admin
+/// requests are not checked here, but by [`permit_admin`].
 pub(crate) fn permit(
     rules: &Rules,
     lessor: &Lessor,
@@ -129,8 +129,9 @@ impl<'a> Authorizer<'a> {
         self.rules.permit(self.identity, key, range_end, access)
     }
 
-    /// Checks a put. Attaching a key to a lease requires the same permission as revoking the lease:
-    /// write access to all of its keys.
+    /// Checks the user's permissions for a put. If the put attaches the key to a lease, the user
+    /// needs write access to all keys of that lease, which is the same permission as for revoking
+    /// the lease.
     fn put(&self, put: &pb::PutRequest) -> Result<(), RequestError> {
         self.keys(&put.key, &[], Access::Write)?;
         self.lease(LeaseId(put.lease), Access::Write)?;
@@ -151,7 +152,8 @@ impl<'a> Authorizer<'a> {
         Ok(())
     }
 
-    /// Checks both branches of a transaction, so that the error does not reveal which keys exist.
+    /// Checks the user's permissions for a transaction. Both branches are checked, whichever one
+    /// would run. Otherwise, a permission error could reveal which keys exist.
     fn txn(&self, txn: &pb::TxnRequest) -> Result<(), RequestError> {
         for compare in &txn.compare {
             self.keys(&compare.key, &compare.range_end, Access::Read)?;

@@ -1,7 +1,7 @@
-//! Interval sets of the keys that a user may read or write.
+//! Interval sets of the keys that a user is permitted to read or write.
 //!
-//! Ranges are half-open, `[begin, end)`, in byte order. Adjacent and overlapping ranges are merged,
-//! so a request is permitted only if it lies within a single range.
+//! Ranges are half-open, `[begin, end)`, in byte order. Adjacent and overlapping ranges are merged.
+//! A request is therefore permitted only if its keys lie within one of the merged ranges.
 
 use bytes::Bytes;
 use quorate_proto::authpb::Permission;

@@ -89,11 +89,13 @@ impl Rules {
         self.users.get(name.as_bytes()).map(|account| &account.user)
     }
 
-    /// Returns whether granting `granted` would leave `role` with more access than requested.
+    /// Returns whether `role` would have more access than requested after `granted` is applied,
+    /// because an old permission for the same range stays in effect.
     ///
-    /// etcd updates only the first permission with a given key. If a later permission has the same
-    /// range and a different type, etcd keeps it and adds a duplicate. Quorate must apply the grant
-    /// in the same way, so that members do not diverge.
+    /// A role can have several permissions with the same start key, and etcd updates only the first
+    /// of them. If a later one has the same range as `granted` but a different type, etcd keeps the
+    /// old permission and adds `granted` as a duplicate. Quorate must do the same, so that members
+    /// do not diverge.
     pub fn grant_leaves_stale_permission(&self, role: &str, granted: &Permission) -> bool {
         let Some(role) = self.roles.get(role.as_bytes()) else {
             return false;
@@ -212,8 +214,8 @@ impl Rules {
 }
 
 impl Account {
-    /// Merges the permissions of the user's roles. Missing roles are skipped, because etcd allows
-    /// granting `root` before that role exists.
+    /// Merges the permissions of the user's roles. Roles that do not exist are skipped, because
+    /// etcd allows granting the role `root` to a user before that role is created.
     fn new(user: User, roles: &BTreeMap<Bytes, Arc<Role>>) -> Self {
         let permissions: Vec<&Permission> = user
             .roles
@@ -237,7 +239,8 @@ impl Account {
     }
 }
 
-/// Builds the account of each user, by name.
+/// Maps each user name to an `Account`, which holds the user and the merged key ranges that the
+/// user's roles allow it to read and write.
 fn accounts(users: Vec<User>, roles: &BTreeMap<Bytes, Arc<Role>>) -> BTreeMap<Bytes, Arc<Account>> {
     failpoint!(PermissionsUnmerged if !users.is_empty() => let roles = &BTreeMap::new());
     let account = |user: User| (user.name.clone(), Arc::new(Account::new(user, roles)));

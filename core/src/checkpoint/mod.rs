@@ -84,8 +84,8 @@ pub(crate) fn load_unchecked(bytes: Bytes) -> Result<Loaded, DatabaseError> {
     Ok(Loaded { contents, rows })
 }
 
-/// Reads only the members, the cluster and storage versions, and the applied index and term of a
-/// `db` file, without verifying its checksum.
+/// Reads only the following from a `db` file: the members, the cluster version, the storage
+/// version, and the applied index and term. Does not verify the file's checksum.
 pub(crate) fn load_membership(bytes: Bytes) -> Result<Contents, DatabaseError> {
     schema::read_membership(&bolt::Database::open(bytes)?)
 }

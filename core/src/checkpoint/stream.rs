@@ -20,8 +20,9 @@ use super::schema::{self, Contents};
 use crate::disk::{Content, DiskError, DiskFile};
 use crate::types::{Index, Term};
 
-/// A reference-counted checkpoint [`Job`]. Compaction cannot remove the job's MVCC rows until the
-/// last handle is dropped.
+/// A reference-counted handle to a [`Job`], which is a consistent view of the state to be written
+/// as a checkpoint. Compaction cannot remove the key versions in that view until the last handle is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct SharedJob(Arc<Job>);
 
@@ -59,8 +60,8 @@ pub struct StreamHeader {
 }
 
 impl Job {
-    /// Encodes the snapshot and discards the output, to compute the size, hash and meta pages. Call
-    /// this before [`Job::stream`], which needs the result.
+    /// Computes the snapshot's size, hash and bbolt meta pages, by encoding the whole snapshot and
+    /// discarding the output. Call this before [`Job::stream`], which needs the result.
     pub fn stream_header(&self) -> Result<StreamHeader, CheckpointError> {
         let sink = StreamSink::new(|_: &[u8]| Ok(()));
         let (sink, written) = self.write_database(sink)?;
@@ -105,8 +106,9 @@ impl Job {
     }
 }
 
-/// A write-only [`DiskFile`] that forwards bbolt pages to the `emit` callback. The two meta pages,
-/// which the bbolt writer writes last and at offset 0, are kept in `meta_pages` instead.
+/// A write-only [`DiskFile`] that forwards bbolt pages to the `emit` callback. The two meta pages
+/// are not forwarded but kept in `meta_pages`, because they are written last although they belong
+/// at the start of the file.
 struct StreamSink<T> {
     length: u64,
     meta_pages: Bytes,

@@ -9,9 +9,9 @@ use crate::disk::{Disk, DiskError, remove_if_exists};
 
 /// Removes the files that an interrupted checkpoint, backup or snapshot transfer left behind.
 ///
-/// Call this at startup, before anything needs free space. The WAL does not have to be read first:
-/// the only leftover that a WAL can refer to is a complete snapshot that etcd received, and this
-/// function keeps such files.
+/// Call this at startup, before anything needs free space. It is safe to call before reading the
+/// WAL, because the WAL never refers to a file that this function removes. The WAL can refer to a
+/// complete snapshot that etcd received, but such files are kept.
 pub fn remove_temporary_files<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
     // Failing to remove an unfinished checkpoint need not stop the member: the next checkpoint
     // retries the removal, and reports any error.
@@ -37,7 +37,7 @@ pub(super) fn is_unfinished_checkpoint(name: &str) -> bool {
         || name.strip_prefix("db.tmp.").is_some_and(is_decimal)
 }
 
-/// Whether `name` is a complete snapshot that was received but not installed.
+/// Whether `name` is the file name of a snapshot that was fully received but not installed.
 pub(super) fn is_received_snapshot(name: &str) -> bool {
     is_quorate_snapshot(name) || name.strip_suffix(".snap.db").is_some_and(is_hex_number)
 }

@@ -22,8 +22,9 @@ pub(super) fn check(contents: &Contents) -> Result<(), DatabaseError> {
     let message = match (major, minor) {
         (3, 5..=7) => return Ok(()),
         (3, 8..) => format!("version \"3.{minor}.0\" is not supported"),
-        // The version is older than 3.5. etcd upgrades one minor version at a time, so its error
-        // names the version after the file's, which is the first step that it cannot take.
+        // The file's version is older than 3.5. Match etcd's error, which names the next minor
+        // version instead of the file's own version. etcd upgrades one minor version at a time, and
+        // reports the first upgrade step that it does not support.
         (3, _) => format!("version \"3.{}.0\" is not supported", minor + 1),
         _ => "changing major storage version is not supported".to_owned(),
     };

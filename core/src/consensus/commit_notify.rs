@@ -12,9 +12,10 @@ use std::time::Duration;
 use super::Consensus;
 use crate::types::Time;
 
-/// How long the leader waits for new entries before it sends the commit index in an empty append. A
-/// client that writes sequentially sends its next request within this time. The delay is also the
-/// most latency that the wait adds to a watch on a follower.
+/// How long the leader waits for new entries to carry its commit index to the followers. If none
+/// arrive, the leader sends the commit index in an empty append. A client that writes sequentially
+/// sends its next request within this time. The wait delays watch events on a follower by at most
+/// this much.
 const NOTIFY_DELAY: Duration = Duration::from_micros(500);
 
 /// Tracks the commit index that the leader has sent to its followers.
@@ -24,22 +25,24 @@ pub(super) struct CommitNotifier {
     notified_index: u64,
     /// When the commit index first advanced past `notified_index`.
     pending_since: Option<Time>,
-    /// The followers with a waiting client, by member ID.
+    /// The followers that have a client waiting for an entry to commit, keyed by member ID.
     waiting: BTreeMap<u64, WaitingFollower>,
 }
 
 /// A follower that has forwarded a proposal or read to the leader.
 #[derive(Debug, Default)]
 struct WaitingFollower {
-    /// The log index that the follower's client needs to see committed.
+    /// The leader's last log index when this follower last forwarded a request. The client that
+    /// sent the request is waiting for this index to be committed.
     wanted_index: u64,
-    /// The commit index last sent to this follower individually.
+    /// The last commit index that was sent to this follower alone, rather than to all followers.
     notified_index: u64,
 }
 
 impl Consensus {
-    /// Sends a new commit index at once to the followers whose clients wait for it, and to all
-    /// followers once it has been pending for [`NOTIFY_DELAY`].
+    /// Notifies followers of a new commit index. A follower with a client that waits for the commit
+    /// is notified immediately. All followers are notified once the new index has gone unsent for
+    /// [`NOTIFY_DELAY`].
     pub(crate) fn notify_commit(&mut self, now: Time) {
         let committed = self.raw.raft.raft_log.committed;
         if !self.is_leader() || self.is_only_member() {
@@ -69,8 +72,8 @@ impl Consensus {
         since.map_or(Time::NEVER, |since| since.after(NOTIFY_DELAY))
     }
 
-    /// Records that the commit index needs no notification: an append carried it, or this member
-    /// has no followers.
+    /// Records that the followers need no further notification of the current commit index. Either
+    /// an append carries that index to them, or this member has no followers.
     pub(super) fn mark_notified(&mut self) {
         let committed = self.raw.raft.raft_log.committed;
         self.notifier.notified_index = committed;
@@ -80,9 +83,12 @@ impl Consensus {
             .retain(|_, waiting| waiting.wanted_index > committed);
     }
 
-    /// Records that `member` forwarded a request, so it needs to know as soon as the current last
-    /// entry is committed. `has_sent_entries` is set if the request was an accepted proposal: the
-    /// appends that replicate it already carry the current commit index to the followers.
+    /// Records that the follower `member` forwarded a request. That follower must be notified as
+    /// soon as the entry that is now last in the log is committed.
+    ///
+    /// `has_sent_entries` is true if the request was a proposal and the leader accepted it. The
+    /// appends for that proposal carry the current commit index, so the followers need no separate
+    /// notification of that index.
     pub(super) fn mark_waiting(&mut self, member: u64, has_sent_entries: bool) {
         if has_sent_entries {
             self.mark_notified();

@@ -1,9 +1,11 @@
 //! Hides the type field of an encoded `ConfChange` from raft-rs by rewriting its protobuf tag.
 //!
-//! raft-rs parses every proposed conf change and rejects the whole batch if the type is unknown.
-//! Its `ConfChangeType` ends at 2, but etcd uses 3 to add a learner. raft-rs needs nothing from
-//! that field, so while a change is inside raft-rs the type gets an unused field number, which the
-//! parser skips. No other byte changes, so the round trip is exact.
+//! raft-rs parses every proposed conf change, and rejects the whole batch of proposals if a type is
+//! unknown. raft-rs knows only the types up to 2, but etcd uses type 3 to add a learner.
+//!
+//! raft-rs does not need the type. Before a change is passed to raft-rs, the type field is
+//! therefore given an unused field number, which the parser skips. The original number is restored
+//! when raft-rs returns the change. No other byte changes, so the round trip is exact.
 
 use bytes::Bytes;
 
@@ -12,18 +14,20 @@ const TYPE_TAG: u8 = 2 << 3;
 /// The tag of a varint field that neither etcd nor raft-rs defines.
 const HIDDEN_TYPE_TAG: u8 = 15 << 3;
 
-/// Hides the type of an encoded conf change before it is passed to raft-rs.
+/// Changes the protobuf tag of the `type` field in an encoded `ConfChange`, so that raft-rs skips
+/// the field. raft-rs would reject the type that etcd uses to add a learner.
 pub(super) fn hide_type(data: &Bytes) -> Bytes {
     replace_tag(data, TYPE_TAG, HIDDEN_TYPE_TAG)
 }
 
-/// Restores the type of an encoded conf change that comes from raft-rs.
+/// Reverses `hide_type` for an encoded `ConfChange` that comes from raft-rs: gives the `type` field
+/// its original protobuf tag back.
 pub(super) fn restore_type(data: &Bytes) -> Bytes {
     replace_tag(data, HIDDEN_TYPE_TAG, TYPE_TAG)
 }
 
-/// Replaces the tag of the first field that has `tag`. Returns `data` unchanged if there is no such
-/// field or the message is malformed.
+/// Finds the first protobuf field whose tag is `tag`, and changes that tag to `replacement`.
+/// Returns `data` unchanged if there is no such field or the message is malformed.
 fn replace_tag(data: &Bytes, tag: u8, replacement: u8) -> Bytes {
     let mut offset = 0;
     while offset < data.len() {

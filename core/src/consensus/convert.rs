@@ -37,7 +37,8 @@ fn unknown(enum_name: &'static str, number: i32) -> ConvertError {
     }
 }
 
-/// Converts an etcd entry to raft-rs. The payload is shared, unless it is a conf change.
+/// Converts an entry from etcd's type to the raft-rs type. The payload is not copied, unless the
+/// entry is a conf change.
 pub(super) fn entry_in(entry: raftpb::Entry) -> Result<eraftpb::Entry, ConvertError> {
     let entry_type = match entry.r#type.unwrap_or_default() {
         0 => eraftpb::EntryType::EntryNormal,
@@ -58,7 +59,8 @@ pub(super) fn entry_in(entry: raftpb::Entry) -> Result<eraftpb::Entry, ConvertEr
     Ok(converted)
 }
 
-/// Converts a raft-rs entry to etcd's type. The payload is shared, unless it is a conf change.
+/// Converts a raft-rs entry to etcd's type. The payload is not copied, except for a conf change,
+/// whose encoding must be adjusted.
 pub(super) fn entry_out(entry: &eraftpb::Entry) -> raftpb::Entry {
     let number = entry.get_entry_type() as i32;
     raftpb::Entry {
@@ -116,7 +118,8 @@ pub(crate) fn sorted(ids: &[u64]) -> Vec<u64> {
     ids
 }
 
-/// Converts a snapshot's metadata to raft-rs, which never sees snapshot data.
+/// Converts a snapshot to the raft-rs type. Only the metadata is copied, because raft-rs never sees
+/// snapshot data.
 pub(super) fn snapshot_in(snapshot: &raftpb::Snapshot) -> eraftpb::Snapshot {
     let members = conf_state_in(&snapshot.metadata.conf_state);
     snapshot_at(snapshot.metadata.index, snapshot.metadata.term, members)
@@ -206,8 +209,8 @@ pub(super) fn message_in(message: raftpb::Message) -> Result<eraftpb::Message, C
     let entries = message.entries.into_iter().map(entry_in);
     let mut entries = entries.collect::<Result<Vec<_>, _>>()?;
     if msg_type == eraftpb::MessageType::MsgPropose {
-        // raft-rs parses the payload of a proposed conf change, and no other payload, so validate
-        // it first.
+        // Validate the payload of each proposed conf change before raft-rs parses it. raft-rs
+        // parses no other kind of payload.
         for entry in &mut entries {
             if is_conf_change(entry) {
                 let change = checked_conf_change(&payload(entry))?;

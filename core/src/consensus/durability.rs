@@ -19,16 +19,17 @@ use crate::boundary::{Output, SnapshotRecord, Write};
 use crate::museum::failpoint;
 use crate::types::{Index, WriteNumber};
 
-/// The WAL writes in flight, and the messages that wait for them.
+/// The WAL writes in flight, and the Raft messages that must not be sent until those writes are
+/// durable.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
-    /// The last write emitted to the driver.
+    /// The sequence number of the last WAL write that was handed to the caller to execute.
     last: WriteNumber,
     /// The last write known to be durable.
     last_durable: WriteNumber,
     held: VecDeque<HeldReady>,
-    /// A hard state that is not yet in the WAL. A change of only the commit index causes no write
-    /// of its own, and is stored with the next write.
+    /// A hard state that is not yet in the WAL. If only the commit index changes, no WAL write is
+    /// issued. The new hard state waits here and is included in the next write.
     unwritten_hard_state: Option<raftpb::HardState>,
 }
 
@@ -65,7 +66,8 @@ impl Writes {
 }
 
 impl Consensus {
-    /// Emits the WAL write for a `Ready` and holds the messages that depend on it.
+    /// Emits the WAL write for a raft-rs `Ready`. Messages that depend on the write are held back
+    /// until it is durable.
     pub(super) fn persist_ready(&mut self, mut ready: Ready, out: &mut Vec<Output>) {
         failpoint!(hook consensus::apply_changes_at_append(&mut self.raw, ready.entries()));
         self.emit_write(&ready, out);
@@ -76,7 +78,8 @@ impl Consensus {
         self.send_when_durable(number, dependent, out);
     }
 
-    /// Emits one write with the snapshot, entries, term and vote of a `Ready`, if it has any.
+    /// Emits one WAL write with the snapshot, entries and hard state of `ready`. Emits nothing if
+    /// `ready` has no snapshot, no entries and no change of term or vote.
     fn emit_write(&mut self, ready: &Ready, out: &mut Vec<Output>) {
         let snapshot = (!ready.snapshot().is_empty()).then(|| self.restart_log(ready));
         if let Some(hard_state) = ready.hs() {
@@ -96,12 +99,14 @@ impl Consensus {
         out.push(Output::Write(write));
     }
 
-    /// Sends the messages of a `Ready` that do not depend on the WAL, and returns the others.
+    /// Sends those messages in `ready` that need not wait for a WAL write. Returns the messages
+    /// that must wait.
     fn send_independent_messages(&self, ready: &mut Ready, out: &mut Vec<Output>) -> Vec<Message> {
         let mut dependent = Vec::new();
         for message in ready.take_persisted_messages() {
-            // Drop a leftover snapshot message. raft-rs returns "persisted messages" only when this
-            // member is not the leader, and only a leader may send snapshots.
+            // Drop a snapshot message, because only a leader may send snapshots and this member is
+            // no longer the leader. raft-rs returns messages from `take_persisted_messages` only on
+            // a member that is not the leader.
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 continue;
             }
@@ -150,7 +155,9 @@ impl Consensus {
         }
     }
 
-    /// Tells raft-rs that every `Ready` up to number `ready` is durable.
+    /// Tells raft-rs that every `Ready` up to number `ready` is durable. Does nothing if this
+    /// member is a leader that has been removed from the cluster, because raft-rs would then panic
+    /// on the next commit.
     fn mark_persisted(&mut self, ready: u64) {
         if !self.is_removed_leader() {
             self.raw.on_persist_ready(ready);
@@ -170,9 +177,11 @@ impl Consensus {
         out.push(Output::Write(write));
     }
 
-    /// Emits the WAL write that records a durable checkpoint. The write includes the current hard
-    /// state, because a snapshot record is valid only if the commit index in the WAL has reached
-    /// it. Entries before `purge_before` may be purged once the write is durable.
+    /// Emits the WAL write that records a durable checkpoint, as a snapshot record. That record is
+    /// valid only if the commit index in the WAL is at least the checkpoint's index, so the write
+    /// also includes the current hard state.
+    ///
+    /// Once the write is durable, the entries before `purge_before` can safely be purged.
     pub(crate) fn write_snapshot_record(
         &mut self,
         record: SnapshotRecord,

@@ -20,8 +20,9 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 use super::{LogContents, convert};
 use crate::museum::failpoint;
 
-/// The cache of applied entries is emptied after this many ticks (heartbeat intervals) without an
-/// append. By then, followers have caught up or can be served from the WAL.
+/// The cache of applied entries is emptied after this many Raft ticks (heartbeat intervals) without
+/// an append. By then, followers have caught up, or the leader can read the entries that they need
+/// from the WAL.
 const IDLE_TICKS: u32 = 20;
 
 /// A request from raft-rs for entries that must be read from the WAL.
@@ -58,7 +59,8 @@ pub(crate) struct Log {
     is_fetching: Cell<bool>,
     /// The metadata of the checkpoint that can be sent to a follower as a snapshot.
     checkpoint: Option<Snapshot>,
-    /// The followers that need a snapshot and cannot use the current checkpoint.
+    /// The followers that need a snapshot, but to which the current checkpoint cannot be sent. The
+    /// checkpoint may be missing or too old, or its membership may not include the follower.
     snapshot_wanted: RefCell<BTreeSet<u64>>,
 }
 
@@ -70,10 +72,12 @@ fn entry_bytes(entry: &Entry) -> usize {
 impl Log {
     /// Creates the log from the entries and the snapshot record that WAL recovery found.
     ///
-    /// If the WAL still has entries up to the snapshot, the oldest of them counts as compacted,
-    /// because the term of its predecessor is unknown. That applies to index 1 too. The WAL of a
-    /// restored backup starts at index 1 but lacks the backup's data, so a new follower must get a
-    /// snapshot instead of replaying the log.
+    /// The WAL can still hold entries at or below the snapshot's index. The oldest of those entries
+    /// is treated as compacted, because the term of its predecessor is unknown.
+    ///
+    /// The oldest entry is treated as compacted even if its index is 1. After a restore from a
+    /// backup, the WAL starts at index 1 but does not contain the backup's data. A new follower
+    /// must therefore receive a snapshot instead of replaying the log.
     pub(super) fn new(start: LogContents, conf_state: ConfState) -> Self {
         let (snapshot_index, snapshot_term) = (start.snapshot_index.0, start.snapshot_term.0);
         let older = start.older.iter().map(|(first, term)| (first.0, term.0));
@@ -109,7 +113,8 @@ impl Log {
         self.window_first + self.window.len() as u64 - 1
     }
 
-    /// Appends entries, first truncating any existing entries from their start index on.
+    /// Appends `entries`. Existing entries at or after the index of the first new entry are removed
+    /// first.
     pub(super) fn append(&mut self, entries: Vec<Entry>) {
         let Some(start) = entries.first().map(|entry| entry.index) else {
             return;
@@ -236,7 +241,8 @@ impl Log {
         self.fetched = entries;
     }
 
-    /// Returns the cached entries in `[low, high)`: at least one, and up to about `bytes_max`.
+    /// Returns cached entries from the range `[low, high)`, starting at `low`. Their total size is
+    /// at most `bytes_max`, except that the first entry is always returned.
     fn window_range(&self, low: u64, high: u64, bytes_max: u64) -> Vec<Entry> {
         let start = usize::try_from(low - self.window_first).expect("the offset fits");
         let count = usize::try_from(high - low).expect("the length fits");
@@ -372,8 +378,9 @@ mod tests {
         log
     }
 
-    /// Returns a log with a snapshot at index 10 in term 2. `older` describes the entries up to the
-    /// snapshot that are still in the WAL, as (first index, term) pairs.
+    /// Returns a log with a snapshot at index 10 in term 2. `older` describes the entries at or
+    /// below index 10 that the WAL still holds. Each (first index, term) pair starts a run of
+    /// entries with that term.
     fn log_after_snapshot(older: &[(u64, u64)]) -> Log {
         let start = LogContents {
             snapshot_index: Index(10),

@@ -5,17 +5,19 @@
 //! progress. It decides when a message may be sent and which entries are committed. It never
 //! applies entries.
 //!
-//! Messages that depend on the local log or vote are held until the driver reports the WAL write as
-//! durable (`durability.rs`). A leader's messages are exempt: it sends appends in parallel with its
-//! own fsync (Raft thesis, 10.2.1).
+//! A message that depends on the local log or vote is held until the code that performs the I/O
+//! reports the WAL write as durable (`durability.rs`). A leader's messages are exempt: the leader
+//! sends appends in parallel with its own fsync (Raft thesis, 10.2.1).
 //!
 //! This module works around three problems in raft-rs 0.7:
 //!
-//! - Election timeouts come from OS entropy, so [`Consensus::reseed`] replaces them after every
-//!   call.
-//! - A sole voter that steps down with a write in flight panics when it elects itself, so it does
-//!   not tick until the write is durable.
-//! - A leader drops ReadIndex requests before its first commit, so they are deferred until then.
+//! - raft-rs samples election timeouts from OS entropy, which is not deterministic. After every
+//!   call into raft-rs, [`Consensus::reseed`] replaces a new timeout with one derived from the
+//!   node's seed.
+//! - raft-rs panics if a sole voter steps down with a WAL write in flight and then elects itself.
+//!   Such a voter therefore does not tick until the write is durable.
+//! - raft-rs drops the ReadIndex requests that a leader receives before its first commit. This
+//!   module defers those requests until that commit.
 
 mod check;
 mod commit_notify;
@@ -68,11 +70,12 @@ pub struct LogContents {
     pub snapshot_index: Index,
     /// The term of that snapshot record.
     pub snapshot_term: Term,
-    /// The entries after that snapshot, without gaps.
+    /// The Raft entries after `snapshot_index`, without gaps.
     pub entries: Vec<raftpb::Entry>,
-    /// Describes the entries up to the snapshot that the WAL still holds and can serve to
-    /// followers. Each (first index, term) pair starts a run of entries with the same term. The
-    /// runs are in ascending order and reach the snapshot without a gap.
+    /// The terms of the older entries, up to the snapshot's index, that are still in the WAL and
+    /// can be sent to followers. Each (first index, term) pair starts a run of entries with the
+    /// same term. The runs are in ascending order, and continue without a gap up to the snapshot's
+    /// index.
     pub older: Vec<(Index, Term)>,
 }
 
@@ -107,10 +110,11 @@ pub(crate) struct Consensus {
     /// for a new timeout.
     last_term_and_role: (u64, StateRole),
     writes: Writes,
-    /// Followers' ReadIndex requests that arrived before this leader's first commit.
+    /// ReadIndex requests from followers, deferred until this leader has committed an entry in its
+    /// term.
     deferred_reads: Vec<eraftpb::Message>,
-    /// The number of ReadIndex requests received from followers, used to make their contexts
-    /// unique.
+    /// The number of ReadIndex requests received from followers. The leader prepends this counter
+    /// to the context of each request, to make the context unique.
     read_sequence: u64,
     /// Leadership transfer state, including the forwarded proposals that wait for a leader.
     transfer: TransferState,
@@ -210,10 +214,10 @@ impl Consensus {
 
     /// Whether there is a leader that can serve ReadIndex requests.
     ///
-    /// If this member is the leader, it must have committed an entry in its term and must not have
-    /// been removed from the cluster. When only one voter remains, raft-rs would let a removed
-    /// leader serve reads without a quorum check, although that voter may already have elected
-    /// itself.
+    /// If this member is the leader, it must have committed an entry in its term, and it must still
+    /// be a member of the cluster. The second condition prevents stale reads. If the leader's
+    /// removal leaves only one voter, raft-rs lets the removed leader serve reads without a quorum
+    /// check, but the remaining voter might already have elected itself.
     pub(crate) fn can_confirm_reads(&self) -> bool {
         if self.leader() == Some(MemberId(self.member)) {
             self.has_committed_in_term() && !self.is_removed_leader()
@@ -243,12 +247,14 @@ impl Consensus {
         self.reseed();
     }
 
-    /// Starts an election without waiting for the election timeout.
+    /// Starts an election without waiting for the election timeout. Does nothing if this member is
+    /// already the leader, or must first wait for a disk write (see `must_wait_for_disk`).
     pub(crate) fn campaign(&mut self) {
         if self.must_wait_for_disk() || self.is_leader() {
             return;
         }
-        // This fails only if the member may not campaign yet. The election timeout then retries.
+        // Ignore the error, which only means that this member is not allowed to campaign yet. The
+        // member tries again when its election timeout expires.
         let _ = self.raw.campaign();
         self.reseed();
     }
@@ -303,8 +309,10 @@ impl Consensus {
         Ok(())
     }
 
-    /// Starts a ReadIndex request, which may get no response. `context` must never have been used
-    /// before (etcd#20418).
+    /// Starts a ReadIndex request. The request can be lost, in which case it gets no response.
+    ///
+    /// `context` must never have been used before. Otherwise, a late response to the earlier
+    /// request could confirm this one (etcd#20418).
     pub(crate) fn read_index(&mut self, context: Vec<u8>) {
         assert!(
             !self.is_leader() || self.has_committed_in_term(),
@@ -381,16 +389,16 @@ impl Consensus {
         Some(outcome)
     }
 
-    /// Reports that entries up to `index` are applied, and trims the log cache to
-    /// `window_bytes_max`.
+    /// Tells raft-rs that the entries up to `index` are applied. Then evicts the oldest applied
+    /// entries from the in-memory log cache while the cache exceeds `window_bytes_max`.
     pub(crate) fn on_applied(&mut self, index: Index, window_bytes_max: usize) {
         self.raw.advance_apply_to(index.0);
         self.raw.mut_store().shrink(index.0, window_bytes_max);
     }
 
-    /// Whether this member is still leader after its own removal. raft-rs has no progress record
-    /// for such a leader and would panic on the next commit. Its heartbeats still tell the
-    /// followers that the removal is committed.
+    /// Whether this member has been removed from the cluster but is still leader. raft-rs has no
+    /// `Progress` for such a leader, and would panic on the next commit. The removed leader still
+    /// sends heartbeats, which tell the followers that the removal is committed.
     fn is_removed_leader(&self) -> bool {
         self.is_leader() && self.raw.raft.prs().get(self.member).is_none()
     }

@@ -8,7 +8,8 @@ use crate::boundary::Output;
 use crate::types::Index;
 
 impl Consensus {
-    /// Emits a WAL read for each range of evicted entries that a follower needs.
+    /// Requests a WAL read for each range of entries that a follower needs and that is no longer in
+    /// the in-memory cache.
     pub(crate) fn request_old_entries(&mut self, out: &mut Vec<Output>) {
         for request in self.raw.mut_store().take_read_requests() {
             out.push(Output::ReadEntries {
@@ -30,8 +31,8 @@ impl Consensus {
                 _ => break,
             }
         }
-        // Drop any entry whose term differs from the log's: it was overwritten while the read was
-        // running.
+        // Drop any entry whose term no longer matches the Raft log. Such an entry was overwritten
+        // while the WAL read was in progress.
         converted
             .retain(|entry| raft::Storage::term(self.raw.store(), entry.index) == Ok(entry.term));
         if converted.is_empty() {

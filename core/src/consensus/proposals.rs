@@ -27,8 +27,8 @@ impl Consensus {
         Index(self.raw.raft.raft_log.last_index())
     }
 
-    /// Proposes a batch of entries, forwarding it if this member is a follower. Returns `false`,
-    /// without proposing any, if no leader can accept them yet.
+    /// Proposes a batch of entries. A follower forwards the batch to the leader. If no leader can
+    /// accept the batch yet, proposes nothing and returns `false`.
     pub(crate) fn propose(&mut self, proposals: Vec<Proposal>) -> bool {
         // A leader that was removed from the cluster would silently drop the proposals, so wait for
         // a leader that is a member.
@@ -55,9 +55,9 @@ impl Consensus {
         accepted
     }
 
-    /// Whether raft-rs would drop a new conf change. It does so while the previous change is not
-    /// applied, and on a new leader until that leader has applied its inherited entries, which
-    /// might include a change.
+    /// Returns whether raft-rs would drop a new conf change. A leader drops one if it has not
+    /// applied the previous conf change yet. A new leader also drops one until it has applied all
+    /// entries from earlier terms, because those entries might include a conf change.
     pub(crate) fn has_pending_change(&self) -> bool {
         failpoint!(uncounted ChangeBeforeCommit => return false);
         self.is_leader() && self.raw.raft.has_pending_conf()

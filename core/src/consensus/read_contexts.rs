@@ -1,11 +1,13 @@
-//! Makes the ReadIndex contexts of followers unique, so duplicated requests cannot cause stale
-//! reads.
+//! Prevents stale reads by making the context (the request's identifier) of each follower's
+//! ReadIndex request unique.
 //!
-//! raft-rs identifies a heartbeat round by the context that the follower chose. A request
-//! duplicated by the network would start a second round with the same context. Delayed responses to
-//! the first round would then confirm the second, along with every read that arrived in between
-//! (etcd#20418). The leader therefore prefixes each context with a sequence number while the
-//! request is inside raft-rs.
+//! raft-rs confirms a ReadIndex request with a round of heartbeats, and identifies the round by the
+//! context that the follower chose. If the network duplicated the request, a second round would
+//! start with the same context. Delayed responses to the first round would then confirm the second
+//! round, and also every read that arrived between the two (etcd#20418).
+//!
+//! The leader therefore prefixes the context with a sequence number before it passes the request to
+//! raft-rs, and removes the prefix from the response.
 
 use bytes::{BufMut as _, BytesMut};
 use raft::eraftpb::{Message, MessageType};
@@ -34,7 +36,8 @@ impl Consensus {
     }
 }
 
-/// Removes the sequence number from a ReadIndex response, restoring the follower's context.
+/// If `message` is a ReadIndex response, restores the context that the follower sent. The leader
+/// had prefixed that context with a sequence number to make it unique.
 pub(super) fn strip_prefix(message: &mut Message) {
     if message.get_msg_type() == MessageType::MsgReadIndexResp {
         for entry in message.entries.iter_mut() {

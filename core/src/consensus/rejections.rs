@@ -1,18 +1,21 @@
 //! Filters stale append rejections before raft-rs sees them.
 //!
-//! While probing a follower, raft-rs rewinds to the index that a rejection hints at, even if the
-//! follower has since acknowledged more. A reordered or duplicated rejection would then resend
-//! entries that the follower already has, or trigger a snapshot if they are compacted.
+//! A rejection carries a hint: the index from which the leader should retry. While raft-rs is
+//! probing a follower, it rewinds to that index even if the follower has since acknowledged later
+//! entries. A reordered or duplicated rejection would thus make the leader resend entries that the
+//! follower already has, or send a snapshot if those entries are compacted.
 
 use raft::{ProgressState, eraftpb};
 
 use super::Consensus;
 
 impl Consensus {
-    /// Filters a follower's append rejection on the leader. Returns `None` if the follower has
-    /// since acknowledged the rejected index. If the rejection's hint would rewind the leader below
-    /// the follower's match index, raises the hint to the match index. Other messages are returned
-    /// unchanged.
+    /// Handles stale append rejections on the leader, before raft-rs sees them.
+    ///
+    /// Returns `None`, which drops the rejection, if the follower has since acknowledged the
+    /// rejected index. If the rejection's hint points below the follower's match index, raises the
+    /// hint to the match index, so that the leader does not rewind too far. All other messages are
+    /// returned unchanged.
     pub(super) fn filter_stale_rejection(
         &self,
         mut message: eraftpb::Message,

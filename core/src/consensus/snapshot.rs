@@ -79,9 +79,11 @@ impl Consensus {
         self.accepted.is_some() || self.restoring.is_some()
     }
 
-    /// Passes a received snapshot to raft-rs. `install` identifies the snapshot file. If raft-rs
-    /// ignores the snapshot, because this member is already up to date or the sender is no longer
-    /// the leader, returns `install` as the error so that the caller can delete the file.
+    /// Passes a received snapshot to raft-rs. `install` identifies the snapshot file.
+    ///
+    /// raft-rs ignores the snapshot if this member is already up to date, or if the sender is no
+    /// longer the leader. In that case, the result is `Err(install)`, so that the caller can delete
+    /// the file.
     pub(crate) fn receive_snapshot(
         &mut self,
         message: raftpb::Message,
@@ -121,7 +123,8 @@ impl Consensus {
         accepted
     }
 
-    /// Adds the snapshot's installation and its WAL record to `write`.
+    /// Starts restoring from `snapshot`. Extends `write` so that it installs the snapshot file,
+    /// appends the snapshot record to the WAL, and purges the entries that the snapshot covers.
     pub(super) fn begin_restore(&mut self, snapshot: AcceptedSnapshot, write: &mut Write) {
         let index = snapshot.record.index.0;
         assert!(

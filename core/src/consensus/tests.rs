@@ -135,9 +135,9 @@ fn stale_rejection_does_not_resend_acknowledged_entries() {
     );
 }
 
-/// Guards against enabling raft-rs's `batch_append` option. With that option, raft-rs adds
-/// retransmitted entries to a queued empty append for a later index, and the follower acknowledges
-/// entries that it never stored (raft-rs#599).
+/// Fails if raft-rs's `batch_append` option is enabled. That option has a bug (raft-rs#599):
+/// raft-rs can add retransmitted entries to an empty `MsgApp` that is already queued for a later
+/// log index. The follower then acknowledges entries that it never stored.
 #[test]
 fn the_entries_of_an_append_always_follow_its_previous_index() {
     let mut leader = leader(10);
@@ -159,9 +159,9 @@ fn the_entries_of_an_append_always_follow_its_previous_index() {
     assert_eq!(appends, [(11, None), (4, Some(5))]);
 }
 
-/// raft-rs#570 reports that a new learner stores old entries but is never told to apply them. In
-/// fact, raft-rs returns an entry as committed only once it is persisted, so the entries must
-/// appear after their WAL write is reported as durable.
+/// The issue raft-rs#570 claims that a new learner stores old entries but is never told to apply
+/// them. In fact, raft-rs only waits until the entries are persisted. It must therefore return them
+/// as committed once their WAL write is reported as durable.
 #[test]
 fn entries_that_were_committed_before_they_arrived_are_applied_once_they_are_durable() {
     let mut follower = member(0);
@@ -184,8 +184,9 @@ fn entries_that_were_committed_before_they_arrived_are_applied_once_they_are_dur
 #[test]
 fn append_response_at_index_0_does_not_end_probing() {
     let mut leader = leader(10);
-    // A member replies to a leader of an earlier term with an empty `MsgAppResp`. That reply
-    // acknowledges no entry, so the leader must keep probing.
+    // A member sends an empty `MsgAppResp` in reply to a message from an earlier term. Such a reply
+    // acknowledges no entry, so a leader that receives it must keep that member in the `Probe`
+    // state.
     leader.deliver(message(MessageType::MsgAppResp, 2, 2));
     let progress = leader.raw.raft.prs().get(2).unwrap();
     assert_eq!(
@@ -210,9 +211,9 @@ fn earlier_write_does_not_acknowledge_overwritten_and_reappended_entries() {
     let accepted = (MessageType::MsgAppResp, 2);
     follower.deliver(append(2, 2, (1, 1), vec![entry(2, 2)]));
     follower.deliver(append(3, 3, (1, 1), vec![entry(2, 3)]));
-    // Member 2 is reelected in term 4 and resends its entry 2, which member 3 had overwritten, with
-    // a new entry 3. This append must not be acknowledged until its own WAL write, the third, is
-    // durable.
+    // Member 2 is reelected in term 4. It resends its entry 2, which member 3 had overwritten, and
+    // adds a new entry 3. This append causes the follower's third WAL write, and must not be
+    // acknowledged until that write is durable.
     follower.deliver(append(2, 4, (1, 1), vec![entry(2, 2), entry(3, 4)]));
     let first = follower.written(1);
     assert!(

@@ -1,13 +1,15 @@
-//! Leadership transfer: chooses the transferee and buffers forwarded proposals in the meantime.
+//! Leadership transfer: chooses the transferee, and buffers forwarded proposals during the
+//! transfer.
 //!
-//! raft-rs silently drops proposals that reach a leader during a transfer, or a member that knows
-//! no leader. The client of the forwarding follower would then wait until its request times out.
-//! This module holds such proposals until a leader can accept them.
+//! raft-rs silently drops a proposal in two cases: the leader is transferring leadership, or the
+//! receiving member knows no leader. If a follower forwarded that proposal, the follower's client
+//! would wait until its request times out. This module holds such proposals until a leader can
+//! accept them.
 //!
-//! A leader that is about to be removed first transfers leadership, and its successor proposes the
-//! removal. (In etcd and the Raft thesis, 4.2.2, the leader steps down afterward, which costs an
-//! election timeout.) The transfer is attempted once per term. Without a suitable transferee, the
-//! leader is removed anyway.
+//! Before a leader is removed from the cluster, it transfers leadership, and the new leader
+//! proposes the removal. (In etcd and in section 4.2.2 of the Raft thesis, the leader instead steps
+//! down after its removal, which costs an election timeout.) The transfer is attempted once per
+//! term. If there is no suitable transferee, the leader is removed anyway.
 
 use prost::Message as _;
 use quorate_proto::raftpb;
@@ -17,27 +19,31 @@ use super::{Consensus, conf_change_payload, is_conf_change};
 use crate::member::is_removal_of;
 use crate::types::{MemberId, Term};
 
-/// The maximum number of forwarded proposal messages that are held until a leader can accept them.
-/// Further messages are dropped, as raft-rs would do.
+/// Proposals that followers forward are held back while no leader can accept them. This is the
+/// maximum number of such messages to hold. Further messages are dropped, as they would be by
+/// raft-rs.
 const HELD_MAX: usize = 4096;
-/// How long forwarded proposals are held while no leader can accept them, in election timeouts. By
-/// then their requests have nearly timed out.
+/// How long forwarded proposals are held while no leader can accept them, in election timeouts.
+/// After this time, the client requests that caused the proposals have nearly timed out.
 const HELD_TIMEOUTS_MAX: u64 = 2;
 
-/// The state of a leadership transfer, including the forwarded proposals that wait for it.
+/// The state of a leadership transfer. It includes the forwarded proposals that are held until a
+/// leader can accept them.
 #[derive(Debug, Default)]
 pub(super) struct TransferState {
     held: Vec<eraftpb::Message>,
-    /// The number of Raft ticks since the oldest proposal in `held` arrived.
+    /// The number of Raft ticks for which the oldest proposal in `held` has waited. `held` buffers
+    /// forwarded proposals until a leader can accept them.
     held_ticks: u64,
-    /// The term in which this leader tried to transfer leadership because its own removal was
-    /// proposed. It tries only once per term.
+    /// When a leader's own removal is proposed, the leader tries to transfer leadership, but only
+    /// once per term. This field holds the term of the last such attempt.
     attempted_term: Option<Term>,
 }
 
 impl Consensus {
-    /// Returns the best transferee: the reachable voter, other than this member, with the highest
-    /// match index.
+    /// Returns the best target for a leadership transfer. The candidates are the recently active
+    /// voters other than this member. A voter in the `Replicate` state is preferred, and then the
+    /// voter with the highest match index.
     pub(crate) fn best_successor(&self) -> Option<MemberId> {
         let prs = self.raw.raft.prs();
         let voters = prs.conf().voters();
@@ -59,8 +65,9 @@ impl Consensus {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Holds a forwarded proposal that no leader can accept yet. Returns any other message to the
-    /// caller.
+    /// Buffers `message` and returns `None` if it is a proposal from a peer that no leader can
+    /// accept yet. If the buffer is full, the proposal is dropped. Any other message is returned to
+    /// the caller.
     pub(super) fn hold_forwarded_proposal(
         &mut self,
         mut message: eraftpb::Message,
@@ -68,8 +75,8 @@ impl Consensus {
         if message.get_msg_type() != eraftpb::MessageType::MsgPropose {
             return Some(message);
         }
-        // Name this member as the sender, in case raft-rs forwards the proposal to another leader.
-        // Receivers drop a message whose `from` is not the peer that sent it.
+        // raft-rs might forward the proposal again, to another leader. Set `from` to this member,
+        // because a receiver drops any message whose `from` does not match the sending peer.
         message.from = self.member;
         if self.leader().is_some() && !self.must_wait(&message.entries) {
             return Some(message);
@@ -80,15 +87,17 @@ impl Consensus {
         None
     }
 
-    /// Whether raft-rs would drop these proposals, because a leadership transfer is in progress or
-    /// they contain a conf change while another one is pending.
+    /// Whether these proposals must be held back because raft-rs would drop them now. raft-rs drops
+    /// all proposals during a leadership transfer, and drops a conf change while another one is
+    /// pending.
     fn must_wait(&mut self, entries: &[eraftpb::Entry]) -> bool {
         self.has_pending_change() && entries.iter().any(is_conf_change)
             || self.waits_for_successor(entries)
     }
 
-    /// Whether these proposals must wait for a leadership transfer. If one of them removes this
-    /// leader from the cluster, first tries to start a transfer.
+    /// Returns whether the proposals in `entries` must wait for a leadership transfer to finish. If
+    /// one of the proposals removes this leader from the cluster, this method first tries to start
+    /// a transfer.
     pub(super) fn waits_for_successor(&mut self, entries: &[eraftpb::Entry]) -> bool {
         if !self.is_leader() || self.is_transferring() {
             return self.is_transferring();
@@ -129,8 +138,8 @@ impl Consensus {
         self.reseed();
     }
 
-    /// Counts one Raft tick, and drops the held proposals if they have waited too long for a
-    /// leader.
+    /// Advances the timeout of the forwarded proposals that are buffered until a leader can accept
+    /// them. Call it once per Raft tick. Drops the proposals when the timeout expires.
     pub(super) fn expire_held(&mut self) {
         if self.transfer.held.is_empty() {
             return;

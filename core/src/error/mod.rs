@@ -46,7 +46,8 @@ macro_rules! errors {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum RequestError {
             $($(#[$doc])+ $name,)+
-            /// The server does not support the RPC that the message names.
+            /// The server does not support the requested RPC. Holds the error message, which names
+            /// the RPC.
             Unimplemented(Cow<'static, str>),
             /// An error that is not in etcd's `rpctypes` table. Its code is `Unknown`.
             Other(Cow<'static, str>),
@@ -78,8 +79,8 @@ macro_rules! errors {
 }
 
 errors! {
-    /// A Range, RangeStream, Put, DeleteRange, or transaction compare or operation has an empty
-    /// key.
+    /// A key is empty in a `Range`, `RangeStream`, `Put` or `DeleteRange` request, or in one of a
+    /// transaction's comparisons or operations.
     EmptyKey: InvalidArgument, "etcdserver: key is not provided";
     /// A put with `ignore_value` or `ignore_lease` targets a missing key, or a transaction
     /// operation is empty.
@@ -96,10 +97,12 @@ errors! {
     InvalidClientAPIVersion: InvalidArgument, "etcdserver: invalid client api version";
     /// A range has an unknown `sort_order` or `sort_target`.
     InvalidSortOption: InvalidArgument, "etcdserver: invalid sort option";
-    /// A read or HashKV is below the compact revision, a compaction is at or below it, or a range
-    /// in a transaction has a negative revision.
+    /// A read or HashKV requests a revision below the compact revision. Also returned for a
+    /// compaction at or below the compact revision, and for a range with a negative revision inside
+    /// a transaction.
     Compacted: OutOfRange, "etcdserver: mvcc: required revision has been compacted";
-    /// A read, compaction or HashKV is above the current revision.
+    /// A read, compaction or HashKV request specifies a revision above the store's current
+    /// revision.
     FutureRev: OutOfRange, "etcdserver: mvcc: required revision is a future revision";
     /// The request would exceed the quota, or the NOSPACE alarm is active.
     NoSpace: ResourceExhausted, "etcdserver: mvcc: database space exceeded";
@@ -133,9 +136,11 @@ errors! {
     ClusterIDMismatch: FailedPrecondition, "etcdserver: cluster ID mismatch";
     /// The encoded Raft request exceeds `--max-request-bytes`.
     RequestTooLarge: InvalidArgument, "etcdserver: request is too large";
-    /// The member is overloaded. (etcd returns this error when more than 5,000 committed entries
-    /// are unapplied.) As with etcd, clients see the code `Unknown`, although etcd's `rpctypes`
-    /// table declares another code.
+    /// The member is overloaded. etcd returns this error when more than 5,000 committed entries are
+    /// unapplied.
+    ///
+    /// The gRPC code is `Unknown`, because that is the code that etcd actually sends. etcd's
+    /// `rpctypes` table declares a different code for this error.
     RequestTooManyRequests: Unknown, "etcdserver: too many requests";
     /// Auth cannot be enabled, because the user `root` does not exist.
     RootUserNotExist: FailedPrecondition, "etcdserver: root user does not exist";
@@ -169,13 +174,16 @@ errors! {
     AuthNotEnabled: FailedPrecondition, "etcdserver: authentication is not enabled";
     /// The auth token is unknown, expired or malformed.
     InvalidAuthToken: Unauthenticated, "etcdserver: invalid auth token";
-    /// With auth enabled, a request deletes the user `root` or the role `root`, or revokes the role
-    /// `root` from the user `root`. Also returned for an invalid permission range.
+    /// Returned in these cases:
+    ///
+    /// - Auth is enabled, and a request deletes the user `root` or the role `root`.
+    /// - Auth is enabled, and a request revokes the role `root` from the user `root`.
+    /// - A permission has an invalid key range.
     InvalidAuthMgmt: InvalidArgument, "etcdserver: invalid auth management";
     /// The auth store changed after the JWT was issued, or during the call.
     AuthOldRevision: InvalidArgument, "etcdserver: revision of auth store is old";
-    /// There is no leader, and the request either has `hasleader=true` metadata or must be
-    /// forwarded.
+    /// There is no leader, and the request needs one: it has the gRPC metadata `hasleader=true`, or
+    /// it must be forwarded to the leader.
     NoLeader: Unavailable, "etcdserver: no leader";
     /// A leader-only request, such as MoveLeader, reached a follower.
     NotLeader: FailedPrecondition, "etcdserver: not leader";
@@ -191,9 +199,11 @@ errors! {
     TimeoutDueToLeaderFail: Unavailable, "etcdserver: request timed out, possibly due to previous leader failure";
     /// The request timed out while the leader or a quorum was unreachable.
     TimeoutDueToConnectionLost: Unavailable, "etcdserver: request timed out, possibly due to connection lost";
-    /// The applied index did not catch up within 1 s for a lease renewal, TTL query or promotion.
+    /// A lease renewal, lease TTL query or learner promotion timed out after waiting 1 s for the
+    /// member's applied index to catch up.
     TimeoutWaitAppliedIndex: Unavailable, "etcdserver: request timed out, waiting for the applied index took too long";
-    /// The strict reconfiguration check found too few members that have been connected for 5 s.
+    /// `--strict-reconfig-check` rejected a membership change, because too few voters have been
+    /// connected for at least 5 s.
     Unhealthy: Unavailable, "etcdserver: unhealthy cluster";
     /// The CORRUPT alarm is active.
     Corrupt: DataLoss, "etcdserver: corrupt cluster";
@@ -213,8 +223,8 @@ errors! {
     NoInflightDowngrade: FailedPrecondition, "etcdserver: no inflight downgrade job";
     /// The server canceled the request.
     Canceled: Canceled, "etcdserver: request canceled";
-    /// Defined only because etcd's `rpctypes` table has it. gRPC reports expired deadlines with its
-    /// own message.
+    /// This variant exists only because etcd defines the error in its `rpctypes` package. When a
+    /// deadline expires, clients get gRPC's own error message instead.
     DeadlineExceeded: DeadlineExceeded, "etcdserver: context deadline exceeded";
 }
 

@@ -35,9 +35,11 @@ use crate::types::{LeaseId, Time};
 
 use schedule::Schedule;
 
-/// The maximum TTL in seconds. This is etcd's limit, which fits in 63 bits as nanoseconds.
+/// The maximum TTL in seconds, the same as in etcd. Converted to nanoseconds, this TTL still fits
+/// in an `i64`.
 pub const TTL_MAX: i64 = 9_000_000_000;
-/// The maximum number of revocations that are proposed but not yet applied.
+/// The maximum number of revocations of expired leases that may be in flight, that is, proposed but
+/// not yet applied.
 pub const REVOKES_IN_FLIGHT_MAX: usize = 16;
 /// The maximum number of revocations proposed within one [`REVOKE_WINDOW`].
 pub const REVOKES_PER_WINDOW: usize = 500;
@@ -50,8 +52,9 @@ pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The maximum number of lease checkpoints in one Raft entry.
 pub const CHECKPOINTS_PER_ENTRY: usize = 1000;
-/// The maximum number of expiries per second that a new leader schedules for existing leases. It is
-/// below the revocation rate limit of 1000 per second, to leave capacity for other leases.
+/// The maximum number of existing leases that may expire in the same second after a leader change.
+/// The new leader delays expiries to stay within this limit. The limit is below the revocation rate
+/// limit of 1000 per second, to leave capacity for other leases.
 const EXPIRIES_PER_SECOND: usize = 750;
 
 /// The configuration of a lessor.
@@ -89,12 +92,13 @@ impl Default for Config {
 pub enum Renewal {
     /// The lease was reset to its full TTL, given in seconds.
     Renewed(i64),
-    /// A lease checkpoint has recorded a shorter remaining TTL, or is about to, and a new leader
-    /// would use that TTL despite the renewal. Propose the enclosed checkpoint, which clears the
-    /// remaining TTL, and retry the renewal once it is applied.
+    /// The lease cannot be renewed yet, because a lease checkpoint (committed or pending) records a
+    /// shorter remaining TTL. A new leader would use that shorter TTL and so undo the renewal. The
+    /// caller must propose the enclosed checkpoint, which clears the recorded TTL, and retry the
+    /// renewal after that checkpoint is applied.
     ClearFirst(pb::LeaseCheckpoint),
-    /// The lease has expired but is not revoked yet. Retry once the lease is revoked or this member
-    /// loses leadership; the result is then `Unknown` or `NotLeader`.
+    /// The lease has expired but is not revoked yet. Retry the renewal once the lease is revoked,
+    /// which gives `Unknown`, or once this member loses leadership, which gives `NotLeader`.
     Expired,
     /// The lease does not exist. The client receives TTL 0.
     Unknown,
@@ -121,26 +125,28 @@ struct Lease {
     remaining_ttl: i64,
     /// The time at which the lease expires. Valid only on the leader.
     expiry: Time,
-    /// The time of the next checkpoint of the remaining TTL, or [`Time::NEVER`] if none is
-    /// scheduled.
+    /// The time at which the leader will next propose a lease checkpoint, which replicates the
+    /// remaining TTL. [`Time::NEVER`] if none is scheduled.
     checkpoint_at: Time,
     /// The checkpoints of this lease that are proposed but not yet applied.
     in_flight: InFlightCheckpoints,
 }
 
-/// Counts the checkpoints of a lease that were proposed and may still be applied.
+/// Counts a lease's checkpoints that have been proposed and might still be applied. A lease
+/// checkpoint is a Raft entry that sets or clears the lease's stored remaining TTL.
 ///
-/// The lessor does not learn of dropped proposals, so the counts can be too high, but never too
-/// low. If a count is too high, a renewal merely has to propose an extra checkpoint that clears the
-/// remaining TTL.
+/// The lessor is not told when a proposal is dropped, so the counts can be too high, but never too
+/// low. A count that is too high is harmless: a renewal then proposes one unnecessary checkpoint
+/// that clears the remaining TTL.
 #[derive(Clone, Copy, Debug, Default)]
 struct InFlightCheckpoints {
-    /// The number of checkpoints that set a remaining TTL.
+    /// The number of in-flight lease checkpoints that record a remaining TTL, as opposed to
+    /// clearing it.
     updates: u32,
-    /// The number of checkpoints that clear the remaining TTL.
+    /// The number of in-flight lease checkpoints that clear the lease's saved remaining TTL.
     clears: u32,
-    /// How many of the `clears` were proposed before the last of the `updates`. They are applied
-    /// before that update, so they do not undo it.
+    /// The number of `clears` that were proposed before the most recently proposed update. These
+    /// clears are applied before that update, so they cannot erase the TTL that the update sets.
     clears_before_last_update: u32,
 }
 
@@ -206,7 +212,8 @@ impl Lessor {
         lessor
     }
 
-    /// Returns the lease table to write to a `db` file, sorted by signed ID.
+    /// Returns the leases in the form in which a `db` file stores them. They are sorted by ID, with
+    /// IDs compared as signed integers.
     pub fn export(&self) -> impl Iterator<Item = leasepb::Lease> + '_ {
         let row = |(id, lease): (&LeaseId, &Lease)| leasepb::Lease {
             id: id.0,
@@ -254,8 +261,8 @@ impl Lessor {
         Ok(attached.map(|(_, key)| Bytes::from(key)).collect())
     }
 
-    /// Applies a lease checkpoint, which records the remaining TTL in seconds. A value of 0 clears
-    /// it.
+    /// Applies a lease checkpoint, which records the lease's remaining TTL in seconds. A
+    /// `remaining_ttl` of 0 clears the recorded TTL.
     pub fn checkpoint(&mut self, now: Time, id: LeaseId, remaining_ttl: i64) {
         let Some(lease) = self.leases.get_mut(&id) else {
             return;
@@ -317,15 +324,19 @@ impl Lessor {
         Renewal::Renewed(ttl)
     }
 
-    /// Returns whether the lease's remaining TTL is about to be cleared: a checkpoint from
-    /// [`Renewal::ClearFirst`] is in flight, and no checkpoint that sets the remaining TTL was
-    /// proposed after it.
+    /// Returns whether the remaining TTL that a lease checkpoint recorded for this lease is about
+    /// to be cleared. That is the case if both conditions hold:
+    ///
+    /// - A lease checkpoint that clears the remaining TTL is in flight (see
+    ///   [`Renewal::ClearFirst`]).
+    /// - No lease checkpoint that sets the remaining TTL has been proposed since.
     pub fn is_clearing(&self, id: LeaseId) -> bool {
         let in_flight = self.leases.get(&id).map(|lease| lease.in_flight);
         in_flight.is_some_and(|it| it.clears > it.clears_before_last_update)
     }
 
-    /// Returns a lease's remaining TTL and, if `keys` is set, its keys. The caller sets the header.
+    /// Returns a lease's remaining TTL and, if `keys` is set, its keys. The caller sets the
+    /// response header. Fails with `LeaderChanged` if this member is not the leader.
     ///
     /// The TTL is truncated to whole seconds, and can be negative for an expired lease that is not
     /// revoked yet. An unknown lease gives TTL -1 rather than an error.
@@ -371,9 +382,11 @@ impl Lessor {
         self.schedule.is_some()
     }
 
-    /// Starts expiring leases. Call it once this member is the leader and has applied all entries
-    /// of earlier terms. Each lease gets its full or checkpointed TTL plus `extend`, the election
-    /// timeout.
+    /// Starts the expiry timers of all leases. Call this once this member is the leader and has
+    /// applied all entries of earlier terms.
+    ///
+    /// Each lease's timer starts from its checkpointed remaining TTL, or from its full TTL if it
+    /// has no checkpoint. `extend`, the election timeout, is added to that time.
     pub fn promote(&mut self, now: Time, extend: Duration) {
         let ttl_min = self.config.ttl_min;
         let base = now.after(extend);
@@ -396,8 +409,9 @@ impl Lessor {
         self.schedule = Some(schedule);
     }
 
-    /// Adds the duration `by` to every lease that is not being revoked. Call it after the leader
-    /// has stalled, because renewals that arrived during the stall are still unprocessed.
+    /// Postpones the expiration of every lease by the duration `by`, except for leases that are
+    /// being revoked. Call this method after the leader has stalled, because the renewals that
+    /// arrived during the stall have not been processed yet.
     pub fn prolong(&mut self, by: Duration) {
         let Some(schedule) = &mut self.schedule else {
             return;
@@ -506,7 +520,8 @@ impl Lessor {
 }
 
 impl Lease {
-    /// Returns the time of the lease's next checkpoint, or [`Time::NEVER`] if it needs none.
+    /// Returns the time of the next lease checkpoint, which replicates this lease's remaining TTL
+    /// through Raft. Returns [`Time::NEVER`] if the lease needs no checkpoint.
     fn next_checkpoint(&self, config: Config, now: Time) -> Time {
         match config.checkpoint
             && seconds(self.ttl_at_promotion(config.ttl_min)) > CHECKPOINT_INTERVAL
@@ -516,8 +531,9 @@ impl Lease {
         }
     }
 
-    /// Returns the TTL in seconds that a new leader must honor: the checkpointed remaining TTL if
-    /// there is one, otherwise the full TTL.
+    /// Returns the TTL in seconds that a new leader must give this lease. This is the remaining TTL
+    /// from the last lease checkpoint, if there is one. Otherwise it is the full TTL, raised to at
+    /// least `ttl_min`.
     fn ttl_at_promotion(&self, ttl_min: i64) -> i64 {
         if self.remaining_ttl > 0 {
             self.remaining_ttl
@@ -527,8 +543,9 @@ impl Lease {
     }
 }
 
-/// Delays sorted expiry times so that at most [`EXPIRIES_PER_SECOND`] fall within any second.
-/// Otherwise, all leases with the same TTL would expire at once after an election.
+/// Postpones expiry times so that at most [`EXPIRIES_PER_SECOND`] leases expire within any one
+/// second. `expiries` must be sorted by time. Without this spreading, all leases with the same TTL
+/// would expire at once after an election.
 fn spread_expiries(expiries: &mut [(Time, LeaseId)]) {
     for at in EXPIRIES_PER_SECOND..expiries.len() {
         let earliest = expiries[at - EXPIRIES_PER_SECOND]

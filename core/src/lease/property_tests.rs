@@ -33,14 +33,16 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A leader's lessor, with its pending lease checkpoints and the TTLs acknowledged to clients.
+/// The test state: a leader's `Lessor` (its lease manager), the pending lease checkpoints, and the
+/// TTLs that were acknowledged to clients.
 #[derive(Debug)]
 struct Harness {
     lessor: Lessor,
     now: u64,
     /// The earliest allowed expiry of each lease in milliseconds, by lease ID.
     promised: BTreeMap<i64, u64>,
-    /// Checkpoints that are proposed but not yet applied, each with whether a renewal waits for it.
+    /// Lease checkpoints that have been proposed but not yet applied. The flag is true if a lease
+    /// renewal is waiting for that checkpoint.
     pending: Vec<(pb::LeaseCheckpoint, bool)>,
 }
 
@@ -73,9 +75,9 @@ impl Harness {
         }
     }
 
-    /// Applies all pending lease checkpoints. Call it before a grant or revocation, which the Raft
-    /// log would order after them. An old checkpoint therefore never affects a later lease with the
-    /// same ID.
+    /// Applies all pending lease checkpoints. Call this method before a grant or revocation,
+    /// because the Raft log would hold those checkpoints before the grant or revocation. This order
+    /// ensures that an old checkpoint never affects a later lease with the same ID.
     fn apply_pending(&mut self) {
         while !self.pending.is_empty() {
             self.apply(true);

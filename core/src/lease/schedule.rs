@@ -1,7 +1,8 @@
 //! The leader's timer queues for lease expirations and lease checkpoints.
 //!
-//! Every lease is either in `expiries` or, once its revocation is proposed, in the small `revoking`
-//! map. A renewal moves one entry in an ordered set, and finding due leases needs no scan.
+//! A lease stays in the ordered set `expiries` until the leader proposes its revocation. It then
+//! moves to the small `revoking` map. A renewal only repositions one element of `expiries`, and
+//! expired leases are found without a scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +22,8 @@ pub(super) struct Schedule {
     window_end: Time,
     /// The number of revocations that may still be proposed in the current window.
     window_left: usize,
-    /// Leases whose remaining TTL is checkpointed, ordered by the time of their next checkpoint.
+    /// The leases whose remaining TTL the leader periodically records in the Raft log (a lease
+    /// checkpoint), ordered by the time of their next lease checkpoint.
     checkpoints: BTreeSet<(Time, LeaseId)>,
 }
 
@@ -87,8 +89,9 @@ impl Schedule {
         self.move_checkpoint(id, checkpoint_at, Time::NEVER);
     }
 
-    /// Returns up to `limit` leases to revoke now, subject to the rate limit: retries first, then
-    /// newly expired leases.
+    /// Returns the leases to revoke now. Leases whose revocation is due for a retry come first,
+    /// followed by newly expired leases. Both `limit` and the revocation rate limit bound the
+    /// number of leases.
     pub(super) fn expired(&mut self, now: Time, limit: usize) -> Vec<LeaseId> {
         if now >= self.window_end {
             self.window_end = now.after(REVOKE_WINDOW);
@@ -115,13 +118,14 @@ impl Schedule {
         due
     }
 
-    /// Returns the lease with the earliest checkpoint time, if that time has passed.
+    /// Returns the next lease that is due for a lease checkpoint, which saves its remaining TTL.
+    /// Returns `None` if no lease is due at `now`.
     pub(super) fn next_checkpoint(&self, now: Time) -> Option<LeaseId> {
         let &(at, id) = self.checkpoints.first()?;
         (at <= now).then_some(id)
     }
 
-    /// Returns the next time at which a revocation or a checkpoint is due.
+    /// Returns the next time at which a lease revocation or a lease checkpoint is due.
     pub(super) fn deadline(&self) -> Time {
         let checkpoint = self.checkpoints.first().map_or(Time::NEVER, |(at, _)| *at);
         let retry = self.revoking.values().min().copied().unwrap_or(Time::NEVER);

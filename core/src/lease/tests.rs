@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The election timeout, which a new leader adds to every lease.
+/// The election timeout. A new leader extends the expiry time of every lease by this much.
 pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn at(ms: u64) -> Time {
@@ -202,8 +202,8 @@ fn revocations_are_rate_limited_and_retried() {
         "unapplied revocations are retried"
     );
 
-    // From here on, each revocation is applied immediately, so the in-flight limit is never binding
-    // and only the rate limit stops the loop.
+    // From here on, the test applies each revocation immediately. The limit on revocations in
+    // flight therefore never stops the loop; only the rate limit does.
     let mut proposed = 16;
     for id in 1..=16 {
         lessor.revoke(LeaseId(id)).unwrap();
@@ -282,7 +282,8 @@ fn checkpoints_record_the_remaining_ttl_of_long_leases() {
     assert_eq!(lessor.due_checkpoints(at(300_000)), []);
     lessor.check();
 
-    // After these checkpoints are applied, lease 2 has too little time left for another one.
+    // Apply the lease checkpoints. Lease 2 has only 1 s left, so it expires before its next
+    // checkpoint would be due. Lease 99 does not exist, and is ignored.
     lessor.checkpoint(at(300_001), LeaseId(2), 1);
     lessor.checkpoint(at(300_001), LeaseId(3), 700);
     lessor.checkpoint(at(300_001), LeaseId(99), 700);
@@ -359,8 +360,9 @@ fn restored_lessor_equals_the_exported_one() {
 fn renewal_waits_for_an_in_flight_checkpoint() {
     let mut lessor = leader_with_long_lease();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
-    // The renewal must wait: the checkpoint in flight records 700 s, to which a new leader would
-    // shorten the renewed lease.
+    // The renewal must wait, because a lease checkpoint with a remaining TTL of 700 s is in flight.
+    // If the lease were renewed now, a new leader would use that checkpoint and shorten the lease
+    // to 700 s.
     assert_eq!(lessor.renew(at(300_001), LONG), CLEAR_FIRST);
     lessor.checkpoint(at(300_002), LONG, 700);
     assert_eq!(lessor.renew(at(300_003), LONG), CLEAR_FIRST);
@@ -368,8 +370,9 @@ fn renewal_waits_for_an_in_flight_checkpoint() {
     assert_eq!(lessor.renew(at(300_005), LONG), Renewal::Renewed(1000));
 }
 
-/// A checkpoint that clears the remaining TTL does not undo a checkpoint that was proposed after
-/// it, so the renewal must clear the TTL again.
+/// A renewal proposes a lease checkpoint that clears the remaining TTL. If a later checkpoint sets
+/// the remaining TTL again, the earlier clear does not undo it. The renewal must then propose a
+/// second clear.
 #[test]
 fn renewal_waits_for_a_checkpoint_proposed_after_a_clear() {
     let mut lessor = leader_with_long_lease();
@@ -395,8 +398,9 @@ fn renewal_waits_for_a_checkpoint_proposed_after_a_clear() {
 fn dropped_checkpoints_do_not_block_renewals() {
     let mut lessor = leader_with_long_lease();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
-    // Three proposals are dropped, that is, never applied: the checkpoint above, the clearing
-    // checkpoint of this renewal, and the next checkpoint. A later renewal must still succeed.
+    // A renewal must first commit a lease checkpoint that clears the recorded remaining TTL. Here
+    // three proposals are never applied: the periodic checkpoint above, the checkpoint that this
+    // renewal needs, and the next periodic checkpoint. A later renewal must still succeed.
     assert_eq!(lessor.renew(at(300_001), LONG), CLEAR_FIRST);
     assert_eq!(lessor.due_checkpoints(at(600_000)).len(), 1);
     let mut clears = 0;

@@ -28,9 +28,11 @@ impl Part {
         byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || others.contains(&byte)
     }
 
-    /// Whether `byte`, written as the `%XX` sequence `escape`, is allowed in this component. A host
-    /// may encode only non-ASCII bytes. An IPv6 zone may encode only spaces and bytes that are
-    /// valid in a host. Both may contain `%25`, the encoded `%`.
+    /// Returns whether this URL component allows `byte` to be percent-encoded. `escape` is the
+    /// `%XX` text that encodes it.
+    ///
+    /// In a host, only non-ASCII bytes can be encoded. In an IPv6 zone, only spaces and bytes that
+    /// are valid in a host can be encoded. Both components also allow `%25`, the encoded `%`.
     fn may_escape(self, escape: &str, byte: u8) -> bool {
         match self {
             Self::Host => !byte.is_ascii() || escape == "%25",

@@ -12,7 +12,8 @@ pub type MajorMinor = (u64, u64);
 
 /// Parses the major and minor version: both `3.7.4` and `3.7.0` yield `(3, 7)`.
 pub fn major_minor(version: &str) -> Option<MajorMinor> {
-    // Split bytes, which is faster than splitting chars: the leader calls this on every Raft step.
+    // Split the string as bytes, which is faster than splitting it as chars. Speed matters, because
+    // the leader calls this on every Raft step.
     let mut parts = version.as_bytes().split(|byte| *byte == b'.');
     let mut number = || str::from_utf8(parts.next()?).ok()?.parse().ok();
     Some((number()?, number()?))

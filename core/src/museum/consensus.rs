@@ -1,4 +1,5 @@
-//! Bug injection for bugs that would be inside raft-rs, emulated by altering its inputs and state.
+//! Injected bugs that emulate defects inside raft-rs. They work by altering the inputs and state of
+//! raft-rs.
 
 use quorate_proto::raftpb;
 use raft::eraftpb::{self, MessageType};
@@ -23,8 +24,8 @@ pub(crate) fn on_message(raft: &mut Raft, message: eraftpb::Message) -> eraftpb:
     message
 }
 
-/// If `VoteByLengthFirst` is injected, rewrites a vote request so that raft-rs decides as if it
-/// compared log lengths before terms.
+/// Implements the injected bug `VoteByLengthFirst`. If the bug is enabled, rewrites a vote request
+/// so that raft-rs decides as if it compared log lengths before terms.
 fn vote_by_length(raft: &Raft, mut message: eraftpb::Message) -> eraftpb::Message {
     let log = &raft.raft_log;
     let (last_index, last_term) = (log.last_index(), log.last_term());
@@ -131,9 +132,9 @@ pub(crate) fn apply_changes_at_append(raw: &mut RawNode<Log>, entries: &[eraftpb
     }
 }
 
-/// If `SnapshotWithLiveMembers` is injected, returns the checkpoint's metadata with the current
-/// membership in place of the membership at the checkpoint's index. `None` means that the caller
-/// proceeds normally.
+/// Implements the injected bug `SnapshotWithLiveMembers`: returns the checkpoint's metadata, but
+/// with the current membership instead of the membership at the checkpoint's index. Returns `None`
+/// if the bug is not triggered, and the caller then proceeds normally.
 pub(crate) fn with_live_members(
     checkpoint: &Option<eraftpb::Snapshot>,
     members: &eraftpb::ConfState,

@@ -1,19 +1,20 @@
 //! The macro that marks where an injected bug departs from the correct algorithm.
 
-/// Injects a bug at this statement. Without the `museum` feature it expands to nothing, so skip
-/// these lines to read the correct algorithm.
+/// Injects a deliberate bug at this statement. The macro expands to nothing unless the `museum`
+/// feature (bug injection) is enabled. To read the correct algorithm, ignore the `failpoint!`
+/// lines.
 ///
 /// | Form | Effect |
 /// |---|---|
 /// | `failpoint!(Name if condition => action)` | Runs `action`, such as `return` |
 /// | `failpoint!(Name if condition => let x = value)` | Shadows `x` with a wrong value |
-/// | `failpoint!(hook module::function(..))` | Calls a longer bug in a submodule of `museum` |
+/// | `failpoint!(hook module::function(..))` | Calls a function in `museum` that holds the bug |
 /// | `failpoint!(let x = hook module::function(..))` | Shadows `x` with the result of that call |
 /// | `failpoint!(return hook module::function(..))` | Returns `x` if that call gives `Some(x)` |
 ///
-/// `Name` is a variant of [`Bug`](super::Bug), and `if condition` is optional. The bug triggers,
-/// and the trigger is counted, only where the condition holds. `uncounted Name => action` does not
-/// count a trigger.
+/// The `hook` forms are for bugs that need more code. `Name` is a variant of [`Bug`](super::Bug),
+/// and `if condition` is optional. An enabled bug takes effect only if the condition holds, and a
+/// counter records each time that it does. The form `uncounted Name => action` skips the counter.
 #[cfg(feature = "museum")]
 macro_rules! failpoint {
     (hook $($call:tt)+) => {

@@ -1,10 +1,12 @@
-//! Bug injection: known bugs from other Raft systems and etcd, used to test that the simulator
-//! finds them.
+//! Bug injection: adds known bugs from etcd and other Raft systems to the core, to test that the
+//! simulator finds them.
 //!
-//! One bug at a time is enabled ("planted") at run time, for the thread that runs the simulation.
-//! Only the simulator enables the `museum` feature. Each site in the core is a `failpoint!`, which
-//! expands to nothing without the feature (`core/tests/museum.rs` checks that no shipped binary
-//! enables it).
+//! A bug is enabled ("planted") at run time, and only for the thread that runs the simulation. At
+//! most one bug is enabled at a time.
+//!
+//! Each injection site is a `failpoint!` macro, which expands to nothing without the Cargo feature
+//! `museum`. Only the simulator enables that feature. `core/tests/museum.rs` checks that no shipped
+//! binary does.
 
 #[cfg(feature = "museum")]
 mod catalog;

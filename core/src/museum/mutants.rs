@@ -15,9 +15,11 @@ const SURVEY: u32 = u32::MAX - 1;
 static DEFAULT_MUTANT: AtomicU32 = AtomicU32::new(NO_MUTANT);
 
 thread_local! {
-    /// The number of the mutant that is enabled on this thread.
+    /// The ID of the mutant (the injected code change) that is enabled on this thread, or
+    /// `NO_MUTANT` or `SURVEY`.
     static MUTANT: Cell<u32> = Cell::new(DEFAULT_MUTANT.load(Ordering::Relaxed));
-    /// The effects recorded by the running [`survey`], indexed by mutant number.
+    /// The effect that each mutant would have had, indexed by mutant number. Filled in during
+    /// [`survey`], which runs the code with no mutant enabled.
     static EFFECTS: RefCell<Vec<Effect>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -27,15 +29,17 @@ pub enum Effect {
     /// The mutated code was never executed.
     #[default]
     Unreached,
-    /// The mutated code always gave the same result as the original, so the run would be identical.
+    /// The mutated code always gave the same result as the original, so enabling the mutant would
+    /// not change the run.
     Same,
     /// The mutated code gave a different result at least once.
     Different,
 }
 
-/// Whether mutant `number` is enabled. Inside [`survey`], no mutant is enabled, and this function
-/// instead calls `differs` to record whether the mutated code would give a different result than
-/// the original.
+/// Returns whether mutant `number` is enabled.
+///
+/// During [`survey`], no mutant is enabled. This function then calls `differs` to find out whether
+/// the mutated code would give a different result than the original, and records the answer.
 #[inline]
 pub fn planted_mutant(number: u32, differs: impl FnOnce() -> bool) -> bool {
     let active = MUTANT.get();
@@ -51,8 +55,9 @@ pub fn plant_mutant(number: u32) {
     MUTANT.set(number);
 }
 
-/// Calls `run` with no mutant enabled. Returns its result and the effect that each mutant would
-/// have had.
+/// Calls `run` with no mutant (an injected code change for mutation testing) enabled. Returns the
+/// result of `run`, and for each mutant whether the run reached it and whether it would have
+/// changed a result.
 pub fn survey<T>(run: impl FnOnce() -> T) -> (T, Vec<Effect>) {
     EFFECTS.take();
     let before = MUTANT.replace(SURVEY);
@@ -68,11 +73,13 @@ fn record_effect(number: u32, differs: impl FnOnce() -> bool) {
     if known == Some(Effect::Different) {
         return;
     }
-    // `differs` evaluates mutated code, which may contain other mutants. Do not record those,
-    // because the unmutated run might never reach them.
+    // `differs` evaluates this mutant's code, which may contain the code of other mutants. Turn
+    // recording off meanwhile, so that those mutants are not marked as reached. A run without
+    // mutations might never reach them.
     MUTANT.set(NO_MUTANT);
-    // `differs` may panic, for example on an operand that the original code skips by
-    // short-circuiting. The mutant would panic too, so that counts as a different result.
+    // `differs` evaluates the mutated code, which can panic. For example, it can evaluate an
+    // operand that the original code skips by short-circuiting. A run with the mutant enabled would
+    // panic too, so a panic counts as a different result.
     let is_different = panic::catch_unwind(AssertUnwindSafe(differs)).unwrap_or(true);
     MUTANT.set(SURVEY);
     EFFECTS.with_borrow_mut(|effects| {

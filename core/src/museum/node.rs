@@ -13,8 +13,9 @@ pub(crate) fn forget_vote(mut log: LogContents) -> LogContents {
     log
 }
 
-/// If `ReadContextUsedAgain` is injected, restarts the newest ReadIndex round and returns its old
-/// context for reuse. `None` means that the caller proceeds normally.
+/// Implements the injected bug `ReadContextUsedAgain`. If the bug is enabled, restarts the most
+/// recent ReadIndex request (`newest`) and returns that request's context, which the caller then
+/// wrongly reuses. `None` means that the caller proceeds normally.
 pub(crate) fn retry_with_old_context(
     newest: Option<&mut ReadRound>,
     now: Time,

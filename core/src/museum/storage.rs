@@ -1,5 +1,5 @@
-//! Injected bugs in the WAL, the MVCC store and the application of entries that are too long to
-//! write inside a `failpoint!`.
+//! Injected bugs whose code is too long to write inside a `failpoint!`. They affect the WAL, the
+//! MVCC store and the code that applies Raft entries.
 
 use super::{Bug, strikes};
 use crate::apply::kv::{Branch, Operation, ResponseMode};
@@ -8,9 +8,10 @@ use crate::types::{Index, Revision};
 use crate::wal::log::EntryIndex;
 use crate::wal::segment::Segment;
 
-/// If `SuffixDeletedFirst` is injected, erases the last run of entries in the WAL segment, syncs
-/// the erasure, and writes the entries back without syncing. A power loss can then lose entries
-/// that were already durable.
+/// If the bug `SuffixDeletedFirst` is injected, overwrites the last entries of the WAL segment with
+/// zeros and syncs the file. It then writes the entries back without syncing, so a power loss can
+/// lose entries that were already durable. The affected entries are the segment's last consecutive
+/// entries of one term.
 pub(crate) fn rewrite_tail(
     segment: &mut Segment<impl DiskFile>,
     log: &EntryIndex,
@@ -30,9 +31,9 @@ pub(crate) fn rewrite_tail(
     Ok(())
 }
 
-/// If `RangesCheckedByOneMember` is injected, drops a transaction's range reads on every member
-/// where no client waits for the response. Those members then miss any error that a read would
-/// cause.
+/// If the bug `RangesCheckedByOneMember` is injected, drops a transaction's range reads unless a
+/// client is waiting for the response on this member. A member that drops the reads misses any
+/// error that they would cause.
 pub(crate) fn skip_ranges(mut branch: Branch<'_>, mode: ResponseMode) -> Branch<'_> {
     let is_range = |operation: &Operation| matches!(operation, Operation::Range(_));
     if mode == ResponseMode::Unwanted
@@ -44,10 +45,13 @@ pub(crate) fn skip_ranges(mut branch: Branch<'_>, mode: ResponseMode) -> Branch<
     branch
 }
 
-/// Whether `LoneDeletionUnindexed` affects the current load of the store from a checkpoint. If so,
-/// `forget` makes the store repeat its last compaction, and `omit` leaves the keys that have only a
-/// tombstone out of the key index. Deciding this once makes both effects count as one trigger of
-/// the bug.
+/// Whether the injected bug `LoneDeletionUnindexed` triggers while the store is being loaded from a
+/// checkpoint. The bug has two effects:
+///
+/// - `forget` makes the store repeat its last compaction.
+/// - `omit` drops a key from the key index if the key's only version is a tombstone.
+///
+/// The decision is made once per load, so that the two effects count as one trigger of the bug.
 #[derive(Clone, Copy)]
 pub(crate) struct LostIndex(bool);
 

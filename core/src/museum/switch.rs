@@ -14,7 +14,8 @@ static DEFAULT_BUG: AtomicU32 = AtomicU32::new(NO_BUG);
 thread_local! {
     /// The discriminant of the bug that is injected on this thread.
     static BUG: Cell<u32> = Cell::new(DEFAULT_BUG.load(Ordering::Relaxed));
-    /// How many more times the bug may trigger before it is disabled.
+    /// The number of times that the injected bug can still take effect. At zero, the bug is
+    /// disabled.
     static TRIGGERS_LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
     /// The number of the latest simulation event on this thread.
     static EVENT: Cell<u64> = const { Cell::new(0) };
@@ -22,14 +23,16 @@ thread_local! {
     static TRIGGER_EVENTS: RefCell<Option<Vec<u64>>> = const { RefCell::new(None) };
 }
 
-/// Whether `bug` is injected on this thread. Unlike [`strikes`], this call is not counted toward
-/// the limit of [`with_trigger_limit`].
+/// Whether `bug` is injected on this thread. Unlike [`strikes`], this function does not count as a
+/// trigger of the bug. It returns `false` once the bug has triggered as often as
+/// [`with_trigger_limit`] allows.
 pub fn planted(bug: Bug) -> bool {
     BUG.get() == bug as u32 && TRIGGERS_LEFT.get() > 0
 }
 
-/// Whether `bug` is injected on this thread. If so, the call counts as one trigger of the bug (see
-/// [`with_trigger_limit`]), so call it only where the bug would change behavior.
+/// Returns whether `bug` is injected on this thread. Each call that returns `true` counts toward
+/// the limit set by [`with_trigger_limit`]. Call this function only where the bug would change
+/// behavior.
 pub fn strikes(bug: Bug) -> bool {
     let strikes = planted(bug);
     if strikes {
@@ -43,8 +46,9 @@ pub fn strikes(bug: Bug) -> bool {
     strikes
 }
 
-/// Calls `run`, letting this thread's bug trigger at most `triggers_max` times. Returns the result
-/// and the simulation events at which the bug triggered.
+/// Calls `run`, and lets the bug that is injected on this thread take effect at most `triggers_max`
+/// times. Returns the result of `run`, and the numbers of the simulation events at which the bug
+/// took effect.
 pub fn with_trigger_limit<T>(triggers_max: usize, run: impl FnOnce() -> T) -> (T, Vec<u64>) {
     TRIGGERS_LEFT.set(triggers_max);
     TRIGGER_EVENTS.set(Some(Vec::new()));

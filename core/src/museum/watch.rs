@@ -1,4 +1,5 @@
-//! Injected bugs in watch delivery that are too long to write inside a `failpoint!`.
+//! Bugs that tests inject into watch delivery. They are implemented here because their code is too
+//! long to write inline in a `failpoint!` macro.
 
 use super::{Bug, strikes};
 use crate::mvcc::View;
@@ -28,8 +29,8 @@ pub(crate) fn mishandle_snapshot(hub: &mut Hub) {
     }
 }
 
-/// If `ProgressBeforeEvents` is injected, sends a progress notification for the store's current
-/// revision ahead of the events that are still queued on the stream.
+/// If the bug `ProgressBeforeEvents` is injected, sends a progress notification for the store's
+/// current revision. The notification overtakes the events that are still queued on the stream.
 pub(crate) fn send_early_progress(hub: &mut Hub, id: StreamId, view: &View) {
     if strikes(Bug::ProgressBeforeEvents) {
         let progress = watch_response(NO_WATCH, view.revision().0);

@@ -6,11 +6,12 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-/// The minimum number of elements by which a full list grows. Every index leaf has its own list, so
-/// doubling the capacity would waste memory.
+/// The minimum number of elements by which a list of abbreviated keys grows when it is full.
+/// Doubling the capacity would waste memory, because every leaf of the key index has its own list.
 const GROWTH: usize = 32;
 
-/// The number of abbreviated keys that [`count_below`] scans linearly: four CPU cache lines.
+/// The number of 8-byte key abbreviations that [`count_below`] scans linearly. Outside tests, they
+/// fill four CPU cache lines.
 const BLOCK: usize = if cfg!(test) { 3 } else { 32 };
 
 /// The common prefix and 8-byte abbreviations of a sorted list of keys.
@@ -44,8 +45,9 @@ impl AbbreviatedKeys {
         }
     }
 
-    /// Returns the positions of the keys that may equal `key`. Keys before the range are smaller,
-    /// and keys after it are greater.
+    /// Returns the range of positions at which `key` could be, judging only by the common prefix
+    /// and the abbreviated keys. Keys before the range are smaller than `key`, and keys after the
+    /// range are greater.
     pub(super) fn search(&self, key: &[u8]) -> Range<usize> {
         let len = self.abbrevs.len();
         let shared = key.len().min(self.prefix.len());
@@ -64,7 +66,7 @@ impl AbbreviatedKeys {
         low..low + equal
     }
 
-    /// Loads the memory that a search reads first into the CPU cache. Returns a meaningless sum,
+    /// Warms the CPU cache with the memory that `search` reads first. Returns a meaningless sum,
     /// which the caller passes to `black_box` so that the loads are not optimized away.
     pub(super) fn prefetch(&self) -> u64 {
         let ends = self
@@ -98,7 +100,7 @@ impl AbbreviatedKeys {
         self.abbrevs.remove(at);
     }
 
-    /// Retains only the keys for whose position `keep` returns true.
+    /// Calls `keep` with the position of each key, and removes the keys for which it returns false.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(usize) -> bool) {
         let mut position = 0;
         self.abbrevs.retain(|_| {
@@ -115,7 +117,8 @@ impl AbbreviatedKeys {
         self.prefix.len() + self.abbrevs.capacity() * size_of::<u64>()
     }
 
-    /// Panics unless the abbreviations match the `len` keys that `key` returns.
+    /// Checks that the stored 8-byte abbreviations match the full keys, and panics if they do not.
+    /// There are `len` keys, and `key(i)` returns the one at position `i`.
     pub(super) fn check<'a>(&self, len: usize, key: impl Fn(usize) -> &'a [u8]) {
         assert_eq!(self.abbrevs.len(), len, "there is one abbreviation per key");
         for (position, abbrev) in self.abbrevs.iter().enumerate() {
@@ -132,9 +135,10 @@ impl AbbreviatedKeys {
 
 /// Returns the number of elements in the sorted `abbrevs` that are less than `abbrev`.
 ///
-/// The list of an index leaf is rarely in the CPU cache, and a binary search would take one
-/// dependent cache miss per step. Two linear scans let the CPU overlap the loads: one over the last
-/// element of each [`BLOCK`], and one within a block.
+/// In a leaf of the key index, `abbrevs` is rarely in the CPU cache, so each step of a binary
+/// search would wait for a cache miss. Short lists therefore use two linear scans, whose loads the
+/// CPU can overlap. The first scan reads the last element of each [`BLOCK`] to find the right
+/// block, and the second scans that block.
 fn count_below(abbrevs: &[u64], abbrev: u64) -> usize {
     // Only the root of the key index has a list this long. Every lookup reads it, so it stays in
     // the CPU cache and binary search is fast.

@@ -1,15 +1,16 @@
 //! Memory-mapped checkpoints and WAL segments from which the store reads large values.
 //!
-//! At startup, large values are not copied to the heap. They are *file-backed*, that is, read from
-//! their files, until a [`super::Compressor`] processes them. Values that turn out to be
-//! incompressible are later made file-backed for good ([`super::offload`]). Each file-backed value
-//! keeps its file mapped.
+//! A *file-backed* value is read from its file instead of being copied to the heap, and it keeps
+//! that file mapped. At startup, large values are file-backed until a [`super::Compressor`]
+//! processes them. If a value turns out to be incompressible, it later becomes file-backed
+//! permanently ([`super::offload`]).
 
 use std::sync::Arc;
 
 use crate::disk::Content;
 
-/// A checkpoint or WAL segment that holds file-backed values.
+/// A memory-mapped checkpoint or WAL segment. The store reads some large values directly from this
+/// file instead of keeping them on the heap.
 #[derive(Debug)]
 pub(crate) struct BackingFile {
     /// The file's name, for the error message if a value is corrupt.
@@ -20,8 +21,9 @@ pub(crate) struct BackingFile {
 }
 
 impl BackingFile {
-    /// Creates a backing file whose values still await compression. `content` is the file's
-    /// mapping; without it, [`Self::fetch`] and [`Self::release`] do nothing.
+    /// Creates a handle to a file whose values have not been compressed yet, and are read from the
+    /// file until they are. `content` is the file's memory mapping. If it is `None`,
+    /// [`Self::fetch`] and [`Self::release`] do nothing.
     pub(crate) fn new(name: &str, content: Option<Content>) -> Arc<Self> {
         Arc::new(Self {
             name: name.to_owned(),
@@ -30,7 +32,8 @@ impl BackingFile {
         })
     }
 
-    /// Creates a backing file for incompressible values, which stay in the file.
+    /// Creates a backing file whose values are known to be incompressible. The store keeps reading
+    /// them from the file, and does not try to compress them into memory.
     pub(crate) fn for_offloading(name: &str, content: Content) -> Arc<Self> {
         Arc::new(Self {
             name: name.to_owned(),

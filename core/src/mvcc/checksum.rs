@@ -1,7 +1,8 @@
-//! Combines the CRC-32C checksums of two byte strings into that of their concatenation.
+//! Computes the CRC-32C of the concatenation of two byte strings from their individual checksums.
 //!
 //! A CRC is a polynomial over GF(2), reduced modulo the generator polynomial. Appending one byte
-//! multiplies it by x^8. Precomputed squares of x^8 make the cost logarithmic in the length.
+//! multiplies the CRC by x^8. A precomputed table of repeated squares of x^8 makes the cost
+//! logarithmic in the number of appended bytes.
 
 /// The CRC-32C generator polynomial in reflected form: the highest bit is the coefficient of x^0.
 const POLYNOMIAL: u32 = 0x82f6_3b78;

@@ -1,7 +1,8 @@
 //! Dictionary compression and delta encoding of values, both with zstd.
 //!
-//! A value is stored either whole, as a [`Base`], or as a delta against a base. Deltas never form
-//! chains, so reading any version of a key takes at most two decompressions.
+//! A value is stored in one of two forms: as a complete value (a [`Base`]), or as a delta against a
+//! complete value. A delta never refers to another delta, so reading any version of a key takes at
+//! most two decompressions.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -22,11 +23,12 @@ const FAST_LEVEL: i32 = 1;
 const FAST_LEVEL_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
-    /// The zstd context for decompressing whole values (a [`Base`]). A context is larger than most
-    /// values, so each thread reuses one.
+    /// The zstd context for decompressing a [`Base`], which is a value that is stored whole and not
+    /// as a delta. Each thread reuses one context, because a context is larger than most values.
     static BASE_CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
-    /// The zstd context for decompressing deltas. It is separate so that `BASE_CONTEXT` keeps using
-    /// the same dictionary, because zstd takes a slower path after a switch.
+    /// The zstd context for decompressing delta-encoded values. zstd takes a slower path after a
+    /// context switches dictionaries, so deltas have their own context, and `BASE_CONTEXT` can keep
+    /// using the same dictionary.
     static DELTA_CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
@@ -47,16 +49,18 @@ impl Dictionary {
     }
 }
 
-/// A whole value that is stored apart from the other fields of its `KeyValue`. Later versions of
-/// the key can be encoded as deltas against it. It lives as long as any version refers to it, even
-/// after the version that wrote it is compacted.
+/// A complete value (not a delta) that is stored separately from the other fields of its
+/// `KeyValue`. Later versions of the key can be encoded as deltas against a compressed base. A base
+/// stays alive as long as any version refers to it, even after the version that wrote it is
+/// compacted.
 pub(super) enum Base {
     Compressed {
         frame: Box<[u8]>,
         value_len: usize,
         decoder: Option<Arc<DDict<'static>>>,
     },
-    /// A value in a memory-mapped checkpoint or WAL segment. Never used as the base of a delta.
+    /// A value that is read from a memory-mapped checkpoint or WAL segment. Other values are never
+    /// delta-encoded against it.
     FileBacked {
         value: Bytes,
         source: Arc<BackingFile>,
@@ -91,12 +95,14 @@ impl Base {
         self.source().is_some()
     }
 
-    /// Returns whether the value is read from a file for good, because it is incompressible.
+    /// Returns whether the value is offloaded: it is incompressible, so it stays in a file
+    /// permanently instead of being compressed into memory.
     pub(super) fn is_offloaded(&self) -> bool {
         self.source().is_some_and(|source| source.is_offloaded)
     }
 
-    /// Returns whether the value is read from a file only until the compressor processes it.
+    /// Returns whether the value is only temporarily file-backed: it is read from a file because
+    /// the compressor has not processed it yet.
     pub(super) fn awaits_compression(&self) -> bool {
         self.source().is_some_and(|source| !source.is_offloaded)
     }
@@ -114,7 +120,7 @@ impl Base {
         }
     }
 
-    /// Decompresses the value, for encoding or decoding deltas against it.
+    /// Decompresses the value, so that it can serve as the base for delta encoding or decoding.
     pub(super) fn decompressed(&self) -> DecompressedBase {
         let mut content = Vec::with_capacity(1 + self.value_len());
         // The result is used as a zstd dictionary. The leading zero makes zstd treat it as raw
@@ -125,12 +131,13 @@ impl Base {
     }
 }
 
-/// The uncompressed value of a [`Base`], used as the zstd dictionary for deltas.
+/// The uncompressed form of a [`Base`], a value against which later versions are delta-encoded. It
+/// serves as the zstd dictionary for those deltas.
 pub(super) struct DecompressedBase(Vec<u8>);
 
 impl DecompressedBase {
-    /// Decodes `delta` against this base and appends the value to `out`, which must have enough
-    /// spare capacity.
+    /// Decompresses a value that was delta-encoded against the value in `self`, and appends the
+    /// result to `out`. `out` must have enough spare capacity.
     pub(super) fn append_with_delta(&self, delta: &[u8], out: &mut Vec<u8>) {
         decompress(&DELTA_CONTEXT, out, |context, rest| {
             context.decompress_using_dict(rest, delta, &self.0)

@@ -6,13 +6,14 @@
 //!
 //! The mark phase visits every key, marks the row to keep, and unlinks the older rows.
 //!
-//! The sweep phase visits the history one segment at a time. It first adds the segment's rows to
-//! etcd's compaction hash. It then moves marked rows out of mostly dead arena chunks, so that those
-//! chunks can be freed, and finally removes the unmarked rows.
+//! The sweep phase visits all rows in revision order, one segment (a short array of rows) at a
+//! time. It first adds the segment's rows to etcd's compaction hash. Next, if a marked row is in an
+//! arena chunk that holds mostly dead rows, it moves the row so that the chunk can be freed.
+//! Finally, it removes the unmarked rows.
 //!
-//! Only the store's writer runs compaction steps, so data read under the read lock is still valid
-//! under the write lock. Between any two steps, a reader can pin an older revision, which pauses
-//! the compaction.
+//! Only the store's writer runs compaction steps, so the data that a step reads under the read lock
+//! is still valid when the step takes the write lock. Between any two steps, a reader can register
+//! that it still needs an older revision, which pauses the compaction.
 
 use bytes::Bytes;
 
@@ -25,8 +26,9 @@ use crate::error::RequestError;
 use crate::museum::failpoint;
 use crate::types::Revision;
 
-/// The maximum number of surviving rows that are checked and moved to another arena chunk per lock
-/// acquisition.
+/// Compaction moves surviving rows (versions of keys) to other memory chunks in batches, and holds
+/// the store's lock for one batch at a time. This is the maximum number of rows that one batch
+/// examines.
 const MOVE_ROWS: usize = if cfg!(test) { 3 } else { 64 };
 /// The number of recent compaction hashes to keep.
 const HASHES_MAX: usize = 10;
@@ -37,8 +39,8 @@ pub(super) struct CompactionJob {
     revision: i64,
     /// The previous compact revision.
     previous: i64,
-    /// Whether to record the compaction hash. As in etcd, this requires that the previous
-    /// compaction had finished.
+    /// Whether to record the compaction hash. As in etcd, the hash is recorded only if the previous
+    /// compaction had finished when this one was requested.
     records_hash: bool,
     phase: Phase,
 }
@@ -53,7 +55,7 @@ enum Phase {
     Sweep(Sweep),
 }
 
-/// A summary of the rows that the mark phase decided to keep.
+/// A summary of the rows (key versions) that a mark-and-sweep compaction has marked to keep.
 #[derive(Clone, Copy, Debug, Default)]
 struct KeptRows {
     /// Whether any row is kept.
@@ -65,8 +67,8 @@ struct KeptRows {
 #[derive(Debug)]
 struct Sweep {
     segment: usize,
-    /// The index of an earlier history segment. The surviving rows of `segment` are merged into it
-    /// if they fit.
+    /// The index of an earlier segment of the key history. If that segment has enough free space,
+    /// the rows of `segment` that survive the compaction are moved there.
     target: usize,
     stage: Stage,
     kept: KeptRows,
@@ -122,8 +124,9 @@ impl Store {
         self.is_compaction_blocked
     }
 
-    /// Advances compaction by about `rows_max` keys or rows, and returns whether it has finished.
-    /// Makes no progress while a [`super::Pin`] protects the rows.
+    /// Advances compaction by about `rows_max` keys or key versions, and returns whether compaction
+    /// has finished. Makes no progress while a reader holds a [`super::Pin`], a guard against
+    /// compaction, on the versions that would be removed.
     pub fn compact_step(&mut self, rows_max: usize) -> bool {
         let mut rows = 0;
         self.is_compaction_blocked = false;
@@ -238,9 +241,9 @@ impl CompactionJob {
     }
 }
 
-/// Marks the row that survives the compaction for each key in the index leaf after the key
-/// `resume`, and unlinks the older rows. Returns the number of keys visited, or 0 if no keys are
-/// left.
+/// Compacts one leaf of the key index, starting with the first key after `resume`. For each key,
+/// marks the row that survives the compaction and unlinks the older rows. Returns the number of
+/// keys visited, or 0 if no keys are left.
 fn mark_leaf(
     state: &mut State,
     compacted: i64,
@@ -327,9 +330,12 @@ impl Sweep {
         }
     }
 
-    /// Adds the rows of the current history segment to the compaction hash. As in etcd, a row at or
-    /// below the `previous` compact revision is hashed only if it survives this compaction, or if
-    /// no row survives at all.
+    /// Adds the rows of the current history segment to the compaction hash, up to revision
+    /// `compacted`. `previous` is the revision of the previous compaction. As in etcd:
+    ///
+    /// - A row above `previous` is always hashed.
+    /// - Any other row is hashed only if it survives this compaction, or if no row survives at all.
+    /// - A tombstone at exactly `previous` is never hashed.
     fn hash(&mut self, state: &State, compacted: i64, previous: i64) {
         for row in state.history.segment(self.segment) {
             let main = state.arena.main(*row);
@@ -344,9 +350,11 @@ impl Sweep {
     }
 }
 
-/// If a row survives the compaction but most of its arena chunk does not, moves the row so that the
-/// chunk can be freed, and updates all references to the row. The row is given as an offset
-/// (`number`) in a history `segment`.
+/// Moves a row (one version of a key) out of its arena chunk so that the chunk can be freed, and
+/// updates all references to the row. Does nothing unless the row survives the compaction and most
+/// of the chunk does not.
+///
+/// The row is at offset `number` in the history segment with index `segment`.
 fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
     let (arena, index) = (&mut state.arena, &mut state.index);
     let old = state.history.segment(segment)[number];
@@ -354,7 +362,8 @@ fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
         return;
     }
 
-    // The mark phase unlinked all older versions, so the row has no predecessor.
+    // The row has no predecessor, because the compaction's earlier mark phase unlinked all older
+    // versions of the key.
     let new = NewRow::new(Location::NONE, arena.revision(old), old.is_tombstone());
     let moved = arena.move_to_survivors(old, new);
     let position = index
@@ -373,8 +382,8 @@ fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
     arena.remove(old);
 }
 
-/// Frees the compacted rows of one history segment, and returns the rows that survive. The caller
-/// replaces the segment's contents with them.
+/// Frees the compacted rows (versions of keys) in one segment of the revision index, and returns
+/// the remaining rows. The caller replaces the segment's contents with the returned rows.
 fn sweep_segment(state: &mut State, compacted: i64, segment: usize) -> Vec<Location> {
     let rows = state.history.segment(segment).to_vec();
     let mut retained = Vec::with_capacity(rows.len());

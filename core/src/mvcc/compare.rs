@@ -1,6 +1,8 @@
-//! Evaluates transaction compares, and validates the revisions of ranges in transactions.
+//! Evaluates the compares of a transaction, and validates the revisions that its range requests ask
+//! for.
 //!
-//! Both use the state before the transaction, even for nested transactions.
+//! Both steps read the store as it was before the outermost transaction began. A nested
+//! transaction's compares therefore do not see earlier writes of the same request.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -73,9 +75,11 @@ fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
     }
 }
 
-/// Validates the revision of a range request inside a transaction. A negative revision fails with
-/// `Compacted` if it is below the compact revision (initially -1), whereas a standalone range
-/// treats every negative revision as the current one.
+/// Validates the revision of a range request inside a transaction.
+///
+/// Here, a negative revision fails with `Compacted` if it is below the compact revision, which is
+/// -1 until the first compaction. Outside a transaction, a range request treats every negative
+/// revision as the current revision.
 pub(super) fn check_range(
     shared: &Shared,
     current: i64,

@@ -1,16 +1,19 @@
 //! Background compression of large values, one arena chunk (a buffer of stored key versions) at a
 //! time.
 //!
-//! A driver may call [`Compressor::step`] at any time and on any thread, and may run several
+//! The caller may run [`Compressor::step`] at any time and on any thread, and may run several
 //! compressors at once. Their progress affects only memory use, never the result of a read. If they
-//! fall too far behind, the store's writer compresses too, as backpressure ([`catch_up`]).
+//! fall too far behind, the thread that writes to the store also compresses chunks, which provides
+//! backpressure ([`catch_up`]).
 //!
-//! A step takes the oldest full chunk under the store's lock, and compresses and verifies its
-//! values without the lock. It then locks again and swaps in the result, if the chunk is unchanged.
+//! A step takes the oldest full chunk while holding the store's lock. It releases the lock to
+//! compress and verify the chunk's values. It then takes the lock again and swaps in the result,
+//! unless the chunk has changed.
 //!
 //! The newest chunks stay uncompressed, because watches and updates are about to read them. Values
-//! that are still read from a checkpoint or WAL file are compressed first, so that later versions
-//! can be deltas against them. Incompressible values are queued for [`super::offload`].
+//! that the store still reads from a checkpoint or WAL file are compressed first, so that later
+//! versions of their keys can be delta-encoded against them. Incompressible values are queued for
+//! [`super::offload`], which replaces them with references to their copies on disk.
 
 use std::sync::Arc;
 
@@ -22,9 +25,9 @@ use super::state::Shared;
 use super::stored_record::{self, RecordCompressor};
 use super::training::Trainer;
 
-/// The maximum number of bytes that may await compression. Beyond it, the thread that writes to the
-/// store compresses too, which bounds the extra memory of a write burst. Most stores are smaller
-/// than this limit, so their writes never wait.
+/// The maximum number of bytes that may wait for background compression. Above this limit, the
+/// thread that writes to the store also compresses values, which bounds the extra memory that a
+/// write burst uses. Most stores are smaller than this limit, so their writes never wait.
 pub const COMPRESSION_BACKLOG_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 512 << 20 };
 
 /// The minimum size of a value that is worth compressing.
@@ -36,14 +39,15 @@ const RELEASE_BYTES: usize = if cfg!(test) { 4 << 10 } else { 16 << 20 };
 /// Settings that select which rows to compress.
 #[derive(Clone, Copy, Debug)]
 struct Policy {
-    /// The number of most recently filled arena chunks that stay uncompressed.
+    /// The number of recent chunks to leave uncompressed, counting back from the chunk that was
+    /// filled last. A chunk is a buffer of stored key versions.
     newest_chunks: usize,
     /// The minimum size of a value to compress.
     value_bytes_min: usize,
     /// Whether to keep a value uncompressed if compression saves too little.
     require_savings: bool,
-    /// The number of bytes of large values after which the first zstd dictionary is trained. The
-    /// interval between trainings then grows exponentially.
+    /// The first zstd dictionary is trained once the large values seen so far total this many
+    /// bytes. The interval between trainings then grows exponentially.
     training_bytes: usize,
     /// Whether to treat about half of all records as incompressible, for tests.
     skips_half: bool,
@@ -71,8 +75,8 @@ const EAGER_POLICY: Policy = Policy {
 pub struct Compressor {
     shared: Arc<Shared>,
     worker: Worker,
-    /// The number of snapshots that the store had installed at the last step. When it changes,
-    /// dictionary training starts over.
+    /// The number of snapshots that the store had installed when this compressor last ran. If the
+    /// store's count changes, training of the zstd dictionary starts over.
     epoch: u64,
 }
 
@@ -135,9 +139,9 @@ pub(super) fn is_behind(arena: &Arena) -> bool {
     arena.backlog_bytes() > COMPRESSION_BACKLOG_BYTES_MAX
 }
 
-/// Compresses chunks on the thread that writes to the store, until the backlog is within its limit.
-/// The work is proportional to what that thread just wrote. Trains no dictionary, because that
-/// would stall all writes.
+/// Compresses chunks of rows until the backlog of uncompressed data is within its limit. This runs
+/// on the thread that writes to the store, and takes time proportional to the amount that the
+/// thread just wrote. No zstd dictionary is trained here, because training would stall all writes.
 pub(super) fn catch_up(shared: &Shared) {
     let mut worker = Worker {
         trainer: None,
@@ -163,7 +167,8 @@ struct Worker {
     policy: Policy,
     encoder: RecordCompressor,
     trainer: Option<Trainer>,
-    /// The bytes read from mapped files since their resident pages were last released.
+    /// The number of bytes read from memory-mapped files since this worker last released those
+    /// files' pages from memory.
     unreleased_bytes: usize,
 }
 
@@ -178,8 +183,9 @@ impl Worker {
     }
 
     fn next(&self, arena: &mut Arena) -> NextChunk {
-        // Normally the values that are still read from files come first. A large backlog of
-        // in-memory values takes priority, because at the limit it would slow down writes.
+        // Normally, compress file-backed values before in-memory values. Reverse that order if the
+        // in-memory backlog exceeds half of its limit, because writes slow down once the backlog
+        // reaches the limit.
         if arena.backlog_bytes() > COMPRESSION_BACKLOG_BYTES_MAX / 2
             && let next @ (NextChunk::Chunk(_) | NextChunk::Skipped) = self.next_in_memory(arena)
         {
@@ -260,9 +266,11 @@ impl Worker {
         encoded
     }
 
-    /// Appends the encoded `KeyValue` in `record` to `out`, with its value compressed if possible.
-    /// In that case, returns the [`Base`] needed to decompress it: a new one, or `previous` if the
-    /// value is stored as a delta.
+    /// Appends `record`, an encoded `KeyValue`, to `out`, and compresses its value if possible.
+    ///
+    /// Returns the [`Base`] needed to decompress the value, or `None` if the value was not
+    /// compressed. The result is `previous` if the value is stored as a delta against it, and a new
+    /// `Base` otherwise.
     fn compress_record(
         &mut self,
         record: &[u8],

@@ -1,14 +1,17 @@
 //! `HashKV`: the checksum that members compare to detect corruption.
 //!
-//! The hash is a CRC-32C of the bucket name, followed by the bbolt key and record of each included
-//! row in revision order. It includes all rows above the compact revision, up to the requested
-//! revision. Older rows are included only if they are visible at the requested revision, so that
-//! the result does not depend on compaction progress. A tombstone at exactly the compact revision
-//! is never included, because old etcd versions drop it.
+//! The hash is a CRC-32C. Its input is the bucket name, followed by the bbolt key and the record of
+//! each included row (one version of a key), in revision order. These rules select the rows:
 //!
-//! For a revision with no live keys, etcd can return two different hashes: one computed from the
-//! rows, and one cached by a compaction to that revision. Quorate reproduces both, so corruption
-//! checks skip such revisions.
+//! - A row above the compact revision is included, unless it is newer than the requested revision.
+//! - A row at or below the compact revision is included only if a read at the requested revision
+//!   sees it. The result therefore does not depend on how far a running compaction has progressed.
+//! - A tombstone at exactly the compact revision is never included, because old etcd versions drop
+//!   it.
+//!
+//! A revision at which no key exists is a special case. etcd can return two different hashes for
+//! it: one computed from all stored rows, and one cached by a compaction to that revision. Quorate
+//! reproduces both hashes, so corruption checks skip such revisions.
 
 use bytes::Bytes;
 
@@ -19,15 +22,17 @@ use super::view::{Pin, View};
 use crate::error::RequestError;
 use crate::types::Revision;
 
-/// The number of rows read per lock acquisition.
+/// The number of key versions that are read each time the store's lock is taken.
 const BATCH_ROWS: usize = if cfg!(test) { 4 } else { 1024 };
 
-/// An incremental CRC-32C over rows, in the format of a checkpoint's `key` bucket.
+/// An incremental CRC-32C of rows (key versions). Each row is hashed as it is encoded in a
+/// checkpoint's `key` bucket.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hasher(u32);
 
 impl Hasher {
-    /// Starts a hash, seeded with the bucket name.
+    /// Starts a hash with the bytes `key`, the name of the bbolt bucket in which etcd stores key
+    /// versions.
     pub(super) fn new() -> Self {
         Self(crc32c::crc32c(b"key"))
     }
@@ -38,8 +43,9 @@ impl Hasher {
         self.add_record(arena.revision(row), row.is_tombstone(), append);
     }
 
-    /// Adds a row to the hash: first its bbolt key, then its encoded `KeyValue`, with which
-    /// `append` must extend the given CRC.
+    /// Adds a row to the hash: first its bbolt key, then its encoded `KeyValue`. The callback
+    /// `append` receives the CRC so far, and must return that CRC extended with the encoded
+    /// `KeyValue`.
     fn add_record(
         &mut self,
         (main, sub): (i64, i64),
@@ -61,12 +67,15 @@ impl Hasher {
     }
 }
 
-/// A bitmap, by arena location, of the rows at or below the compact revision that a read at a given
-/// revision sees. Valid only while a [`Pin`] blocks compaction, because compaction moves rows.
+/// A bitmap of rows (versions of keys), indexed by their location in the arena. A row's bit is set
+/// if the row is at or below the compact revision and is visible to a read at a given revision.
+///
+/// Compaction moves rows, so the bitmap is valid only while a [`Pin`] guard blocks compaction.
 #[derive(Debug, Default)]
 struct VisibleRows {
     chunks: Vec<Vec<u64>>,
-    /// Whether any key exists at that revision, including keys written after the compact revision.
+    /// Whether any key exists at the revision being read. Unlike the bitmap in `chunks`, this also
+    /// covers keys that were written after the compact revision.
     any: bool,
 }
 
@@ -131,8 +140,9 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
     if compacted >= 0 {
         visible = find_visible_rows(view, pin, revision, compacted)?;
         if !visible.any {
-            // If no key exists at `revision`, etcd hashes every row that it still stores. At or
-            // below the compact revision, those are the rows that survive the compaction.
+            // If no key exists at `revision`, etcd hashes every row (version of a key) that it
+            // still stores. That includes the rows at or below the compact revision that survived
+            // the compaction, so find those rows.
             visible = find_visible_rows(view, pin, compacted, compacted)?;
         }
     }
@@ -158,8 +168,9 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
     }
 }
 
-/// Returns the rows at or below `compacted` that are visible at `revision`, or `None` if a snapshot
-/// replaced the store.
+/// Finds the version of each key that is visible at `revision`, and returns those versions that
+/// were written at or before revision `compacted`. Returns `None` if a Raft snapshot has replaced
+/// the store since `pin` was created.
 fn find_visible_rows(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<VisibleRows> {
     let mut visible = VisibleRows::default();
     let mut resume: Option<Bytes> = None;
@@ -168,8 +179,8 @@ fn find_visible_rows(view: &View, pin: &Pin, revision: i64, compacted: i64) -> O
         if !pin.matches_epoch(state) {
             return None;
         }
-        // Start at the empty key, to include the placeholder row that
-        // `snapshot restore --bump-revision` writes.
+        // Start at the empty key, because `snapshot restore --bump-revision` writes a placeholder
+        // row under that key, and the scan must include it.
         resume = state.walk(KeyRange::new(&[], &[0]), resume.as_ref(), revision, |row| {
             visible.any = true;
             if state.arena.main(row) <= compacted {

@@ -37,7 +37,7 @@ impl History {
         match self.segments.last_mut() {
             Some(last) if last.rows.is_empty() => {
                 // Compaction emptied this segment, possibly by merging its rows into an earlier
-                // one, so its `first` revision is outdated.
+                // segment. `last.first` still holds an old revision, so update it.
                 last.first = revision;
                 last.rows.push(location);
             }
@@ -59,8 +59,8 @@ impl History {
             .segments
             .partition_point(|segment| segment.first <= from)
             .saturating_sub(1);
-        // An empty segment's rows may have been merged into an earlier segment by compaction, so
-        // search that one instead.
+        // If the segment is empty, compaction may have merged its rows into an earlier segment.
+        // Search the nearest earlier segment that has rows instead.
         while segment > 0 && self.segments[segment].rows.is_empty() {
             segment -= 1;
         }
@@ -89,7 +89,8 @@ impl History {
         self.segments.len()
     }
 
-    /// Returns the rows of the segment with index `number`.
+    /// Returns the locations of the rows (key versions) in segment `number`. A segment is a
+    /// consecutive part of the in-memory history.
     pub(super) fn segment(&self, number: usize) -> &[Location] {
         &self.segments[number].rows
     }
@@ -99,10 +100,11 @@ impl History {
         self.segments[segment].rows[number] = row;
     }
 
-    /// Replaces the rows of segment `number` with `rows`, the ones that survive compaction.
+    /// Shrinks segment `number` to `rows`, the rows that survive compaction.
     ///
-    /// If they fit, they are appended to the earlier segment `target` instead; all segments in
-    /// between must be empty. Returns the index of the segment that holds them.
+    /// If the earlier segment `target` has space for all of `rows`, the rows move there and segment
+    /// `number` becomes empty. All segments between the two must be empty. Returns the index of the
+    /// segment that now holds `rows`.
     pub(super) fn shrink(&mut self, number: usize, target: usize, rows: Vec<Location>) -> usize {
         assert!(
             target <= number && rows.len() <= self.segments[number].rows.len(),

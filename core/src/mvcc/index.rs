@@ -24,22 +24,25 @@ pub(crate) const PREFETCHED_KEYS: usize = 16;
 struct Leaf {
     abbrevs: AbbreviatedKeys,
     rows: Vec<Location>,
-    /// An upper bound on the main revisions of the leaf's rows.
+    /// An upper bound on the revision of any row in this leaf. `main` is etcd's name for a revision
+    /// without its sub-revision.
     main_max: i64,
 }
 
-/// A row's location together with 16 bytes of its key, so that sorting rarely has to read the full
-/// key, which would be a cache miss.
+/// The location of a row (a version of a key), together with 16 bytes of its key. Sorting compares
+/// these bytes first, so it rarely has to read the full key, which would cause a cache miss.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SortableRow {
-    /// The 16 key bytes after the prefix common to all keys, big-endian and padded with zeros.
+    /// An abbreviation of the key: its first 16 bytes after the prefix that all keys share. The
+    /// bytes are padded with zeros and read as a big-endian integer.
     pub(super) abbrev: u128,
     pub(super) main: i64,
     pub(super) row: Location,
 }
 
 impl SortableRow {
-    /// Abbreviates `key`, skipping its first `prefix_len` bytes, which all keys share.
+    /// Creates a sortable row that holds 16 bytes of `key`. The first `prefix_len` bytes are
+    /// skipped, because they are the same in all keys.
     pub(super) fn new(key: &[u8], prefix_len: usize, main: i64, row: Location) -> Self {
         let rest = key.get(prefix_len..).unwrap_or(&[]);
         let mut abbrev = [0; 16];
@@ -58,7 +61,8 @@ pub(super) struct Index {
     separators: Vec<Box<[u8]>>,
     separator_abbrevs: AbbreviatedKeys,
     leaves: Vec<Leaf>,
-    /// For each leaf, the number of keys whose newest row is not a tombstone.
+    /// For each leaf, the number of keys that currently exist, meaning that their newest version is
+    /// not a tombstone.
     live: Vec<u32>,
 }
 
@@ -73,14 +77,16 @@ pub(super) struct IndexPosition {
 #[derive(Debug)]
 pub(super) struct LeafPart<'a> {
     pub(super) rows: &'a [Location],
-    /// An upper bound on the main revisions of `rows`.
+    /// An upper bound on the revision of any row in `rows`. `main` is etcd's name for a revision
+    /// without its sub-revision.
     pub(super) main_max: i64,
-    /// The cached number of live keys, if `rows` is the whole leaf.
+    /// The cached number of keys in `rows` that are not deleted. `None` unless `rows` covers the
+    /// whole leaf.
     live: Option<u32>,
 }
 
 impl LeafPart<'_> {
-    /// Returns the number of keys whose newest row is not a tombstone.
+    /// Returns the number of live keys: the keys whose newest version is not a tombstone.
     pub(super) fn live(&self) -> u64 {
         u64::from(self.live.unwrap_or_else(|| count_live(self.rows)))
     }
@@ -97,8 +103,9 @@ impl Index {
         }
     }
 
-    /// Bulk-loads an index from `rows`, which must be sorted by key, with one row per key. Their
-    /// abbreviated keys start at byte `prefix_len`.
+    /// Bulk-loads an index from `rows`, which must be sorted by key, with one row per key. All keys
+    /// share their first `prefix_len` bytes, and each row's `abbrev` field holds the key bytes that
+    /// follow that prefix.
     pub(super) fn build(arena: &Arena, rows: &[SortableRow], prefix_len: usize) -> Self {
         let mut index = Self::new();
         for (number, part) in rows.chunks(LEAF_KEYS_MAX * 15 / 16).enumerate() {
@@ -124,10 +131,11 @@ impl Index {
         }
     }
 
-    /// Loads the memory that lookups of `keys` will read into the CPU cache.
+    /// Prefetches into the CPU cache the memory that later lookups of `keys` will read.
     ///
-    /// One lookup takes five dependent cache misses. Running each stage for all keys at once lets
-    /// the CPU overlap them.
+    /// One lookup causes five cache misses, each of which depends on the previous one. This
+    /// function runs each stage of the lookup for all keys before the next stage, so that the CPU
+    /// can overlap the misses of different keys.
     pub(super) fn prefetch(&self, arena: &Arena, keys: &[Option<&[u8]>; PREFETCHED_KEYS]) {
         let leaves = keys.map(|key| key.map(|key| (key, &self.leaves[self.leaf_of(key)])));
         let abbrevs = leaves
@@ -149,7 +157,7 @@ impl Index {
         }
     }
 
-    /// Returns the position after `position`, which must refer to a key.
+    /// Returns the next position. `position` must point at an existing key.
     pub(super) fn after(position: IndexPosition) -> IndexPosition {
         IndexPosition {
             row: position.row + 1,
@@ -197,7 +205,8 @@ impl Index {
         })
     }
 
-    /// Inserts a new key at the position that [`Self::find`] returned in `Err`.
+    /// Inserts a new key. `position` must come from the `Err` that [`Self::find`] returned for this
+    /// key.
     pub(super) fn insert(
         &mut self,
         arena: &Arena,
@@ -212,7 +221,7 @@ impl Index {
         self.live[position.leaf] += u32::from(!row.is_tombstone());
     }
 
-    /// Sets the newest row of the key at `position`.
+    /// Makes `row` the newest version of the key at `position`.
     pub(super) fn replace(&mut self, arena: &Arena, position: IndexPosition, row: Location) {
         let leaf = &mut self.leaves[position.leaf];
         leaf.main_max = leaf.main_max.max(arena.main(row));
@@ -242,8 +251,9 @@ impl Index {
         between + u64::from(first) + u64::from(last)
     }
 
-    /// Returns the leaf index and the offset within that leaf of the first key greater than
-    /// `after`, or `None` if there is no such key.
+    /// Finds the first key greater than `after`, or the first key of all if `after` is `None`.
+    /// Returns the key's position as (leaf index, offset in the leaf), or `None` if there is no
+    /// such key.
     pub(super) fn next_leaf(&self, arena: &Arena, after: Option<&[u8]>) -> Option<(usize, usize)> {
         let from = match after {
             None => IndexPosition { leaf: 0, row: 0 },
@@ -256,12 +266,14 @@ impl Index {
             .map(|(position, _)| (position.leaf, position.row))
     }
 
-    /// Returns the newest row of each key in a leaf.
+    /// For each key in the index leaf number `leaf`, returns the location of the key's newest
+    /// version.
     pub(super) fn leaf(&self, leaf: usize) -> &[Location] {
         &self.leaves[leaf].rows
     }
 
-    /// Retains only the keys of a leaf for whose offset `keep` returns true.
+    /// Calls `keep` with the offset of each key in `leaf`, and removes the keys for which it
+    /// returns false.
     pub(super) fn retain(&mut self, leaf: usize, mut keep: impl FnMut(usize) -> bool) {
         let Leaf { abbrevs, rows, .. } = &mut self.leaves[leaf];
         abbrevs.retain(&mut keep);
@@ -349,7 +361,8 @@ impl Index {
         equal.start + self.separators[equal].partition_point(|separator| &**separator <= key)
     }
 
-    /// Inserts the separator for a new leaf, which must not be the first leaf.
+    /// Inserts `separator`, the boundary key between the new leaf at index `leaf` and the leaf
+    /// before it. `leaf` must not be 0.
     fn insert_separator(&mut self, leaf: usize, separator: &[u8]) {
         self.separator_abbrevs
             .insert(leaf - 1, separator, |number| &self.separators[number]);
@@ -380,8 +393,8 @@ impl Index {
         self.live.insert(leaf + 1, count_live(&right));
         self.leaves[leaf] = Leaf::build(arena, left);
         self.leaves.insert(leaf + 1, Leaf::build(arena, right));
-        // A key that falls between the halves is below the new separator, so it goes to the left
-        // leaf.
+        // If `row == middle`, the new key sorts between the two halves. It belongs in the left
+        // leaf, because it is less than the right leaf's first key, which is the new separator.
         if row <= middle {
             position
         } else {
@@ -405,18 +418,20 @@ impl Leaf {
         }
     }
 
-    /// Builds a leaf for bulk loading. Where possible, derives the leaf's 8-byte abbreviated keys
-    /// from the 16-byte ones in `part`, instead of reading every full key.
+    /// Builds a leaf for bulk loading. A leaf abbreviates each key to the 8 bytes that follow the
+    /// common prefix of its keys. `part` already holds 16 bytes of each key, so the abbreviations
+    /// are taken from there if possible, without reading every full key.
     fn from_sorted(arena: &Arena, part: &[SortableRow], prefix_len: usize) -> Self {
         let rows: Vec<_> = part.iter().map(|sortable| sortable.row).collect();
         let [first, .., last] = &rows[..] else {
             return Self::build(arena, rows);
         };
         let prefix = abbreviated_keys::common_prefix(arena.key(*first), arena.key(*last));
-        // The leaf needs the 8 bytes after its own prefix, and `part` has the 16 bytes after the
-        // global prefix. These suffice only if the leaf's prefix is 0 to 8 bytes longer than the
-        // global one. The leaf's prefix can be shorter, because the global prefix ignores the empty
-        // key.
+        // The leaf needs the 8 bytes of each key that follow `prefix`, the common prefix of the
+        // leaf's keys. `part` has the 16 bytes that follow the common prefix of the whole index,
+        // whose length is `prefix_len`. Those 16 bytes contain the needed 8 only if `prefix` is 0
+        // to 8 bytes longer than `prefix_len`. It can be shorter, because `prefix_len` is computed
+        // without the empty key.
         let skipped = prefix.len().checked_sub(prefix_len).filter(|len| *len <= 8);
         let Some(skipped) = skipped else {
             return Self::build(arena, rows);

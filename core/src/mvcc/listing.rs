@@ -53,7 +53,8 @@ pub struct Listing {
     pub count: i64,
     pub(super) rows: IntoIter<StoredRecord>,
     pub(super) projection: Projection,
-    /// The encoded size of the unwritten rows. Initialized by [`Self::with_encoded_len`].
+    /// The encoded size of the rows that have not been written to the response yet. Initialized by
+    /// [`Self::with_encoded_len`].
     remaining_bytes: usize,
 }
 
@@ -78,12 +79,12 @@ impl Listing {
         header(self.revision)
     }
 
-    /// Returns the number of rows that have not been written yet.
+    /// Returns the number of key-value pairs that have not been encoded into the response yet.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Returns whether all rows have been written.
+    /// Returns whether no rows remain to be written to the response.
     pub fn is_empty(&self) -> bool {
         self.rows.len() == 0
     }
@@ -108,8 +109,8 @@ impl Listing {
         self.remaining_bytes
     }
 
-    /// Appends rows to `out` as `RangeResponse.kvs` fields, until `out` is at least `bytes` long or
-    /// no rows are left.
+    /// Encodes the next key-value pairs as `RangeResponse.kvs` fields and appends them to `out`.
+    /// Stops when `out` is at least `bytes` long or no pairs are left.
     pub fn write(&mut self, out: &mut Vec<u8>, bytes: usize) {
         let start = out.len();
         while out.len() < bytes

@@ -21,22 +21,25 @@ use crate::types::Index;
 
 /// Finds stored values in memory-mapped checkpoints and WAL segments.
 pub(crate) trait ValueLocator {
-    /// Announces that the next lookups are for values written by the Raft entries `first..=last`.
+    /// Selects the Raft entries `first..=last`. The following lookups are for values that those
+    /// entries wrote.
     fn select_entries(&mut self, first: Index, last: Index);
 
-    /// Returns whether values that are backed by `source` should move to a newer file.
+    /// Returns whether `source` is outdated, so that the values that are read from it should be
+    /// read from a newer file instead.
     fn is_outdated(&self, source: &Arc<BackingFile>) -> bool;
 
     /// Looks up the encoded `KeyValue` with this (main, sub) revision in the checkpoint.
     fn find_record(&self, revision: (i64, i64)) -> Option<(Bytes, &Arc<BackingFile>)>;
 
-    /// Searches the WAL entries chosen by [`Self::select_entries`] for `value`. The caller must
-    /// verify the returned bytes.
+    /// Searches for `value` in the WAL entries that [`Self::select_entries`] chose. The match is
+    /// only likely, not certain, so the caller must compare the returned bytes with `value`.
     fn find_value(&mut self, value: &[u8]) -> Option<(Bytes, &Arc<BackingFile>)>;
 }
 
-/// A handle for replacing a store's large incompressible values with references to their copies in
-/// a checkpoint or WAL segment; see [`super::View::offload_handle`].
+/// A handle for offloading a store's large incompressible values. Offloading replaces a value in
+/// memory with a reference to the same bytes in a checkpoint or WAL segment. See
+/// [`super::View::offload_handle`].
 #[derive(Debug)]
 pub(crate) struct OffloadHandle {
     pub(super) shared: Arc<Shared>,
@@ -45,23 +48,27 @@ pub(crate) struct OffloadHandle {
 }
 
 impl OffloadHandle {
-    /// Returns the size in bytes of the incompressible values that are queued for offloading.
+    /// Returns the total size in bytes of the incompressible values that are waiting to be
+    /// offloaded, that is, replaced by references to their copies on disk.
     pub(crate) fn pending_bytes(&self) -> usize {
         self.shared.read().arena.offload_queue_bytes()
     }
 
-    /// Takes the oldest arena chunk from the offload queue and replaces its large values with
-    /// references to files, unless Raft entries after `until` wrote to the chunk. Returns whether
-    /// it processed a chunk.
+    /// Takes the oldest memory chunk from the offload queue, and replaces its large values with
+    /// references to files. Does nothing if the chunk has rows from Raft entries after `until`.
+    /// Returns whether a chunk was processed.
     pub(crate) fn offload_next(&self, until: Index, locator: &mut impl ValueLocator) -> bool {
         let next = self.shared.write_background().arena.next_to_offload(until);
         next.inspect(|chunk| self.offload_chunk(chunk, locator))
             .is_some()
     }
 
-    /// Runs one step of a scan over the arena chunks with incompressible values from Raft entries
-    /// up to `until`. Values that are still in memory are replaced with references to files, and
-    /// references to outdated files are redirected to the current checkpoint.
+    /// Runs one step of a scan over the arena chunks (the blocks of memory that hold the store's
+    /// records). The scan covers the incompressible values that were written by Raft entries up to
+    /// `until`.
+    ///
+    /// A value that is still in memory is replaced with a reference to its copy in a file. A
+    /// reference to an outdated file is redirected to the current checkpoint.
     ///
     /// Start with `from` set to 0. Returns the next value for `from`, or `None` at the end.
     pub(crate) fn rescan_step(
@@ -92,8 +99,8 @@ impl OffloadHandle {
         }
     }
 
-    /// Rebuilds an arena chunk so that its large values refer to current files. Returns `None` if
-    /// nothing changed.
+    /// Rebuilds a chunk of the store's memory so that its large values are read from the current
+    /// WAL segments or checkpoint. Returns `None` if nothing changed.
     fn rewrite_chunk(
         &self,
         chunk: &IncompressibleChunk,
@@ -125,8 +132,9 @@ impl OffloadHandle {
         has_changed.then(|| rewritten.shrunk())
     }
 
-    /// Returns a copy of the encoded `KeyValue` in `plain` whose value refers to a file, or `None`
-    /// if the value is small or is not found in any file.
+    /// Returns a copy of `plain`, an encoded `KeyValue`, in which the value is replaced with a
+    /// reference to a checkpoint or WAL segment. Returns `None` if the value is small or is not
+    /// found in any file.
     fn offload_record(
         &self,
         plain: &[u8],
@@ -140,8 +148,9 @@ impl OffloadHandle {
         if value.len() < self.value_bytes_min {
             return None;
         }
-        // Prefer the checkpoint to the WAL, because a WAL segment whose entries are in the
-        // checkpoint is deleted sooner than the checkpoint.
+        // Look for the value in the checkpoint first, and then in the WAL. If both have the value,
+        // the WAL segment will be deleted before the checkpoint, so a reference to the checkpoint
+        // lasts longer.
         if let Some((found, source)) = locator.find_record(revision).filter(|it| it.0 == plain) {
             return StoredRecord::file_backed(&found, source);
         }
@@ -150,8 +159,9 @@ impl OffloadHandle {
     }
 }
 
-/// Returns a copy of a stored `KeyValue` whose value refers to the current checkpoint instead of an
-/// outdated file. Returns `None` if the value need not or cannot move.
+/// Takes a stored `KeyValue` whose value lives in an outdated file, and returns a copy that points
+/// to the same value in the current checkpoint. Returns `None` if the value does not need to move,
+/// or if the checkpoint has no identical record.
 fn relocate_record(
     current: &[u8],
     base: &Base,
@@ -165,9 +175,9 @@ fn relocate_record(
         return None;
     }
     let (found, source) = locator.find_record(revision)?;
-    // The checkpoint's copy must match in full. The first check compares the value. The last one
-    // compares the other fields and the checksum that was computed when the value was first moved
-    // to a file.
+    // Use the checkpoint's copy only if it is identical to the current record. `is_same` compares
+    // the values. The comparison with `current` covers the other fields, and the checksum that was
+    // computed when the value was first moved to a file.
     let is_same = record::parse(&found).is_some_and(|fields| found[fields.value] == *value);
     let stored = is_same.then(|| StoredRecord::file_backed(&found, source))??;
     (stored.bytes == current).then_some(stored)

@@ -1,8 +1,9 @@
-//! Range reads, with etcd's options applied in etcd's order.
+//! Range reads. The request's options are applied in the same order as in etcd.
 //!
 //! A read selects the revision, collects the keys in byte order, filters, sorts, applies the limit,
-//! and strips values for `keys_only`. Only collecting holds the lock, in short batches. Writes
-//! between batches have higher revisions, so the read does not see them.
+//! and strips values for `keys_only`. The read holds the store's lock only while it collects keys,
+//! which it does in short batches. Writes between the batches have higher revisions, so the read
+//! does not see them.
 
 use std::cmp::Ordering;
 
@@ -45,8 +46,8 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Appends the stored `KeyValue`s of the next batch of keys to `records`, until it has at most
-    /// `max` elements.
+    /// Reads the next batch of keys and appends their encoded `KeyValue`s to `records`. Stops early
+    /// if `records` reaches `max` elements.
     pub(super) fn collect(
         &mut self,
         state: &State,
@@ -65,7 +66,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Adds the number of keys in the next batch to `count`.
+    /// Counts the keys in the scan's next batch, and adds the result to `count`.
     pub(super) fn count(&mut self, state: &State, count: &mut u64) -> Result<(), RequestError> {
         self.check(state)?;
         self.resume = state.count(self.keys, self.resume.as_ref(), self.revision, count);
@@ -89,8 +90,9 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Fails if compaction may have removed rows at the scan's revision. An unfinished scan blocks
-    /// compaction, so this happens only if a snapshot replaced the store.
+    /// Fails if compaction may have removed key versions that the scan still needs. Compaction
+    /// cannot remove them while the scan is unfinished, so this check fails only if a Raft snapshot
+    /// has replaced the store.
     fn check(&self, state: &State) -> Result<(), RequestError> {
         if self.revision < state.floor {
             return Err(RequestError::Compacted);
@@ -98,8 +100,9 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// If more batches follow, registers the scan's revision with the store so that compaction
-    /// cannot remove their rows. The caller must hold the store's lock.
+    /// If the scan has more batches to read, registers its revision with the store, so that
+    /// compaction cannot remove the key versions that those batches need. The caller must hold the
+    /// store's lock.
     fn pin_if_unfinished(&mut self) {
         self.started = true;
         if self.resume.is_some() && !self.pinned {
@@ -124,8 +127,8 @@ pub(super) enum TotalCount {
     Optional,
 }
 
-/// Executes a range request. A transaction passes its own revision as `current`, to be used instead
-/// of the store's current revision.
+/// Executes a range request. `current` overrides the store's current revision. A transaction sets
+/// `current` to the transaction's own revision.
 pub(super) fn range(
     shared: &Shared,
     current: Option<i64>,
@@ -190,8 +193,9 @@ pub(super) fn list(
     Ok(listing.with_rows(records))
 }
 
-/// Returns the number of keys to collect: the limit plus one, to determine `more`, or all keys if
-/// the request filters or sorts.
+/// Returns the maximum number of keys to collect. This is normally the request's limit plus one,
+/// where the extra key shows whether to set `more` in the response. All keys are collected if the
+/// request has no limit, or if it filters or sorts.
 fn fetch_max(request: &pb::RangeRequest) -> usize {
     if request.limit <= 0 || !is_in_order(request) {
         return usize::MAX;
@@ -236,8 +240,9 @@ fn count_by_scanning(
     Ok(count)
 }
 
-/// A row with the decoded fields that filtering and sorting need. The value stays compressed unless
-/// it is the sort target, because most rows may be discarded.
+/// A key-value pair in which only the fields needed for filtering and sorting are decoded. Most
+/// pairs may be discarded afterward, so the value is decompressed only if the request sorts by
+/// value.
 #[derive(Debug)]
 struct Candidate {
     kv: KeyValue,
@@ -265,7 +270,7 @@ fn filter(candidates: &mut Vec<Candidate>, request: &pb::RangeRequest) {
     if !has_filters(request) {
         return;
     }
-    // A bound of 0 is no bound.
+    // A minimum or maximum revision of 0 means that the request sets no such limit.
     let within = |number, (min, max)| (max == 0 || number <= max) && (min == 0 || number >= min);
     let modified = (request.min_mod_revision, request.max_mod_revision);
     let created = (request.min_create_revision, request.max_create_revision);

@@ -19,7 +19,8 @@ const TAG_VERSION: u8 = 0x20;
 const TAG_VALUE: u8 = 0x2a;
 const TAG_LEASE: u8 = 0x30;
 
-/// The parsed fields of a record. The key and value are byte ranges within the record.
+/// The parsed fields of a record (an encoded `mvccpb.KeyValue`). The key and value are byte ranges
+/// within the record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Fields {
     pub(super) key: Range<usize>,
@@ -37,7 +38,8 @@ pub(super) fn encode(out: &mut Vec<u8>, key: &[u8], metadata: &Fields, value: &[
     encode_tail(out, metadata);
 }
 
-/// Appends the part of a record before the value's bytes, including the value's tag and length.
+/// Appends the part of a record (an encoded `KeyValue`) that precedes the value's bytes. That part
+/// ends with the value's tag and length, unless the value is empty.
 pub(super) fn encode_head(out: &mut Vec<u8>, key: &[u8], metadata: &Fields, value_len: usize) {
     put_bytes(out, TAG_KEY, key);
     put_number(out, TAG_CREATE, metadata.create);
@@ -100,7 +102,8 @@ pub(super) fn parse_head(encoded: &[u8]) -> Option<(Fields, usize, usize)> {
     None
 }
 
-/// Parses the fields that follow the value into `fields`.
+/// Parses `tail`, the part of an encoded `KeyValue` after its value, and stores the result in
+/// `fields`.
 pub(super) fn parse_tail(tail: &[u8], fields: &mut Fields) -> Option<()> {
     let mut at = 0;
     while at < tail.len() {
@@ -109,9 +112,12 @@ pub(super) fn parse_tail(tail: &[u8], fields: &mut Fields) -> Option<()> {
     Some(())
 }
 
-/// Parses the field at offset `at` into `fields`, and advances `at`. Returns `None` for malformed
-/// input, and `Some(None)` for any field but the value. For the value, returns `Some(Some(length))`
-/// and leaves `at` at the value's first byte.
+/// Parses the protobuf field at offset `at` into `fields`, and advances `at`. Returns:
+///
+/// - `None` if the input is malformed.
+/// - `Some(Some(length))` if the field is the `value` of the `KeyValue`. `at` then points to the
+///   first byte of that value.
+/// - `Some(None)` for any other field.
 fn parse_field(encoded: &[u8], at: &mut usize, fields: &mut Fields) -> Option<Option<usize>> {
     let first = *at == 0;
     let tag = encoded[*at];

@@ -24,7 +24,8 @@ use crate::types::{LeaseId, Revision};
 /// comparing full keys.
 const RADIX_PASSES_MAX: usize = if cfg!(test) { 3 } else { 12 };
 
-/// Groups of up to this many rows are sorted by comparing full keys, as they fit in the CPU cache.
+/// The radix sort stops splitting a group once it has at most this many rows. Such a group fits in
+/// the CPU cache, so it is sorted by comparing full keys.
 const COMPARED_ROWS_MAX: usize = if cfg!(test) { 2 } else { 16 };
 
 /// An error in restoring a store from a checkpoint's rows.
@@ -113,9 +114,10 @@ impl Store {
         state.scheduled = number(scheduled);
         state.compacted = number(finished).unwrap_or(-1);
         state.floor = state.compacted;
-        // The current revision is normally that of the newest row. Compaction may have removed that
-        // row if it was a tombstone, so the current revision is also at least the scheduled and the
-        // finished compact revision.
+        // The current revision is normally the revision of the newest row. If that row was a
+        // tombstone, compaction may have removed it. The current revision must therefore not be
+        // lower than the revision of the last compaction, whether that compaction has finished or
+        // is only scheduled.
         let compaction = number(finished.max(scheduled)).unwrap_or(0);
         let from_rows = last.0.max(1);
         state.revision = from_rows.max(compaction);
@@ -129,7 +131,8 @@ impl Store {
     }
 }
 
-/// Appends a row to the arena. If `source` is given, the value stays in that file.
+/// Appends a row (one version of a key) to the store's `arena`. If the file `source` is given, the
+/// row refers to its value in that file, where possible, instead of copying the value to the heap.
 fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<BackingFile>>) -> Location {
     let new = NewRow::new(Location::NONE, (row.main, row.sub), row.tombstone);
     let encoded = &row.key_value;
@@ -146,8 +149,9 @@ fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<BackingFile>>) -> Lo
     })
 }
 
-/// Collects rows for sorting by key. The 16 key bytes to sort by are extracted as each row is
-/// added, while its key is still in the CPU cache.
+/// Collects rows for sorting by key. The sort uses an abbreviated key: the first 16 bytes after the
+/// prefix that all keys share. Those bytes are extracted when a row is added, while its key is
+/// still in the CPU cache.
 #[derive(Default)]
 struct UnsortedRows {
     rows: Vec<SortableRow>,
@@ -160,8 +164,8 @@ struct UnsortedRows {
 
 impl UnsortedRows {
     fn push(&mut self, key: &[u8], main: i64, row: Location) {
-        // Ignore the empty key that `snapshot restore --bump-revision` writes, which would make the
-        // common prefix empty.
+        // Leave the empty key out of the common prefix, which it would reduce to nothing.
+        // `snapshot restore --bump-revision` writes such a key.
         if !key.is_empty() {
             let prefix = self.prefix.get_or_insert_with(|| key.to_vec());
             if !key.starts_with(prefix) {
@@ -177,8 +181,10 @@ impl UnsortedRows {
         self.prefix.as_ref().map_or(0, Vec::len)
     }
 
-    /// Recomputes the abbreviated keys that were taken with a longer prefix. Returns the rows and
-    /// the length of the prefix that their keys share.
+    /// Returns the rows, and the length of the prefix that all of their keys share.
+    ///
+    /// Each row is sorted by the 16 key bytes that follow this prefix. For rows that were added
+    /// while the common prefix was still longer, those bytes are first recomputed.
     fn finish(mut self, arena: &Arena) -> (Vec<SortableRow>, usize) {
         let prefix_len = self.prefix_len();
         for sortable in &mut self.rows[..self.outdated] {
@@ -196,7 +202,8 @@ fn link_versions(
     prefix_len: usize,
 ) -> Vec<SortableRow> {
     sort(arena, &mut rows, prefix_len, RADIX_PASSES_MAX);
-    // The rows of a key are adjacent and in revision order, so link them and keep only the last.
+    // After sorting, the rows (versions) of each key are adjacent and in revision order. Link each
+    // row to its predecessor, and keep only the key's newest row in `rows`.
     rows.dedup_by(|next, last| {
         let is_same = next.abbrev == last.abbrev && arena.key(next.row) == arena.key(last.row);
         if is_same {
@@ -208,11 +215,13 @@ fn link_versions(
     rows
 }
 
-/// Sorts rows by key with a stable MSD radix sort, so that each key's rows stay in revision order.
-/// Each pass sorts by 16 key bytes (`abbrev`), which here start at byte `offset`.
+/// Sorts rows by key with an MSD radix sort. The sort is stable, so each key's rows stay in
+/// revision order. Each pass sorts by `abbrev`, which holds the 16 key bytes that start at
+/// `offset`.
 ///
-/// Kubernetes keys share prefixes much longer than 16 bytes. Comparing full keys costs two cache
-/// misses per comparison, while another radix pass costs one per row.
+/// A radix sort is used because Kubernetes keys share prefixes much longer than 16 bytes. Comparing
+/// full keys costs two cache misses per comparison, while another radix pass costs one cache miss
+/// per row.
 fn sort(arena: &Arena, rows: &mut [SortableRow], offset: usize, passes_left: usize) {
     rows.sort_by_key(|sortable| sortable.abbrev);
     let key = |sortable: &SortableRow| arena.key(sortable.row);
@@ -233,7 +242,8 @@ fn sort(arena: &Arena, rows: &mut [SortableRow], offset: usize, passes_left: usi
     }
 }
 
-/// Returns the lease and key of each row in `leased` that is the newest row of its key.
+/// Returns the lease ID and key of each row (key version) in `leased`. Skips a row if its key has a
+/// newer version.
 fn leased_keys(
     arena: &Arena,
     newest: &[SortableRow],
@@ -261,9 +271,10 @@ mod tests {
 
     use super::*;
 
-    /// Generates keys that consist of runs of the byte 0 or 1. Most runs are about 16 bytes long,
-    /// the width of one radix sort pass. Zeros matter because short keys are padded with zeros for
-    /// sorting.
+    /// Generates keys that consist of runs of the byte 0 or the byte 1. Most runs are about 16
+    /// bytes long, which is the number of key bytes that one radix sort pass compares. Zero bytes
+    /// are included because the sort pads short keys with zeros, and must not confuse them with the
+    /// padding.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         let part = (0..2_u8, prop_oneof![Just(16), Just(1), 14..18_usize]);
         vec(part.prop_map(|(byte, len)| vec![byte; len]), 1..6).prop_map(|parts| parts.concat())

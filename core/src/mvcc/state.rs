@@ -1,8 +1,9 @@
-//! The store's data, and the reader-writer lock under which readers share it with the writer.
+//! The MVCC store's data, and the reader-writer lock that protects it.
 //!
-//! Every method of [`State`] runs under the lock and is short: a range scan takes about
-//! [`SCAN_STEPS_MAX`] steps per call and returns a key to resume from. Rows of an unfinished
-//! transaction have a revision above `State::revision`, so readers ignore them.
+//! Every method of [`State`] runs under the lock and returns quickly. For example, a range scan
+//! examines about [`SCAN_STEPS_MAX`] keys and older versions per call, and then returns a key to
+//! resume from. Readers ignore the writes of an unfinished transaction, because those writes have a
+//! revision above `State::revision`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -20,7 +21,8 @@ use super::stored_record::StoredRecord;
 use super::streaming::Registry;
 use crate::error::RequestError;
 
-/// The number of keys and older versions after which a scan releases the lock.
+/// The approximate number of steps after which a scan releases the store's lock. Visiting a key, or
+/// an older version of a key, counts as one step.
 pub(super) const SCAN_STEPS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
 /// The per-row overhead in a checkpoint: the 17-byte bbolt key and the 16-byte leaf element.
@@ -60,17 +62,19 @@ impl<'a> KeyRange<'a> {
 #[derive(Debug)]
 pub(super) struct Shared {
     state: RwLock<State>,
-    /// Prevents writer starvation: the writer holds this lock while it waits for `state`, which
-    /// blocks new readers. Otherwise a long scan reacquires `state` between its batches before the
-    /// writer wakes up, and can starve the writer for 100 ms.
+    /// Prevents writer starvation. The writer holds `turnstile` while it waits for `state`, and new
+    /// readers block on `turnstile`. Without this lock, a long scan reacquires `state` between its
+    /// batches before the writer wakes up, and can starve the writer for 100 ms.
     turnstile: RwLock<()>,
     /// Whether the writer is waiting for `state`. Readers skip `turnstile` when this is false.
     is_writer_waiting: AtomicBool,
-    /// The number of pins at each revision. A reader pins its revision to keep compaction from
-    /// removing rows while it does not hold the lock.
+    /// The number of readers that have pinned each revision. Pinning a revision stops compaction
+    /// from removing the key versions that the reader needs, even while the reader does not hold
+    /// the store's lock.
     pins: RwLock<BTreeMap<i64, usize>>,
-    /// Range responses that are being sent to clients, queued for the `Relocator`, which keeps them
-    /// from holding deleted files on disk.
+    /// The range responses that are being sent to clients. They are queued here for the
+    /// `Relocator`, which replaces their references to deleted files so that the disk space can be
+    /// freed.
     pub(super) streams: Registry,
     /// A copy of `State::revision` that can be read without the lock.
     revision: AtomicI64,
@@ -99,8 +103,9 @@ impl Shared {
         self.state.read().expect("no writer has panicked")
     }
 
-    /// Acquires the write lock with priority, for the thread that applies requests. It waits only
-    /// for current readers, because new readers are blocked.
+    /// Acquires the write lock with priority over readers. The thread that applies requests uses
+    /// this method. New readers are blocked during the call, so it waits only for the readers that
+    /// already hold the lock.
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, State> {
         match self.state.try_write() {
             Err(TryLockError::WouldBlock) => {}
@@ -118,7 +123,8 @@ impl Shared {
         self.state.write().expect("no writer has panicked")
     }
 
-    /// Returns the current version of `key`, decoded after the lock is released.
+    /// Returns the current key-value pair for `key`. The pair is decoded after the store's lock is
+    /// released.
     pub(super) fn get(&self, key: &[u8]) -> Option<KeyValue> {
         let state = self.read();
         let found = state.find(key, state.revision);
@@ -157,7 +163,8 @@ impl Shared {
         }
     }
 
-    /// Whether a reader has pinned a revision below `revision`. Call it under the write lock.
+    /// Whether a reader still needs a revision below `revision`, and has called `pin` to protect it
+    /// from compaction. The caller must hold the store's write lock.
     pub(super) fn is_pinned_below(&self, revision: i64) -> bool {
         let pins = self.pins.read().expect("the pins lock is never poisoned");
         pins.keys().next().is_some_and(|lowest| *lowest < revision)
@@ -168,9 +175,9 @@ impl Shared {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CompactionHash {
     pub(super) hash: HashKv,
-    /// Whether members can compare this hash. False if the compaction left no live key, because the
-    /// hash at that revision then differs between members that have and have not compacted yet, as
-    /// in etcd.
+    /// Whether members can compare this hash. It is `false` if the compaction left no live key. In
+    /// that case, as in etcd, a member's hash at that revision depends on whether the member has
+    /// already compacted.
     pub(super) is_comparable: bool,
 }
 
@@ -182,22 +189,24 @@ pub(super) struct State {
     pub(super) history: History,
     /// The current revision, which is that of the last committed transaction.
     pub(super) revision: i64,
-    /// The main revision of the last row that was written. It is above `revision` during a
-    /// transaction, and can be below `revision` after a restore from a checkpoint whose newest row
-    /// was compacted.
+    /// The main revision of the most recently written row. It can differ from `revision` in two
+    /// cases. It is higher while a transaction is writing. It can be lower after a restore from a
+    /// checkpoint, if compaction had removed the newest row.
     pub(super) newest: i64,
     /// The compact revision, below which reads fail, or -1 if the store was never compacted.
     pub(super) compacted: i64,
-    /// The revision of the last compaction that has started to remove rows. Reads below it may miss
-    /// rows.
+    /// The revision of the most recent compaction that has started to remove rows (versions of
+    /// keys). A read at a lower revision could return incomplete results.
     pub(super) floor: i64,
     /// The revision of the last requested compaction.
     pub(super) scheduled: Option<i64>,
-    /// The revision of the last compaction that has removed all of its rows.
+    /// The revision of the most recent finished compaction. A compaction is finished once it has
+    /// removed all the rows (versions of keys) that it makes obsolete.
     pub(super) finished: Option<i64>,
     /// The hashes of the most recent compactions, oldest first.
     pub(super) hashes: VecDeque<CompactionHash>,
-    /// The total size that all rows would have in a checkpoint, in bytes.
+    /// The total size, in bytes, that all stored versions of all keys would take up in a checkpoint
+    /// (`db` file).
     pub(super) checkpoint_bytes: u64,
     /// The number of times that a snapshot has replaced the store's contents.
     pub(super) epoch: u64,
@@ -268,11 +277,12 @@ impl State {
         row
     }
 
-    /// Calls `visit` with each live row of `keys` at `revision`, in key order, until it returns
-    /// false.
+    /// Calls `visit`, in key order, with the location of each key in `keys` that exists at
+    /// `revision`. Stops if `visit` returns `false`.
     ///
-    /// Pauses after about [`SCAN_STEPS_MAX`] steps and returns the key to pass as `resume`. Returns
-    /// `None` when the scan is complete.
+    /// After examining about [`SCAN_STEPS_MAX`] keys and older versions, pauses and returns the key
+    /// to pass as `resume` in the next call. Returns `None` if the scan is complete or `visit`
+    /// stopped it.
     pub(super) fn walk(
         &self,
         keys: KeyRange<'_>,
@@ -297,9 +307,9 @@ impl State {
         None
     }
 
-    /// Returns the number of live keys at `revision` from the counts that the index caches. Those
-    /// counts describe the newest rows, so this returns `None` if the store has rows above
-    /// `revision`.
+    /// Returns the number of live keys in `keys` at `revision`, using the counts cached in the key
+    /// index. Those counts are valid only for the newest state, so this returns `None` if the store
+    /// has a write above `revision`.
     pub(super) fn count_without_scan(&self, keys: KeyRange<'_>, revision: i64) -> Option<u64> {
         if self.newest > revision {
             return None;
@@ -308,11 +318,12 @@ impl State {
         Some(self.index.count_live(from, to))
     }
 
-    /// Adds the number of live keys at `revision` to `count`. An index leaf with no rows above
-    /// `revision` contributes its cached count; other leaves are scanned.
+    /// Counts the keys in `keys` that exist at `revision`, and adds the result to `count`. If no
+    /// key in an index leaf has changed since `revision`, the leaf's cached count is used. Other
+    /// leaves are scanned.
     ///
-    /// Pauses after about [`SCAN_STEPS_MAX`] steps and returns the key to pass as `resume`. Returns
-    /// `None` when the count is complete.
+    /// Stops early after about [`SCAN_STEPS_MAX`] steps, and returns a key that the caller passes
+    /// as `resume` in the next call. Returns `None` when the count is complete.
     pub(super) fn count(
         &self,
         keys: KeyRange<'_>,
@@ -364,8 +375,9 @@ impl State {
         )
     }
 
-    /// Returns the create revision, mod revision and version that a put of `key` at revision `main`
-    /// would store, and the key's current lease.
+    /// Returns the metadata that a put of `key` at revision `main` would store: the create
+    /// revision, mod revision and version. Also returns the ID of the lease that the key currently
+    /// has.
     pub(super) fn next_metadata(&self, key: &[u8], main: i64) -> (Fields, i64) {
         let found = self.index.find(&self.arena, key);
         let newest = found.map_or(Location::NONE, |position| self.index.row(position));
@@ -373,7 +385,8 @@ impl State {
     }
 
     fn metadata_after(&self, newest: Location, main: i64) -> (Fields, i64) {
-        // A key that does not exist is created at `main`, with version 1 and no previous lease.
+        // A key that does not exist is created at revision `main` and has no previous lease. Its
+        // previous version counts as 0, so the new version is 1.
         let (create, version, lease) = if newest.is_tombstone() {
             (main, 0, 0)
         } else {
@@ -389,7 +402,8 @@ impl State {
         (new, lease)
     }
 
-    /// Appends a new version of `key`, and returns its previous lease.
+    /// Appends a new version of `key`, and returns the ID of the lease that the key was attached to
+    /// before.
     pub(super) fn put(
         &mut self,
         revision: (i64, i64),
@@ -419,8 +433,8 @@ impl State {
         self.link(found, key, revision, location);
     }
 
-    /// Appends a tombstone for the key whose newest row is `newest`, and returns the deleted
-    /// `KeyValue`.
+    /// Deletes a key by appending a tombstone. `newest` is the location of the key's newest
+    /// version. Returns that version's `KeyValue`.
     pub(super) fn delete(&mut self, revision: (i64, i64), newest: Location) -> StoredRecord {
         let deleted = self.arena.share(newest);
         let key = deleted.key();

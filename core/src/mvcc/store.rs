@@ -35,8 +35,8 @@ pub struct Store {
     pub(super) is_compaction_blocked: bool,
     /// Whether the compression backlog exceeded its limit after the last transaction.
     is_compression_behind: bool,
-    /// During WAL replay, the memory-mapped WAL segment that the values of incoming puts are slices
-    /// of.
+    /// The memory-mapped WAL segment that is being replayed, if any. The value of each replayed put
+    /// is a slice of this segment.
     source: Option<Arc<BackingFile>>,
     /// The index of the Raft entry that is being applied.
     entry: Index,
@@ -88,8 +88,8 @@ impl Store {
         Revision(self.shared.compacted())
     }
 
-    /// Replaces the contents with those of `other`, to install a snapshot. Existing views see the
-    /// new contents.
+    /// Replaces this store's contents with those of `other`, to install a snapshot. Existing read
+    /// handles (`View`s) see the new contents.
     pub fn replace(&mut self, other: Self) {
         self.jobs = other.jobs;
         let mut other = other.shared.write();
@@ -105,8 +105,9 @@ impl Store {
         self.shared.get(key)
     }
 
-    /// Declares that the values of subsequent puts are slices of the mapped file `source`, so that
-    /// large ones are referenced instead of copied. `None` restores copying.
+    /// Declares that the values of subsequent puts are slices of `source`, a memory-mapped file.
+    /// The store then keeps a reference into the file for each large value, instead of copying the
+    /// value. With `None`, the store copies values again.
     pub(crate) fn set_backing_file(&mut self, source: Option<Arc<BackingFile>>) {
         self.source = source;
     }
@@ -116,8 +117,8 @@ impl Store {
         self.entry = entry;
     }
 
-    /// Loads the memory that a lookup of `keys` reads into the CPU cache, before the keys are
-    /// written or compared.
+    /// Prefetches the parts of the key index that a lookup of `keys` will read, so that they are in
+    /// the CPU cache when the keys are written or compared.
     pub(crate) fn prefetch(&self, keys: &[Option<&[u8]>; PREFETCHED_KEYS]) {
         let state = self.shared.read();
         state.index.prefetch(&state.arena, keys);
@@ -152,8 +153,8 @@ impl Store {
         compare::check_range(&self.shared, self.shared.revision(), request)
     }
 
-    /// Estimates the size of a checkpoint in bytes, including rows that compaction has yet to
-    /// remove.
+    /// Estimates the size of a checkpoint in bytes. The estimate includes old versions of keys that
+    /// compaction has not removed yet.
     pub fn size_bytes(&self) -> u64 {
         self.shared.read().size_bytes()
     }
@@ -183,7 +184,8 @@ impl Store {
 #[derive(Debug)]
 pub struct WriteTxn<'a> {
     shared: &'a Shared,
-    /// The write lock, which is kept between changes but released for range reads.
+    /// The store's write lock. The transaction holds the lock from one change to the next, but
+    /// releases it to run a range read.
     guard: Option<RwLockWriteGuard<'a, State>>,
     /// The store's revision when the transaction began.
     start_revision: i64,
@@ -236,8 +238,9 @@ impl<'a> WriteTxn<'a> {
         LeaseId(self.state().put(revision, key, value, lease.0))
     }
 
-    /// Like [`Self::put`], but if `value` is large and lies in the file given to
-    /// [`Store::set_backing_file`], stores a reference to it instead of a copy.
+    /// Like [`Self::put`], but stores a large `value` by reference instead of copying it. This
+    /// applies only while a backing file is set ([`Store::set_backing_file`]), and `value` must
+    /// then be a slice of that file.
     pub(crate) fn put_shared(&mut self, key: &[u8], value: &Bytes, lease: LeaseId) -> LeaseId {
         let is_large = value.len() >= compressor::VALUE_BYTES_MIN;
         let Some(source) = self.source.filter(|_| is_large) else {
@@ -293,8 +296,8 @@ impl<'a> WriteTxn<'a> {
         self.txn_counts.put_bytes += (key.len() + value.len()) as u64;
     }
 
-    /// Writes a key with a large value. `encode` builds the stored `KeyValue` while the write lock
-    /// is released, so that it does not block readers.
+    /// Writes a key with a large value. The write lock is released while `encode` builds the stored
+    /// `KeyValue`, so that the encoding does not block readers.
     fn put_large(
         &mut self,
         key: &[u8],

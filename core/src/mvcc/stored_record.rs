@@ -1,14 +1,18 @@
 //! The format of *out-of-line* records: encoded `KeyValue`s whose large value is stored separately,
 //! either compressed or in a memory-mapped file.
 //!
-//! The value is kept in a [`Base`], so the key, revisions, lease and checksum can be read without
-//! decompression. Every reassembled record is verified against the checksum of the original.
+//! The separately stored value is called the *base* ([`Base`]). Because it is separate, the key,
+//! revisions, lease and checksum can be read without decompression. Every reassembled record is
+//! verified against the checksum of the original record.
 //!
 //! An out-of-line record has four consecutive parts:
 //!
-//! - The *head* is the original encoding up to the value's bytes, including the value's length.
-//! - The *delta* turns the base into this record's value. It is empty if the two are equal.
-//! - The *tail* is the original encoding after the value, which is the lease.
+//! - The *head* is the part of the original encoding that precedes the value's bytes. It includes
+//!   the value's length.
+//! - The *delta* is the difference between the base and this record's value. It is empty if the two
+//!   are equal.
+//! - The *tail* is the part of the original encoding that follows the value, namely the lease
+//!   field.
 //! - The *trailer* holds the length of the tail and the CRC-32C of the original record.
 
 use std::sync::Arc;
@@ -21,21 +25,25 @@ use super::checksum;
 use super::codec::{Base, Dictionary, ZstdEncoder};
 use super::record::{self, Fields};
 
-/// The size of the trailer that ends an out-of-line record: one byte for the length of the fields
-/// after the value, and four for the CRC-32C.
+/// The size of the trailer at the end of a record whose value is stored separately. One byte holds
+/// the length of the protobuf fields that follow the value, and four bytes hold the CRC-32C.
 const TRAILER_BYTES: usize = 5;
 
-/// A delta must be at least this many times smaller than the compressed value that it refers to
-/// (its base). Otherwise the new value is compressed whole. This also bounds the memory wasted by a
-/// base that only deltas still refer to.
+/// The minimum size ratio for delta encoding. A delta stores a value as its difference from an
+/// earlier compressed value, the base. If the delta is not at least this many times smaller than
+/// the base, the value is compressed on its own instead.
+///
+/// The ratio also bounds the memory that is wasted when a base is kept only because deltas refer to
+/// it.
 const DELTA_RATIO_MIN: usize = 3;
 
-/// After this many consecutive deltas were rejected as too large, delta encoding is tried for only
-/// one value in this many.
+/// The backoff threshold for delta encoding. Once `MISSES_MAX` consecutive deltas have been
+/// rejected as too large, delta encoding is tried for only one in every `MISSES_MAX` values, until
+/// it succeeds again.
 const MISSES_MAX: usize = 8;
 
-/// An encoded `KeyValue` in the form in which the store holds it, possibly with a compressed value.
-/// It is reference-counted, so it can be decoded outside the store's lock.
+/// An encoded `KeyValue`, as held by the store. Its value can be inline, compressed or file-backed.
+/// The data is reference-counted, so a reader can decode it after releasing the store's lock.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredRecord {
     pub(super) bytes: Bytes,
@@ -44,16 +52,18 @@ pub(crate) struct StoredRecord {
 }
 
 impl StoredRecord {
-    /// Creates a record whose value refers to the file `source`, of which `encoded` is a slice.
-    /// Returns `None` if the value cannot be separated from the other fields.
+    /// Creates a record that references its value in the file `source` instead of copying it.
+    /// `encoded` must be a slice of that file. Returns `None` if the value cannot be separated from
+    /// the other fields of `encoded`.
     pub(super) fn file_backed(encoded: &Bytes, source: &Arc<BackingFile>) -> Option<Self> {
         let plain = InlineParts::parse(encoded)?;
         let value = encoded.slice_ref(plain.value);
         Some(Self::from_file_parts(plain.head, value, plain.tail, source))
     }
 
-    /// Creates a file-backed copy of the in-memory record `encoded`, using `value` from the file
-    /// `source`. Returns `None` if the two values differ.
+    /// Creates a copy of the in-memory record `encoded` that refers to a file for its value.
+    /// `value` is a slice of the file `source`. Returns `None` if `value` differs from the value in
+    /// `encoded`.
     pub(super) fn file_backed_if_equal(
         encoded: &[u8],
         value: Bytes,
@@ -126,7 +136,7 @@ impl StoredRecord {
         }
     }
 
-    /// Appends the original encoded `KeyValue` to `out`.
+    /// Appends the encoded `KeyValue` to `out`, decompressing its value if necessary.
     pub(super) fn append_to(&self, out: &mut Vec<u8>) {
         match &self.base {
             None => out.extend_from_slice(&self.bytes),
@@ -134,9 +144,9 @@ impl StoredRecord {
         }
     }
 
-    /// Decodes the record. If the value is in a file, only its own pages are read from disk.
-    /// [`Self::into_encoded`] and [`Self::append_to`] serve scans, so they allow read-ahead
-    /// instead.
+    /// Decodes the record. If the value is stored in a file, reads only the pages that hold the
+    /// value, without read-ahead. In contrast, [`Self::into_encoded`] and [`Self::append_to`] allow
+    /// read-ahead, because they are used for scans.
     pub(super) fn decode(self) -> KeyValue {
         if let Some(Base::FileBacked { value, source }) = self.base.as_deref() {
             source.fetch(value);
@@ -172,8 +182,9 @@ impl StoredRecord {
     }
 }
 
-/// The parts of a stored record whose value is compressed or in a file: the encoded fields before
-/// the value (`head`) and after it (`tail`), and an optional delta.
+/// The parsed parts of an encoded `KeyValue` whose value is stored separately, either compressed or
+/// in a file. `head` and `tail` are the encoded bytes before and after the value. `delta` turns the
+/// separately stored value into this record's value, and is empty if the two are equal.
 struct OutOfLineParts<'a> {
     /// All fields except the value.
     fields: Fields,
@@ -202,13 +213,15 @@ impl<'a> OutOfLineParts<'a> {
         }
     }
 
-    /// Returns the length of the original record, with its value inline.
+    /// Returns the length of the original encoded `KeyValue`, including the value that is now
+    /// stored separately.
     fn record_len(&self) -> usize {
         self.head.len() + self.value_len + self.tail.len()
     }
 }
 
-/// Parses the fields of a stored record. The value range is empty for an out-of-line record.
+/// Parses the fields of a stored record (an encoded `KeyValue`). If `is_out_of_line` is set, the
+/// value is stored separately from the record, so the returned byte range of the value is empty.
 pub(super) fn fields(stored: &[u8], is_out_of_line: bool) -> Fields {
     if is_out_of_line {
         OutOfLineParts::parse(stored).fields
@@ -217,13 +230,14 @@ pub(super) fn fields(stored: &[u8], is_out_of_line: bool) -> Fields {
     }
 }
 
-/// Returns the original length of an out-of-line record, including its uncompressed value.
+/// Returns the length of the original encoded `KeyValue`, including its uncompressed value.
+/// `stored` must be an out-of-line record: one whose value is compressed or in a file.
 pub(super) fn record_len(stored: &[u8]) -> usize {
     OutOfLineParts::parse(stored).record_len()
 }
 
-/// Extends `crc` with the CRC-32C of the original `KeyValue` without reading its value, by using
-/// the checksum at the end of `stored`.
+/// Extends `crc` with the CRC-32C of the encoded `KeyValue` that `stored` represents. `stored` ends
+/// with that checksum, so the value does not have to be read.
 pub(super) fn append_checksum(crc: u32, stored: &[u8]) -> u32 {
     let parts = OutOfLineParts::parse(stored);
     checksum::combine(crc, parts.checksum, parts.record_len())
@@ -260,8 +274,11 @@ pub(super) fn append(stored: &[u8], base: &Base, out: &mut Vec<u8>) {
     );
 }
 
-/// Appends the original record to `out`, calling `append_value` with the delta to produce the
-/// value. Returns whether the result has the expected length and checksum.
+/// Rebuilds the original encoded `KeyValue` from `stored`, whose value is kept separately, and
+/// appends it to `out`. `append_value` must append the value. It receives the delta from `stored`,
+/// which is the difference between the value and a separately stored base value.
+///
+/// Returns whether the result has the expected length and checksum.
 fn assemble(
     stored: &[u8],
     out: &mut Vec<u8>,
@@ -289,9 +306,9 @@ impl<'a> InlineParts<'a> {
     fn parse(encoded: &'a [u8]) -> Option<Self> {
         let value = record::fields(encoded).value;
         let (_, start, len) = record::parse_head(encoded)?;
-        // A `KeyValue` that Quorate did not encode may repeat the value field, in which case
-        // protobuf uses the last one. Leave such a record whole, because splitting it would lose
-        // the first value.
+        // A `KeyValue` that Quorate did not encode can contain the value field more than once.
+        // Protobuf then uses the last occurrence. Do not split such a record into parts, because
+        // the first occurrence would be lost.
         if value != (start..start + len) {
             return None;
         }
@@ -305,8 +322,11 @@ impl<'a> InlineParts<'a> {
         })
     }
 
-    /// Appends the record to `out` with `delta` in place of its value, followed by a checksum.
-    /// Asserts that the original can be reassembled, using `append_value` to produce the value.
+    /// Appends this encoded `KeyValue` to `out`, with `delta` in place of its value, followed by a
+    /// checksum of the original.
+    ///
+    /// Then asserts that the appended bytes decode back to the original. That check calls
+    /// `append_value` to reconstruct the value from `delta`.
     fn write_out_of_line(
         &self,
         delta: &[u8],
@@ -333,8 +353,9 @@ pub(super) struct RecordCompressor {
     compressor: ZstdEncoder,
     value_bytes_min: usize,
     require_savings: bool,
-    /// The number of consecutive updates for which no delta was stored, although an earlier version
-    /// was available.
+    /// The number of consecutive values that were not delta-encoded, although an earlier version of
+    /// the key was available as a base. From `MISSES_MAX` on, delta encoding is tried only
+    /// occasionally.
     misses: usize,
 }
 
@@ -350,9 +371,10 @@ impl RecordCompressor {
         }
     }
 
-    /// Appends the compressed record to `out`, and returns the [`Base`] needed to decompress it.
-    /// That is `previous_base` if the value is stored as a delta against it, and otherwise the
-    /// newly compressed value.
+    /// Appends the compressed record to `out`, and returns the [`Base`]: the separately stored
+    /// value that is needed to decompress the record. If the record's value is encoded as a delta
+    /// against `previous_base`, the result is `previous_base`. Otherwise, the result is a new
+    /// `Base` that holds the compressed value.
     ///
     /// Returns `None` and appends nothing if the record should stay uncompressed.
     pub(super) fn compress(
@@ -364,8 +386,9 @@ impl RecordCompressor {
     ) -> Option<Arc<Base>> {
         let plain =
             InlineParts::parse(encoded).filter(|it| it.value.len() >= self.value_bytes_min)?;
-        // Do not encode a delta against a base that is over 25% larger than the value. The delta
-        // would keep the base in memory, and every read would have to decompress the base.
+        // A delta is encoded against a base, which is an earlier value. Skip the delta if the base
+        // is over 25% larger than this value, because the delta would keep that large base in
+        // memory, and every read would have to decompress it.
         let fits = |base: &Arc<Base>| base.value_len() * 4 <= plain.value.len() * 5;
         if let Some(base) = previous_base.filter(fits) {
             let should_try = self.misses < MISSES_MAX || self.misses.is_multiple_of(MISSES_MAX);

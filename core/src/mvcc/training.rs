@@ -2,25 +2,27 @@
 
 use super::codec::{Dictionary, ZstdEncoder};
 
-/// The factor by which the training interval grows after each dictionary. The data may change over
-/// time, but training is expensive.
+/// The factor by which the interval between trainings grows each time a dictionary is trained.
+/// Retraining is needed because the data may change over time, but it is expensive, so it becomes
+/// less and less frequent.
 const INTERVAL_GROWTH: usize = 8;
 /// The maximum number of sample values. More samples barely improve the dictionary.
 const SAMPLES_MAX: usize = 256;
 /// The maximum length of a sample. Longer values are truncated.
 const SAMPLE_BYTES_MAX: usize = 16 << 10;
-/// The minimum total sample size for running zstd's trainer, which needs several megabytes of
-/// memory and gains little from less data.
+/// The minimum total size of the samples for training a zstd dictionary. Training needs several
+/// megabytes of memory, and a dictionary trained on less data would gain little.
 const TRAINING_BYTES_MIN: usize = 256 << 10;
 /// The maximum dictionary size, as recommended by zstd.
 const DICTIONARY_BYTES_MAX: usize = 112 << 10;
 
-/// Samples values and trains a new dictionary at exponentially growing intervals.
+/// Samples stored values and trains zstd dictionaries on them. The amount of data between two
+/// trainings grows exponentially.
 #[derive(Debug)]
 pub(super) struct Trainer {
     samples: Samples,
-    /// The bytes of values observed since the last training. The next training runs when this count
-    /// reaches `due_bytes`.
+    /// The total size in bytes of the values observed since a dictionary was last trained. The next
+    /// dictionary is trained when this total reaches `due_bytes`.
     seen_bytes: usize,
     due_bytes: usize,
 }
@@ -40,8 +42,9 @@ impl Trainer {
         self.samples.observe(value);
     }
 
-    /// Trains a new dictionary if one is due. With `require_savings`, returns it only if it
-    /// compresses the samples at least 1/16 better than `current`.
+    /// Trains a new dictionary if enough bytes have been observed since the last training. If
+    /// `require_savings` is set, the new dictionary is returned only if the compressed samples are
+    /// more than 1/16 smaller with it than with `current`.
     pub(super) fn train(
         &mut self,
         current: Option<&Dictionary>,

@@ -20,8 +20,8 @@ use crate::types::Revision;
 
 /// A handle for reading the store concurrently with the writer. Cheap to clone, and `Send + Sync`.
 ///
-/// Each read sees a consistent state at one revision, and holds the lock for at most a few hundred
-/// keys at a time. Results share the stored buffers by reference counting.
+/// Each read sees a consistent state at one revision. A read visits at most a few hundred keys each
+/// time that it holds the store's lock. Results share the stored buffers by reference counting.
 #[derive(Clone, Debug)]
 pub struct View {
     pub(super) shared: Arc<Shared>,
@@ -68,8 +68,9 @@ impl View {
         range::list(&self.shared, None, request, TotalCount::Exact).map(Listing::with_encoded_len)
     }
 
-    /// Like [`Self::list`], but `count` may be too low. Use it to read a range in pages, because
-    /// counting all keys at a past revision takes longer than reading one page.
+    /// Like [`Self::list`], but the result's `count` can be lower than the number of keys in the
+    /// range. Use this method to read a range in pages, because counting all keys at a past
+    /// revision takes longer than reading one page.
     pub fn list_uncounted(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
         range::list(&self.shared, None, request, TotalCount::Optional)
             .map(Listing::with_encoded_len)
@@ -109,8 +110,8 @@ impl View {
         hash::hash_kv(self, revision.0)
     }
 
-    /// Returns the hashes of the most recent compactions, oldest first. Omits compactions that left
-    /// no live key, because members cannot compare those hashes.
+    /// Returns the hashes of the most recent compactions, oldest first. Omits a compaction if no
+    /// key existed at its revision, because such a hash cannot be compared between members.
     pub fn compaction_hashes(&self) -> Vec<HashKv> {
         let state = self.shared.read();
         let comparable = state.hashes.iter().filter(|kept| kept.is_comparable);
@@ -119,8 +120,9 @@ impl View {
 
     /// Returns whether members can compare their `HashKV` results at `revision`.
     ///
-    /// This is false if no key exists at the revision, because the hash then depends on whether the
-    /// member has compacted, as in etcd. It is also false if the revision is compacted.
+    /// Returns `false` if `revision` has been compacted, or if the store has no keys at `revision`.
+    /// Without keys, the hash depends on whether the member has run a compaction, as it does in
+    /// etcd.
     pub fn is_hash_comparable_at(&self, revision: Revision) -> bool {
         let mut any = false;
         let mut resume = None;
@@ -140,15 +142,19 @@ impl View {
         }
     }
 
-    /// Returns up to `limit` rows in revision order, starting at the (main, sub) revision `from`.
-    /// To detect rows lost to compaction, check [`Self::compact_revision`] afterward.
+    /// Returns up to `limit` rows in revision order. `from` is the position to start at, as
+    /// (revision, sub-revision). Compaction may have removed some of the requested rows. To detect
+    /// that, check [`Self::compact_revision`] after the call.
     pub fn history(&self, from: (i64, i64), limit: usize) -> Vec<Row> {
         decode_rows(self.stored_history(from, limit))
     }
 
-    /// Returns the first revision, at or above the compact revision, that changed a key which is
-    /// missing from the key index. Any such revision indicates a bug. Only the simulator should
-    /// call this, because it scans the history while holding the lock.
+    /// Searches the history from the compact revision onward for a key that is missing from the key
+    /// index, and returns the first revision that changed such a key. A result of `Some` indicates
+    /// a bug.
+    ///
+    /// Only the simulator should call this method, because it holds the store's lock during the
+    /// scan.
     pub fn first_unindexed(&self) -> Option<Revision> {
         let state = self.shared.read();
         let rows = committed_rows(&state, (state.compacted, 0), usize::MAX);
@@ -195,14 +201,15 @@ impl View {
             .corrupt_file_backed_value(path, random_below)
     }
 
-    /// Pins the entire history, so that compaction removes no rows during a full scan.
+    /// Prevents compaction from removing any row (key version) until the returned `Pin` is dropped.
+    /// Use this for a full scan of the store.
     pub fn pin(&self) -> Pin {
         let state = self.shared.read();
         self.pin_at(&state, i64::MIN)
     }
 
-    /// Pins the current revision, so that compaction keeps the rows visible at it and all later
-    /// rows.
+    /// Returns a guard that holds back compaction. Until the guard is dropped, compaction keeps the
+    /// key versions that are visible at the current revision, and all later versions.
     pub fn pin_current(&self) -> Pin {
         let state = self.shared.read();
         self.pin_at(&state, state.revision)
@@ -234,26 +241,29 @@ impl View {
     }
 }
 
-/// A guard that keeps compaction from removing rows until it is dropped. It does not block writes.
+/// While this guard exists, compaction does not remove old versions of keys. The guard does not
+/// block writes.
 #[derive(Debug)]
 pub struct Pin {
     view: View,
     pinned: i64,
     epoch: u64,
-    /// The revision of the store when it was pinned.
+    /// The store's revision when this `Pin` was created.
     pub revision: Revision,
-    /// The compact revision when it was pinned.
+    /// The store's compact revision at the time that this `Pin` was created.
     pub compact_revision: Revision,
-    /// The revision of the last requested compaction when pinned (etcd's `scheduledCompactRev`).
+    /// The revision of the last compaction that had been requested when this `Pin` was created
+    /// (etcd's `scheduledCompactRev`).
     pub scheduled: Option<Revision>,
-    /// The revision of the last completed compaction when pinned (etcd's `finishedCompactRev`).
+    /// The revision of the last completed compaction (etcd's `finishedCompactRev`), as of the time
+    /// this `Pin` was created.
     pub finished: Option<Revision>,
 }
 
 impl Pin {
-    /// Returns up to `limit` rows in revision order, from the (main, sub) revision `from` up to the
-    /// store's revision when this `Pin` was created. Returns `None` if a snapshot has replaced the
-    /// store.
+    /// Returns up to `limit` rows (versions of keys) in revision order. The rows start at `from`,
+    /// which is a (main, sub) revision, and end at the revision that the store had when this `Pin`
+    /// was created. Returns `None` if a snapshot has since replaced the store.
     pub fn history(&self, from: (i64, i64), limit: usize) -> Option<Vec<Row>> {
         self.stored_history(from, limit).map(decode_rows)
     }
@@ -270,8 +280,9 @@ impl Pin {
         Some(rows.take_while(|row| row.main <= self.revision.0).collect())
     }
 
-    /// Returns up to `limit` rows in revision order, including rows written after this `Pin` was
-    /// created. Returns `None` if a snapshot has replaced the store.
+    /// Returns up to `limit` rows (key versions) in revision order, starting at the (main, sub)
+    /// revision `from`. The result can include rows that were written after this compaction guard
+    /// was created. Returns `None` if a Raft snapshot has replaced the store.
     pub(super) fn read_batch(&self, from: (i64, i64), limit: usize) -> Option<RowBatch> {
         let state = self.view.shared.read();
         if !self.matches_epoch(&state) {
@@ -282,13 +293,13 @@ impl Pin {
         Some(state.arena.read_batch(rows))
     }
 
-    /// Returns whether the rows that this `Pin` protects from compaction are still readable, which
-    /// is false once a snapshot has replaced the store.
+    /// Returns whether the key versions that this guard protects from compaction can still be read.
+    /// Returns `false` once a Raft snapshot has replaced the store.
     pub fn holds(&self) -> bool {
         self.matches_epoch(&self.view.shared.read())
     }
 
-    /// Returns whether `state` has not been replaced by a snapshot since this pin was created.
+    /// Returns `false` if a snapshot has replaced the store's `state` since this `Pin` was created.
     pub(super) fn matches_epoch(&self, state: &State) -> bool {
         state.epoch == self.epoch
     }
@@ -330,7 +341,8 @@ fn decode_rows(rows: Vec<StoredRow>) -> Vec<Row> {
     rows.into_iter().map(Row::from).collect()
 }
 
-/// Returns up to `limit` rows from `from` on, excluding those of an unfinished transaction.
+/// Returns up to `limit` rows in revision order, starting at the (main, sub) revision `from`. Rows
+/// written by an unfinished transaction are excluded.
 fn committed_rows(state: &State, from: (i64, i64), limit: usize) -> Vec<StoredRow> {
     let position = state.history.seek(&state.arena, from);
     let row_of = |location| {

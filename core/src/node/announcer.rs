@@ -1,4 +1,5 @@
-//! Reports changes of the applied state to the driver.
+//! Reports changes of the applied state to the driver, which is the server or simulator that runs
+//! this node.
 
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use crate::apply::State;
 use crate::boundary::Output;
 use crate::types::{MemberId, Revision};
 
-/// Reports changes of the applied state to the driver, and remembers what it last reported.
+/// Reports changes of the applied state to the server or simulator that runs this node. Remembers
+/// the values that it last reported.
 #[derive(Debug)]
 pub(super) struct Announcer {
     /// The (revision, compact revision) at the last [`Output::StoreAdvanced`].
@@ -17,8 +19,8 @@ pub(super) struct Announcer {
     lists: Lists,
 }
 
-/// The member and alarm lists for [`Status`](super::Status). They are rebuilt when they change, so
-/// that each status only clones the `Arc`s.
+/// The member and alarm lists for [`Status`](super::Status). A list is rebuilt only when it
+/// changes, so building a `Status` only needs to clone the `Arc`s.
 #[derive(Debug, Default)]
 pub(super) struct Lists {
     pub(super) members: Arc<Vec<pb::Member>>,

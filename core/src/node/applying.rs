@@ -22,8 +22,9 @@ impl Node {
             return;
         };
         self.cx.metrics.begin_batch(last > self.cx.recovered_last);
-        // The payloads of entries replayed at startup are slices of memory-mapped WAL segments.
-        // Tell the store, so that it references large values instead of copying them.
+        // At startup, the payloads of replayed entries are slices of memory-mapped WAL segments.
+        // Naming the WAL as the store's backing file lets the store keep references to large values
+        // instead of copying them.
         let is_replayed = self.cx.state.index < self.cx.recovered_last;
         let source = is_replayed.then(|| BackingFile::new("member/wal", None));
         self.cx.state.store.set_backing_file(source);
@@ -44,9 +45,10 @@ impl Node {
         self.cx.consensus.on_applied(last, cache_bytes_max);
     }
 
-    /// Applies the next committed entry, unless the applied state already includes it. That happens
-    /// after a restart if the checkpoint is newer than the last snapshot record in the WAL, where
-    /// replay starts.
+    /// Applies the next committed entry, or skips it if the applied state already includes it.
+    ///
+    /// Entries are skipped after a restart: replay starts at the WAL's last snapshot record, but
+    /// the state comes from the checkpoint, which can be newer than that record.
     fn apply_or_skip(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {
         let (state, index) = (&mut self.cx.state, Index(entry.index));
         if index <= state.index {
@@ -63,9 +65,9 @@ impl Node {
         self.apply_entry(entry)
     }
 
-    /// Applies an entry to the membership only, because the store already includes it. This happens
-    /// with a `db` file from etcd, which can apply an entry to its store before its WAL records the
-    /// entry as committed.
+    /// Applies only the membership effects of an entry, because the key-value store already
+    /// reflects the entry. This happens when the `db` file was written by etcd: etcd can apply an
+    /// entry to its store before its WAL records that entry as committed.
     fn catch_up_membership(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {
         let is_normal = entry.get_entry_type() == eraftpb::EntryType::EntryNormal;
         let data = is_normal.then_some(&entry.data);
@@ -81,8 +83,9 @@ impl Node {
     fn apply_v2(&mut self, data: &Bytes) {
         if let Some(member) = self.cx.state.apply_v2(data) {
             self.announcer.on_members_changed(&mut self.cx);
-            // Only a new entry shows that this process has published its attributes. A v2 entry
-            // replayed from the WAL was written by etcd, and may list other client URLs.
+            // Treat this process's attributes (name and client URLs) as published only if the entry
+            // was appended after startup. A v2 entry that is replayed from the WAL was written by
+            // etcd, and may list different client URLs.
             let is_new = self.cx.state.index > self.cx.recovered_last;
             if is_new && member == self.cx.config.member {
                 self.upkeep.on_published();

@@ -1,15 +1,18 @@
-//! Runtime checks of a node's invariants.
+//! Runtime checks of a node's invariants. A failed check panics with the name of the invariant:
 //!
-//! | Invariant | Reason (source) |
-//! |---|---|
-//! | `applied_not_beyond_committed` | Only committed entries are applied (Raft 5.3) |
-//! | `voters_are_the_members` | A leader is a voter, unless it was removed (Raft thesis, 4.2.2) |
-//! | `only_the_leader_expires_leases` | The lessor is demoted on step-down (etcd lessor) |
-//! | `lessor_promoted_once_per_term` | The promotion's term is kept until the demotion |
-//! | `checkpoint_not_beyond_applied` | A checkpoint holds only applied entries |
-//! | `merged_permissions_follow_from_the_roles` | Rebuilt on change and restore (etcd#14571) |
-//! | `next_beyond_matched` | Stale rejections are filtered (etcd Raft: `Match < Next`) |
-//! | `nothing_waits_for_a_write_that_is_durable` | A write releases its messages (Raft 5.1, TiKV) |
+//! - `applied_not_beyond_committed`: Only committed entries are applied (Raft paper, 5.3).
+//! - `voters_are_the_members`: A leader is a voter, unless it was removed (Raft thesis, 4.2.2).
+//! - `only_the_leader_expires_leases`: When a leader steps down, its lessor is demoted and stops
+//!   expiring leases, as in etcd.
+//! - `lessor_promoted_once_per_term`: The node remembers the term in which it promoted its lessor,
+//!   until the lessor is demoted.
+//! - `checkpoint_not_beyond_applied`: A checkpoint holds only applied entries.
+//! - `merged_permissions_follow_from_the_roles`: Each user's cached permissions match the user's
+//!   roles. The cache is rebuilt after a change and after a restore (etcd#14571).
+//! - `next_beyond_matched`: On the leader, each follower's next index is above its match index,
+//!   because stale rejections are ignored (`Match < Next` in etcd's Raft).
+//! - `nothing_waits_for_a_write_that_is_durable`: Messages that wait for a WAL write are released
+//!   as soon as that write is durable (Raft paper, 5.1; TiKV).
 
 use super::Node;
 

@@ -10,14 +10,16 @@ use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
 use crate::types::{Index, Ticket, Time};
 
-/// How long a small store may have changes that are not in its checkpoint. Operators copy the
-/// checkpoint file for disaster recovery, so it must not stay stale on a quiet cluster.
+/// The delay after which unsaved changes trigger a checkpoint in a small store. A large store waits
+/// longer. Operators copy the checkpoint file for disaster recovery, so the file must catch up even
+/// on a cluster with few writes.
 const AGE_MIN: Duration = Duration::from_secs(30);
-/// The limit on the average write rate of checkpoints that are triggered by the age of unsaved
-/// changes. A large store waits longer than [`AGE_MIN`] to stay within it.
+/// The maximum average write rate, in bytes per second, of time-triggered checkpoints. Such a
+/// checkpoint normally starts once a change has been unsaved for [`AGE_MIN`]. A large store waits
+/// longer, so that it stays within this rate.
 const AGE_BYTES_PER_SECOND: u64 = 256 << 10;
-/// The delay before a failed checkpoint is retried. It doubles after each failure, up to
-/// [`RETRY_DELAY_MAX`]. Each attempt may fill the disk, so only an explicit checkpoint request
+/// The delay before a failed checkpoint is retried. The delay doubles after each failure, up to
+/// [`RETRY_DELAY_MAX`]. Each attempt could fill the disk, so only an explicit checkpoint request
 /// skips the delay.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -34,26 +36,31 @@ pub(super) struct Checkpoints {
     /// The index, term and membership of the latest durable checkpoint, or `None` if there is no
     /// checkpoint that can be sent to a follower.
     record: Option<SnapshotRecord>,
-    /// The time of the oldest change that no finished or running checkpoint includes.
+    /// The time of the oldest change that is not yet covered by a checkpoint. A checkpoint that is
+    /// still being written counts as covering its changes.
     stale_since: Option<Time>,
     /// The checkpoint that is being written.
     in_flight: Option<SnapshotRecord>,
-    /// The index at which the cluster version was lowered. A checkpoint that includes it is
-    /// required.
+    /// The index of the Raft entry that lowered the cluster version. A checkpoint must be written
+    /// at or after this index, so that an older binary finds no data from the newer version.
     downgrade_index: Option<Index>,
-    /// The requests that wait for the next checkpoint.
+    /// The requests that get their response when the next checkpoint has been written or has
+    /// failed.
     waiting: Vec<Ticket>,
     /// The backup requests that wait for a consistent view of the applied state.
     backup_requests: Vec<Ticket>,
-    /// If the last attempt failed: when, and how long to wait before the next one.
+    /// The time at which the last checkpoint attempt failed, and the delay before the retry. `None`
+    /// unless the last attempt failed.
     backoff: Option<(Time, Duration)>,
 }
 
 impl Checkpoints {
-    /// Creates the schedule for a state that was just loaded from its checkpoint, or is empty.
+    /// Creates the checkpoint schedule at startup. `cx.state` must be either empty or freshly
+    /// loaded from a checkpoint.
     pub(super) fn new(cx: &mut Context, reconciliation: Option<&Reconciliation>) -> Self {
-        // `reconciliation` is set if etcd wrote the `db` file. No `.snap` file describes such a
-        // file, so it cannot be sent as a snapshot, and a follower must wait for a new checkpoint.
+        // `reconciliation` is set if etcd wrote the `db` file. Such a file cannot be sent as a
+        // snapshot, because no `.snap` file holds its metadata. A follower that needs a snapshot
+        // must therefore wait until this member writes a new checkpoint.
         let can_send = cx.state.index > Index(0) && reconciliation.is_none();
         let is_stale = reconciliation.is_some_and(|it| it.is_file_stale);
         let mut checkpoints = Self::default();
@@ -61,9 +68,10 @@ impl Checkpoints {
         checkpoints
     }
 
-    /// Records that a received snapshot has replaced the checkpoint. The snapshot is offered to
-    /// followers at once, although its installation is not durable yet: it will be before this
-    /// member can become leader and send it.
+    /// Records that a received snapshot has replaced the checkpoint. The new checkpoint is
+    /// immediately marked as available for sending to followers, although its installation is not
+    /// durable yet. This is safe, because the installation becomes durable before this member can
+    /// become leader.
     pub(super) fn on_installed(&mut self, cx: &mut Context, is_stale: bool) {
         assert!(
             self.in_flight.is_none(),
@@ -72,10 +80,12 @@ impl Checkpoints {
         self.adopt(cx, true, is_stale);
     }
 
-    /// Restarts the schedule after the state was loaded from a checkpoint or snapshot file.
-    /// `can_send` says whether followers may get that file as a snapshot. `is_stale` means that the
-    /// file has an outdated membership, which makes a checkpoint due as soon as one more entry is
-    /// applied.
+    /// Resets the checkpoint schedule after the state was loaded from a checkpoint or snapshot
+    /// file.
+    ///
+    /// `can_send` says whether that file may be sent to followers as a snapshot. `is_stale` says
+    /// that the membership in the file is outdated. In that case, a new checkpoint is due as soon
+    /// as one more entry is applied.
     fn adopt(&mut self, cx: &mut Context, can_send: bool, is_stale: bool) {
         self.durable_index = cx.state.index;
         self.record = can_send.then(|| snapshot_record(&cx.state));
@@ -107,9 +117,9 @@ impl Checkpoints {
         self.bytes_since = self.bytes_since.saturating_add(payload_bytes as u64 + 64);
     }
 
-    /// Records that the entry at `index` lowered the cluster version, which forces a new
-    /// checkpoint. An older binary that starts from that checkpoint finds no data from the newer
-    /// version.
+    /// Records that the entry at `index` lowered the cluster version. This forces a new checkpoint,
+    /// so that an older binary can start from that checkpoint without encountering data from the
+    /// newer version.
     pub(super) fn on_downgrade(&mut self, index: Index) {
         self.downgrade_index = Some(index);
     }
@@ -132,8 +142,9 @@ impl Checkpoints {
         }
     }
 
-    /// Whether to start a checkpoint now. Called only while some applied entries are not in the
-    /// checkpoint. The first such call sets `stale_since`, from which their age is measured.
+    /// Returns whether to start a checkpoint now. Call this method only if entries have been
+    /// applied since the last checkpoint. To measure the age of those entries, the method stores
+    /// the current time in `stale_since` if that field is unset.
     fn is_due(&mut self, cx: &Context) -> bool {
         let is_requested = !self.waiting.is_empty();
         if let Some((failed_at, delay)) = self.backoff
@@ -145,16 +156,17 @@ impl Checkpoints {
         let stale_since = *self.stale_since.get_or_insert(cx.now);
         let size_estimate = self.data_bytes.saturating_add(self.bytes_since);
         let is_old = cx.now >= stale_since.after(age_max(size_estimate));
-        // Checkpoint once the entries since the last checkpoint are as large as the store was at
-        // that time. The store's current size would not work as the threshold: in an insert-only
-        // workload, it grows as fast as the Raft log.
+        // Checkpoint once the entries since the last checkpoint add up to the size that the store
+        // had at that checkpoint (or to `checkpoint_bytes_min`, if that is larger). The store's
+        // current size would not work as the threshold: in an insert-only workload, the store grows
+        // as fast as the Raft log.
         let is_log_long = self.bytes_since >= self.data_bytes.max(cx.config.checkpoint_bytes_min);
         let is_needed = cx.consensus.wants_checkpoint() || self.is_behind_downgrade();
         is_requested || is_old || is_log_long || is_needed
     }
 
-    /// Replies to the waiting backup requests with a consistent view of the applied state, once
-    /// that state can be captured.
+    /// Replies to the waiting backup requests with a consistent view of the applied state. The
+    /// requests keep waiting while a compaction is in progress or a snapshot is being installed.
     pub(super) fn serve_backups(&mut self, cx: &mut Context) {
         if !self.backup_requests.is_empty() && is_state_stable(cx) {
             let job = SharedJob::new(cx.state.checkpoint());
@@ -164,7 +176,8 @@ impl Checkpoints {
         }
     }
 
-    /// Records a durable checkpoint in the WAL, which may then be purged up to `purge_before`.
+    /// Handles a checkpoint that has become durable: appends a snapshot record for it to the WAL.
+    /// The WAL entries below `purge_before` can then be purged.
     pub(super) fn on_written(&mut self, cx: &mut Context, index: Index, purge_before: Index) {
         let record = self.take_in_flight(index);
         self.backoff = None;
@@ -214,8 +227,8 @@ impl Checkpoints {
     }
 }
 
-/// Whether the state can be captured: no compaction is half done and no snapshot is being
-/// installed.
+/// Returns whether the applied state can be captured for a checkpoint or backup. It cannot while a
+/// compaction is in progress or a snapshot is being installed.
 fn is_state_stable(cx: &Context) -> bool {
     !cx.state.store.is_compacting() && !cx.consensus.is_restoring()
 }
@@ -229,7 +242,7 @@ pub(super) fn snapshot_record(state: &State) -> SnapshotRecord {
     }
 }
 
-/// How long a store of this size may have changes that are not in its checkpoint.
+/// Returns how long a store of `data_bytes` may wait before it writes a change to a checkpoint.
 fn age_max(data_bytes: u64) -> Duration {
     Duration::from_secs(data_bytes / AGE_BYTES_PER_SECOND).max(AGE_MIN)
 }

@@ -1,4 +1,4 @@
-//! The resources that all of a node's components work with.
+//! The shared state that all components of a Raft node use.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -15,8 +15,8 @@ use crate::consensus::{Consensus, Proposal};
 use crate::error::RequestError;
 use crate::types::{Index, MemberId, Ticket, Time};
 
-/// Raft, the replicated state and the queues that lead into and out of them. The node passes this
-/// to each component that it calls.
+/// The data that the node passes to each of its components: the Raft instance, the replicated
+/// state, and the input and output queues.
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) config: Config,
@@ -25,8 +25,8 @@ pub(super) struct Context {
     pub(super) consensus: Consensus,
     /// The replicated state, built by applying the Raft log.
     pub(super) state: State,
-    /// The last index that was already in the Raft log at startup. Applying entries up to it counts
-    /// as WAL replay.
+    /// The index of the last entry that was already in the Raft log at startup. When the node
+    /// applies an entry at or below this index, it is replaying the WAL.
     pub(super) recovered_last: Index,
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
@@ -39,11 +39,13 @@ pub(super) struct Context {
 }
 
 impl Context {
-    /// Starts Raft from the recovered log. For a new cluster, also emits the bootstrap write.
+    /// Starts Raft from the recovered log. For a new cluster, also emits a WAL write with the
+    /// initial entries and hard state.
     pub(super) fn new(config: Config, recovered: Recovered, now: Time) -> Self {
         let Recovered { log, state, .. } = recovered;
-        // Treat the whole recovered log as replay. The commit index on disk cannot mark the end of
-        // replay, because it can lag behind the entries that were applied before the restart.
+        // Applying any entry up to the end of the recovered log counts as WAL replay. The commit
+        // index on disk cannot mark the end of the replay, because the member may have applied
+        // entries beyond that index before the restart.
         let recovered_last = log.last_index();
         let bootstrap = recovered
             .is_bootstrap

@@ -39,15 +39,17 @@ pub(super) struct CorruptionChecks {
 #[derive(Debug)]
 enum Stage {
     Idle,
-    /// Full check: waiting for the local and peer hashes.
+    /// The first stage of a full check, which hashes all data: waiting for this member's hash and
+    /// the peers' hashes.
     FirstHash,
     /// Full check: waiting for a linearizable read, which brings this member up to date.
     ReadIndex(InitialHash, Vec<PeerHash>),
-    /// Full check: waiting for the second local hash.
+    /// The full corruption check is waiting for this member to hash its store a second time, after
+    /// the linearizable read.
     SecondHash(InitialHash, Vec<PeerHash>),
-    /// Compaction check: waiting for the peers' hashes of one compaction. The vector holds this
-    /// member's hashes of the unverified compactions, oldest first, and the peers were asked about
-    /// its last element.
+    /// The compaction check is waiting for the peers to return their hashes of one compaction. The
+    /// vector holds this member's hashes of the compactions that are not verified yet, oldest
+    /// first. The pending request is for the last compaction in the vector.
     Compactions(Vec<HashKv>),
 }
 
@@ -88,7 +90,8 @@ impl CorruptionChecks {
         }
     }
 
-    /// Advances the running corruption check with the hashes that the driver collected.
+    /// Advances the running corruption check with the hashes that the driver (the code that
+    /// performs this node's I/O) has collected.
     pub(super) fn on_hashes(&mut self, cx: &mut Context, gathered: GatheredHashes) {
         if gathered.number != self.request_number {
             return;
@@ -102,7 +105,8 @@ impl CorruptionChecks {
                 let view = cx.state.store.view();
                 let first = InitialHash {
                     hash: own.hash,
-                    // At a revision without live keys, the hashes of healthy members may differ.
+                    // If no key exists at a revision, the hash depends on whether a member has
+                    // compacted. Healthy members can then have different hashes.
                     is_telling: view.is_hash_comparable_at(own.hash.hash_revision),
                 };
                 self.stage = Stage::ReadIndex(first, gathered.peers);
@@ -123,7 +127,9 @@ impl CorruptionChecks {
         }
     }
 
-    /// Requests the second local hash once the full check's linearizable read has completed.
+    /// Requests a second hash of the local store. A full corruption check hashes the store,
+    /// performs a linearizable read and then hashes the store again. This method is called when
+    /// that read completes.
     pub(super) fn on_read_confirmed(&mut self, cx: &mut Context) {
         let stage = std::mem::replace(&mut self.stage, Stage::Idle);
         if let Stage::ReadIndex(first, peers) = stage {
@@ -132,7 +138,8 @@ impl CorruptionChecks {
         }
     }
 
-    /// Abandons the full check after its linearizable read timed out.
+    /// Abandons the running corruption check, because its linearizable read timed out. Only a full
+    /// check, which hashes all data, performs such a read.
     pub(super) fn on_read_timeout(&mut self) {
         self.stage = Stage::Idle;
     }
@@ -160,7 +167,8 @@ impl CorruptionChecks {
         }
     }
 
-    /// Queries the peers for the newest compaction in `hashes`, or ends the check if none is left.
+    /// Takes the newest compaction in `hashes`, and requests the peers' hashes at its revision.
+    /// Ends the corruption check instead if `hashes` is empty or there are no peers.
     fn request_compaction_hashes(&mut self, cx: &mut Context, hashes: Vec<HashKv>) {
         let others = other_members(cx);
         match hashes.last() {

@@ -1,17 +1,17 @@
 //! `--force-new-cluster`: turns a surviving member into a single-member cluster.
 //!
-//! Without a quorum to commit anything, conf changes are appended directly to the log and marked as
-//! committed. They promote this member if it is a learner, and remove all other members. They are
-//! applied like any other entry, and use a new term so that they differ from any entry that the
-//! lost members may hold.
+//! There is no quorum to commit anything, so conf changes are appended directly to the log and
+//! marked as committed. These conf changes promote this member if it is a learner, and remove all
+//! other members. They are applied like any other entry. They use a new term, so that they differ
+//! from any entry that the lost members may hold.
 //!
-//! The whole log is kept, whereas etcd keeps only the entries that the member knows to be
-//! committed. A follower learns the commit index after the leader has replied to the client, so the
-//! entries beyond it may be the only copy of acknowledged writes. The exception is an uncommitted
-//! removal of this member, where the log is truncated.
+//! etcd keeps only the entries that the member knows to be committed, but Quorate keeps the whole
+//! log. A follower learns the commit index only after the leader has replied to the client, so the
+//! entries beyond the follower's commit index may be the only copy of acknowledged writes. There is
+//! one exception: if an uncommitted entry removes this member, the log is truncated at that entry.
 //!
 //! The conf changes normally follow the last log entry. If the checkpoint is ahead of the log, the
-//! log is discarded and they follow the checkpoint's index instead.
+//! log is discarded, and the conf changes follow the checkpoint's index instead.
 
 use quorate_proto::raftpb::{Entry, HardState};
 
@@ -21,21 +21,23 @@ use crate::boundary::{MembersChange, SnapshotRecord, Write};
 use crate::member::{Membership, conf_change, is_removal_of};
 use crate::types::{MemberId, Term};
 
-/// The result of forcing a member into a single-member cluster.
+/// The result of `--force-new-cluster`, which makes this member the only member of its cluster.
 #[derive(Debug, Default)]
 pub struct ForcedNewCluster {
-    /// The WAL writes to append in order and sync before the member starts. Empty if it is already
-    /// the only member.
+    /// The WAL writes that the caller must append in order, and then sync, before the member
+    /// starts. The list is empty if this member is already the only member of the cluster.
     pub writes: Vec<Write>,
     /// The members that are removed.
     pub removed: Vec<MemberId>,
-    /// The number of entries truncated because the first of them would have removed this member.
+    /// The number of entries that were truncated from the end of the Raft log. The log is truncated
+    /// at an uncommitted entry that would remove this member, if there is one.
     pub dropped: usize,
 }
 
 impl Recovered {
-    /// Removes every member except `member_id` from the cluster. `learners_max` must be the limit
-    /// that the log was originally applied with.
+    /// Removes every member except `member_id` from the cluster. `learners_max` is the maximum
+    /// number of learners. It must have the same value as when the member first applied the log,
+    /// because this method replays the log's membership changes.
     ///
     /// # Errors
     /// Fails if `member_id` has been removed from the cluster or has not joined it yet.
@@ -67,10 +69,12 @@ impl Recovered {
         })
     }
 
-    /// Restarts the Raft log at the checkpoint's index, if the log ends before that index and
-    /// `member_id` is the only voter. etcd can leave such a gap after a power loss. A sole voter
-    /// has no leader to send it the missing entries, so its new entries would reuse their indexes
-    /// and be skipped as already applied.
+    /// If the Raft log ends before the checkpoint's index and `member_id` is the only voter, resets
+    /// the log so that it continues from that index.
+    ///
+    /// etcd can leave such a gap after a power loss. A sole voter has no leader to send it the
+    /// missing entries. Without the reset, its new entries would reuse the indexes of the missing
+    /// entries, and would be skipped as already applied.
     ///
     /// Returns the WAL writes to append and sync before the member starts. Usually there are none.
     pub fn close_log_gap(&mut self, member_id: MemberId, learners_max: usize) -> Vec<Write> {
@@ -84,8 +88,9 @@ impl Recovered {
         self.append_committed(members, &[])
     }
 
-    /// Returns the membership after applying the whole log, and the number of entries to keep.
-    /// Stops at an uncommitted removal of `member_id`.
+    /// Applies the log's conf changes, and returns the resulting membership and the number of
+    /// entries to keep. The whole log is kept, unless an uncommitted entry removes `member_id`.
+    /// That entry and all later ones are then left out.
     fn membership_at_log_end(
         &self,
         member_id: MemberId,
@@ -106,8 +111,8 @@ impl Recovered {
         (members, self.log.entries.len())
     }
 
-    /// Appends `changes` in a new term and marks them as committed. `members` is the membership at
-    /// the end of the log.
+    /// Appends `changes` to the log in a new term and marks them as committed. `members` is the
+    /// membership that results from the existing log, without `changes`.
     fn append_committed(&mut self, members: Membership, changes: &[MembersChange]) -> Vec<Write> {
         let last = self.log.entries.last();
         let last_index = self.log.last_index();
@@ -121,8 +126,9 @@ impl Recovered {
             ..Write::default()
         };
         if last_index < self.state.index {
-            // The log ends before the checkpoint and is about to be discarded. Keep the effect of
-            // its conf changes by adopting `members`.
+            // The checkpoint is ahead of the Raft log, so the log is about to be discarded.
+            // `members` already includes the log's conf changes. Adopt it as the membership, so
+            // that those changes are not lost.
             self.state.membership = members;
             self.state.membership_index = None;
             self.state.term = self.state.term.max(Term(last_term));
@@ -155,8 +161,9 @@ impl Recovered {
         vec![begin, end]
     }
 
-    /// Discards a log that ends before the checkpoint. etcd can leave this state, because it
-    /// applies committed entries before they are in its own WAL.
+    /// Discards a Raft log whose last index is below the checkpoint's index. A data directory
+    /// written by etcd can be in this state, because an etcd member applies committed entries
+    /// before it has written them to its own WAL.
     fn restart_log_at_checkpoint(&mut self) {
         self.log.entries.clear();
         self.log.older.clear();

@@ -1,5 +1,5 @@
-//! Tracks leader changes, and handles leadership transfers and the early election that a restarted
-//! member may start.
+//! Tracks leader changes and handles leadership transfers. It also lets a restarted member campaign
+//! without waiting for its first election timeout.
 
 use super::context::Context;
 use super::nanos;
@@ -23,15 +23,16 @@ pub(super) struct Leadership {
     transfers: Vec<(Ticket, MemberId, Time)>,
 }
 
-/// The state of the early campaign, in which a restarted member skips its first election timeout.
+/// Tracks whether a restarted member campaigns immediately, without waiting for its first election
+/// timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum RestartCampaign {
-    /// The member will not campaign early: the option is off, a leader is known, or its last vote
-    /// was not for itself.
+    /// The member will not campaign early. Either campaigning on restart is disabled, or a leader
+    /// is already known, or the member did not cast its last vote for itself.
     #[default]
     None,
     Due,
-    /// Pre-votes were requested, and will be requested again when a peer connects.
+    /// The member has requested pre-votes. It requests them again when a peer connects.
     Started,
 }
 
@@ -67,8 +68,8 @@ impl Leadership {
         }
     }
 
-    /// Records the current leader and replies to finished or expired transfers. Returns whether
-    /// there is a new leader.
+    /// Records the current leader, and replies to the leadership transfer requests that have
+    /// finished or timed out. Returns whether there is a new leader.
     pub(super) fn update(&mut self, cx: &mut Context) -> bool {
         self.campaign_when_due(cx);
         let leader = cx.consensus.leader();
@@ -105,7 +106,9 @@ impl Leadership {
         }
     }
 
-    /// Makes a sole voter elect itself without waiting for an election timeout.
+    /// Starts an election immediately if this member is the only voter, without waiting for an
+    /// election timeout. Does nothing while more than `CAMPAIGN_UNAPPLIED_MAX` committed entries
+    /// are unapplied.
     pub(super) fn campaign_if_sole_voter(cx: &mut Context) {
         let has_backlog = cx.consensus.committed().0 > cx.state.index.0 + CAMPAIGN_UNAPPLIED_MAX;
         if !cx.consensus.is_leader() && cx.consensus.is_single_voter() && !has_backlog {

@@ -2,10 +2,12 @@
 //!
 //! A renewal is served only after a ReadIndex round confirms leadership. A deposed leader would
 //! otherwise acknowledge a renewal that its successor never sees, and the lease would expire early
-//! (etcd#15247). A renewal therefore waits, together with the reads, for a heartbeat round that
-//! started after it arrived. It then also waits for any revocation of its lease, or lease
-//! checkpoint (a replicated remaining TTL), that is in flight. The lessor makes all decisions about
-//! the lease itself.
+//! (etcd#15247). Like a linearizable read, a renewal therefore waits for a heartbeat round that
+//! started after the renewal arrived.
+//!
+//! If a revocation or a lease checkpoint (a replicated remaining TTL) is in flight for the same
+//! lease, the renewal then waits for that proposal too. The lessor, not this module, makes all
+//! decisions about the lease itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +21,12 @@ use crate::lease::Renewal;
 use crate::museum::failpoint;
 use crate::types::{LeaseId, Term, Ticket, Time};
 
-/// The maximum number of lease revocations per flush. The lessor also rate-limits them.
+/// The maximum number of lease revocations that one call to `Node::flush` proposes. The lessor also
+/// limits the rate of revocations.
 const REVOKES_PER_FLUSH: usize = 500;
 
-/// Promotes and demotes the lessor as leadership changes, and holds the pending renewals.
+/// Starts lease expiry when this member becomes leader, and stops it when the member steps down.
+/// Also holds the pending lease renewals.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     /// The term in which this member, as leader, started expiring leases.
@@ -42,22 +46,25 @@ struct PendingRenewal {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Waiting for a quorum to confirm leadership. The renewal is also queued as a linearizable
-    /// read with the same ticket.
+    /// The renewal is waiting for a quorum to confirm that this member is still the leader. To get
+    /// that confirmation, the renewal is also queued as a linearizable read, under the same request
+    /// ID.
     Unconfirmed,
     /// Leadership was confirmed after the renewal arrived.
     Confirmed,
-    /// Leadership was confirmed, but a lease checkpoint has replicated a shorter remaining TTL. The
-    /// renewal waits for the proposal that clears that TTL.
+    /// Leadership was confirmed, but an earlier lease checkpoint has replicated a remaining TTL
+    /// that is shorter than the lease's full TTL. The leader has proposed to clear that remaining
+    /// TTL, and the renewal waits for the proposal.
     Clearing,
 }
 
 impl Leases {
     /// Starts lease expiration when a new leader applies the first empty entry of its term. That
-    /// entry is the leader's no-op, so all earlier terms are applied by then.
+    /// entry is the leader's no-op, so all entries from earlier terms have been applied by then.
     ///
-    /// raft-rs also turns the conf changes that it rejects into empty entries. Those later entries
-    /// are ignored, because restarting the lease timers again would revive expired leases.
+    /// The same term can contain more empty entries, because raft-rs replaces each conf change that
+    /// it rejects with one. This function ignores those entries, because restarting the lease
+    /// timers would revive expired leases.
     pub(super) fn on_empty_entry(&mut self, cx: &mut Context, term: Term) {
         let is_leader = cx.consensus.is_leader() && cx.consensus.term() == term;
         if is_leader && self.promoted_term != Some(term) {
@@ -118,9 +125,10 @@ impl Leases {
         renewal.expect("a confirmed renewal is pending").stage = Stage::Confirmed;
     }
 
-    /// Attempts each renewal for which a quorum has confirmed leadership. A renewal stays pending
-    /// while it waits for its lease to be revoked or for a checkpointed TTL to be cleared. After a
-    /// loss of leadership, fails all renewals with `NotLeader`.
+    /// Attempts each pending lease renewal for which a quorum has confirmed that this member is the
+    /// leader. A renewal stays pending in two cases: the lease has expired but is not revoked yet,
+    /// or the lease's persisted remaining TTL must be cleared first. If this member has lost
+    /// leadership, all renewals fail with `NotLeader`.
     pub(super) fn retry_renewals(&mut self, cx: &mut Context) {
         let (is_leader, term) = (cx.state.lessor.is_leader(), cx.consensus.term());
         let ready = self.renewals.extract_if(.., |_, renewal| {
@@ -154,8 +162,9 @@ impl Leases {
                     self.renewals.insert(ticket, renewal);
                 }
                 Renewal::ClearFirst(checkpoint) => {
-                    // Clear the lease's checkpointed TTL, then retry the renewal. If a newer lease
-                    // checkpoint sets a TTL in the meantime, the retry ends up here again.
+                    // Propose a lease checkpoint that clears the lease's persisted remaining TTL,
+                    // and retry the renewal afterward. If another lease checkpoint persists a TTL
+                    // in the meantime, the retry reaches this branch again.
                     propose_checkpoints(cx, vec![checkpoint]);
                     renewal.stage = Stage::Clearing;
                     self.renewals.insert(ticket, renewal);
@@ -170,8 +179,9 @@ impl Leases {
         cx.reply(ticket, Err(RequestError::Timeout));
     }
 
-    /// Times out the renewals that arrived at or before `cutoff` and have passed the leadership
-    /// check. The other renewals are still in the read queue, which times them out.
+    /// Fails lease renewals with a timeout if they arrived at or before `cutoff`. Skips the
+    /// renewals that are still waiting for a quorum to confirm leadership, because those are also
+    /// in the read queue, which times them out.
     pub(super) fn expire_renewals(&mut self, cx: &mut Context, cutoff: Time) {
         let expired = self.renewals.extract_if(.., |_, renewal| {
             renewal.stage != Stage::Unconfirmed && renewal.arrived_at <= cutoff
@@ -183,9 +193,9 @@ impl Leases {
 
     pub(super) fn check(&self, cx: &Context, has_leader: bool) {
         if cx.state.lessor.is_leader() {
-            // A lessor in the leader role implies that the last flush saw a leader. `is_leader` on
-            // Raft cannot be asserted, because after a step-down the lessor is demoted only by the
-            // next flush.
+            // If the lessor is in the leader role, the last `Node::flush` must have seen a leader.
+            // Raft's own `is_leader` cannot be asserted here: after Raft steps down, the lessor
+            // keeps the leader role until the next `Node::flush`.
             assert!(has_leader, "only_the_leader_expires_leases");
             assert!(
                 self.promoted_term.is_some(),

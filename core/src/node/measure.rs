@@ -33,7 +33,8 @@ pub struct Counts {
     pub lease_ttls: [u64; LEASE_TTL_BOUNDS + 1],
     /// The sum of the granted TTLs, in seconds.
     pub lease_ttl_seconds: u64,
-    /// Heartbeats sent more than one interval late, counted per follower.
+    /// The number of heartbeats that were sent at least one heartbeat interval late. A late round
+    /// of heartbeats counts once for each follower.
     pub heartbeats_late: u64,
     /// Compactions started.
     pub compactions: u64,
@@ -79,7 +80,8 @@ impl NodeMetrics {
         (self.previous_end, self.is_untimed) = (None, !is_timed);
     }
 
-    /// Returns the start time of the batch's next request, or `None` if timing is disabled.
+    /// Returns the time from which to measure the apply latency of the next request in the current
+    /// batch, or `None` if timing is disabled.
     pub(super) fn start_time(&self) -> Option<Duration> {
         self.previous_end.or_else(|| self.now())
     }

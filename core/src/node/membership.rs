@@ -18,7 +18,8 @@ use crate::types::{Index, MemberId, Ticket, Time};
 
 /// How long a peer must stay connected to count as healthy, as in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
-/// The percentage of the leader's log that a learner needs for promotion, as in etcd.
+/// A learner can be promoted once its match index reaches this percentage of the leader's, as in
+/// etcd.
 const READY_PERCENT: u64 = 90;
 
 /// Decides whether a membership change is safe, given which peers are connected.
@@ -37,8 +38,9 @@ impl Reconfiguration {
         }
     }
 
-    /// Proposes a change that a leader policy decided on, so no client waits for a reply. Returns
-    /// `false` if the safety checks reject the change.
+    /// Proposes a membership change on behalf of the leader's automatic cluster management, such as
+    /// a learner promotion. No client waits for a reply. Returns `false` if the safety checks
+    /// reject the change.
     pub(super) fn propose_internal(&self, cx: &mut Context, change: &MembersChange) -> bool {
         let is_safe = self.check(cx, change).is_ok();
         if is_safe {
@@ -64,7 +66,8 @@ impl Reconfiguration {
     }
 
     fn check(&self, cx: &Context, change: &MembersChange) -> Result<(), RequestError> {
-        // etcd reports an unknown member before it validates the URLs.
+        // If an update has invalid URLs and also names an unknown member, report the unknown
+        // member. etcd does the same, because it looks up the member first.
         check_urls(change).map_err(|error| match change {
             MembersChange::UpdateUrls { member, .. }
                 if cx.state.membership.member(*member).is_none() =>
@@ -82,8 +85,8 @@ impl Reconfiguration {
         }
     }
 
-    /// Checks that the cluster keeps its quorum after an addition, assuming that the new member is
-    /// down.
+    /// Checks that the cluster would still have a quorum after adding a member, even if the new
+    /// member is down. A cluster with one voter is exempt, because it could otherwise never grow.
     fn check_addition(&self, cx: &Context, is_learner: bool) -> Result<(), RequestError> {
         let voters = cx.state.membership.voters().count();
         let started = started_voters(cx, None);
@@ -117,8 +120,8 @@ impl Reconfiguration {
         Ok(())
     }
 
-    /// Counts the voters that have been connected for `HEALTH_INTERVAL`, including this member if
-    /// it votes.
+    /// Counts the voters that have been connected to this member for longer than `HEALTH_INTERVAL`.
+    /// This member is counted too if it is a voter.
     fn connected_voters(&self, cx: &Context) -> usize {
         let is_connected = |id: MemberId| {
             let since = self.active_since.get(&id);
@@ -148,7 +151,8 @@ fn check_promotion(cx: &Context, id: MemberId) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Counts the voters that have published their name, and so have started at least once.
+/// Counts the voters that have started at least once, ignoring the member `except`. A voter has
+/// started if it has a name, because a member publishes its name through Raft at startup.
 fn started_voters(cx: &Context, except: Option<MemberId>) -> usize {
     let voters = cx.state.membership.voters();
     voters
@@ -161,8 +165,8 @@ fn proposal(ticket: Ticket, change: &MembersChange) -> Proposal {
     Proposal::Change(Bytes::from(payload))
 }
 
-/// Rejects peer URLs that Go cannot parse, which would make every etcd member in the cluster fail
-/// at startup.
+/// Rejects peer URLs that Go cannot parse. If such a URL were committed, every etcd member in the
+/// cluster would fail at startup.
 fn check_urls(change: &MembersChange) -> Result<(), RequestError> {
     let peer_urls = match change {
         MembersChange::Add(member) => &member.peer_urls,

@@ -1,4 +1,5 @@
-//! The node: one member's sans-IO state machine, which turns inputs into outputs.
+//! The node: one member's sans-IO state machine, which turns inputs into outputs. Its caller, the
+//! *driver*, performs the I/O.
 //!
 //! [`Node`] ties together Raft, the applied state and the pending requests, and decides the order
 //! of all work. [`Node::handle`] queues proposals and reads, and passes peer messages to Raft.
@@ -10,14 +11,15 @@
 //!   until the driver reports [`Input::Written`].
 //! - Apply the committed entries and reply to their requests.
 //!
-//! Outputs are released only by `flush`, and stay safe however slowly the driver executes them.
+//! Only `flush` releases outputs. Safety does not depend on how quickly the driver executes them.
 //!
-//! The node mostly routes. Each of its fields is a component that keeps its own state private, and
-//! whose methods receive the shared `Context`. Three other files implement parts of `Node`:
-//! `applying.rs` routes committed entries, and `status.rs` and `check.rs` only read.
+//! The node delegates most work to its fields. Each field is a component that keeps its own state
+//! private, and whose methods receive the shared `Context`. Three other files implement parts of
+//! `Node`: `applying.rs` passes committed entries to the components, and `status.rs` and `check.rs`
+//! only read the node's state.
 //!
 //! Invariant: the node's only clock is the `now` passed to `handle`. After the driver stalls, the
-//! node catches up on at most one election timeout of ticks.
+//! node catches up on the missed Raft ticks, but on no more than one election timeout's worth.
 
 mod announcer;
 mod applying;
@@ -104,9 +106,9 @@ impl Node {
     /// timeout is shortened.
     pub fn new(config: Config, recovered: Recovered, now: Time) -> Self {
         let mut node = Self::without_tick_advance(config, recovered, now);
-        // Advance the election timer to one tick before the election timeout, because the member
-        // has already heard from no leader while it was down. This needs pre-vote, which keeps an
-        // early campaign from disrupting an existing leader.
+        // Advance the election timer to one tick before the election timeout, because the member's
+        // downtime already counts as time without contact with a leader. This is safe only with
+        // pre-vote, which keeps an early campaign from disrupting an existing leader.
         if node.cx.config.pre_vote {
             for _ in 1..node.cx.config.election_ticks {
                 node.cx.consensus.tick();
@@ -137,24 +139,26 @@ impl Node {
         }
     }
 
-    /// Makes a restarted member campaign as soon as it reaches its peers, if its last vote was for
-    /// itself. Such a member was probably the leader, so a fully restarted cluster need not wait
-    /// for an election timeout. Has no effect without pre-vote, which protects an existing leader
-    /// from disruption.
+    /// Makes a restarted member campaign as soon as it can reach its peers, if its last vote was
+    /// for itself. Such a member was probably the leader. After a restart of the whole cluster,
+    /// this avoids waiting for an election timeout.
+    ///
+    /// Has no effect if pre-vote is disabled, because the campaign could then disrupt an existing
+    /// leader.
     pub fn campaign_on_restart(&mut self) {
         if self.cx.config.pre_vote {
             self.leadership.campaign_on_restart();
         }
     }
 
-    /// Sets the policies for automatic cluster management, such as learner promotion, that this
-    /// member follows while it is the leader. A new node has none.
+    /// Sets the policies for automatic cluster management, such as learner promotion. This member
+    /// follows them only while it is the leader. A new node has no policies.
     pub fn set_policies(&mut self, policies: Policies) {
         self.automation.set_policies(policies, &self.cx.config);
     }
 
-    /// Drains the actions that the [`Policies`] have caused since the last call, each with its
-    /// reason.
+    /// Removes and returns the automatic actions, such as learner promotions, that the leader has
+    /// taken under its [`Policies`] since the last call. Each action comes with its reason.
     pub fn take_decisions(&mut self) -> impl Iterator<Item = Decision> + '_ {
         self.automation.take_decisions()
     }
@@ -213,8 +217,9 @@ impl Node {
     pub fn flush(&mut self, out: &mut Vec<Output>) {
         while !self.cx.lifecycle.is_stopped() {
             self.run_background_work();
-            // Release reads before submitting proposals. A learner promotion waits in the read
-            // queue, and this order lets it be proposed in the same iteration.
+            // Serve the ready reads before submitting proposals. A learner promotion waits in the
+            // read queue, and creates its proposal when it is served. In this order, that proposal
+            // is submitted in the same iteration.
             self.release_reads();
             let cx = &mut self.cx;
             cx.proposals.submit(&mut cx.consensus);
@@ -242,8 +247,8 @@ impl Node {
         out.append(&mut cx.out);
     }
 
-    /// Returns the time by which the driver must pass [`Input::Wake`]. The node needs no other
-    /// timer.
+    /// Returns the time by which the caller must send [`Input::Wake`] to this node. This deadline
+    /// is the only timer that the node needs.
     pub fn deadline(&self) -> Time {
         let cx = &self.cx;
         if cx.lifecycle.is_stopped() {
@@ -304,9 +309,9 @@ impl Node {
         }
     }
 
-    /// Runs the Raft ticks that are due. After the process has stalled, runs at most one election
-    /// timeout of ticks and skips the remaining time. Leases are extended by the skipped time,
-    /// because their clients could not renew them.
+    /// Runs the Raft ticks that are due. If the process has stalled, this runs at most one election
+    /// timeout's worth of ticks and skips the rest. All leases are then extended by the skipped
+    /// time, because clients could not renew them during the stall.
     fn run_ticks(&mut self) {
         let cx = &mut self.cx;
         let is_late = self.tick_due.after(cx.config.tick) <= cx.now;
@@ -329,7 +334,8 @@ impl Node {
         }
     }
 
-    /// Runs the work that no input triggers directly. Called before each Raft step.
+    /// Runs the work that no input triggers directly, such as request timeouts, compaction and
+    /// checkpoints. `flush` calls this each time before it advances the Raft state machine.
     fn run_background_work(&mut self) {
         if self.leadership.update(&mut self.cx) {
             self.versions.on_new_leader(self.cx.now);

@@ -1,5 +1,6 @@
-//! Executes the automatic actions that [`crate::policy`] chooses for the leader. The actions pass
-//! the same checks and produce the same Raft entries as an operator's requests.
+//! Executes the automatic membership and leadership changes that [`crate::policy`] chooses on the
+//! leader. Each change passes the same checks and produces the same Raft entries as if an operator
+//! had requested it.
 
 use super::context::Context;
 use super::membership::Reconfiguration;
@@ -7,11 +8,12 @@ use crate::boundary::{Config, MembersChange};
 use crate::policy::{Decision, MemberSample, Policies, PolicyMonitor, Step};
 use crate::types::{Index, MemberId};
 
-/// Runs the leader's automatic cluster management, and collects its decisions for the driver to
-/// log.
+/// Runs the leader's automatic cluster management, such as promoting learners. It also collects the
+/// decisions that it makes, so that the server or simulator can log them.
 #[derive(Debug, Default)]
 pub(super) struct Automation {
-    /// `None` if all policies are disabled.
+    /// Decides when to promote a learner, replace a dead voter or transfer leadership. `None` if
+    /// all these automatic actions are disabled.
     monitor: Option<PolicyMonitor>,
     decisions: Vec<Decision>,
 }
@@ -32,8 +34,8 @@ impl Automation {
         }
     }
 
-    /// Updates the members' health statistics on each Raft tick, and executes the automatic action
-    /// that they call for, if any.
+    /// Runs on each Raft tick. On the leader, updates the members' health statistics and executes
+    /// any automatic action that is due, such as promoting a learner.
     pub(super) fn on_tick(&mut self, cx: &mut Context, reconfiguration: &Reconfiguration) {
         let Some(monitor) = &mut self.monitor else {
             return;

@@ -10,8 +10,8 @@ use crate::types::{Ticket, Time};
 /// The proposals that have been requested but not yet applied.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
-    /// Proposals not yet submitted to Raft. They wait for the next flush, or for a leader that can
-    /// accept them.
+    /// Proposals not yet submitted to Raft. They wait for the next call to `Node::flush`, or for a
+    /// leader that can accept them.
     queued: VecDeque<(Ticket, Proposal)>,
     /// The arrival time of each proposal that a client is waiting for.
     open: BTreeMap<Ticket, Time>,
@@ -29,13 +29,15 @@ impl Proposals {
         self.queued.push_back((ticket, proposal));
     }
 
-    /// Queues a proposal that the node makes itself, which gets no reply.
+    /// Queues a proposal that comes from the node itself, not from a client. No reply is sent for
+    /// such a proposal.
     pub(super) fn queue(&mut self, ticket: Ticket, proposal: Proposal) {
         self.queued.push_back((ticket, proposal));
     }
 
-    /// Drops the queued proposals that the node made itself. A former leader must not forward them,
-    /// because they may revoke a lease that the new leader has since renewed.
+    /// Drops the queued proposals that came from the node itself and not from a client. A former
+    /// leader must not forward them to the new leader: one of them could revoke a lease that the
+    /// new leader has since renewed.
     pub(super) fn drop_internal(&mut self) {
         let open = &self.open;
         self.queued.retain(|(ticket, _)| open.contains_key(ticket));
@@ -69,7 +71,9 @@ impl Proposals {
         batch.map(|(_, proposal)| proposal.clone()).collect()
     }
 
-    /// Dequeues the batch that [`Self::queued`] returned, after Raft has accepted it.
+    /// Removes the submitted proposals from the queue once Raft has accepted them. These are the
+    /// proposals that [`Self::queued`] returned for the same `may_change`. Conf changes that were
+    /// left out of that batch stay queued.
     fn on_accepted(&mut self, may_change: bool) {
         let mut changes = usize::from(!may_change);
         self.queued.retain(|(_, proposal)| {
@@ -89,8 +93,8 @@ impl Proposals {
         self.open.remove(&ticket).is_some()
     }
 
-    /// Removes the proposals that arrived at or before `cutoff`, and returns their tickets and
-    /// arrival times.
+    /// Removes the proposals that arrived at or before `cutoff`. Returns the request ID (`Ticket`)
+    /// and arrival time of each.
     pub(super) fn expire(&mut self, cutoff: Time) -> Vec<(Ticket, Time)> {
         let mut expired = Vec::new();
         if self.oldest().is_none_or(|oldest| oldest > cutoff) {

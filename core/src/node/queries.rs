@@ -1,9 +1,12 @@
 //! Requests that need the node's up-to-date state: lease TTL, the lease list and learner promotion.
 //!
-//! A response must reflect every write acknowledged before the query arrived. Even the leader's
-//! state can lag, because its followers may commit an entry before its own disk has it. Queries
-//! therefore wait in the same queue as linearizable reads. Lease queries also need a ReadIndex
-//! round, so that a deposed leader never reports the TTL of a lease that its successor has revoked.
+//! A response must reflect every write that was acknowledged before the query arrived. Even the
+//! leader's state can lack such a write, because an entry can be committed by the followers' disks
+//! before it is on the leader's disk. Queries therefore wait in the same queue as linearizable
+//! reads.
+//!
+//! Lease queries also need a ReadIndex round. Without one, a deposed leader could report the TTL of
+//! a lease that the new leader has revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +31,9 @@ pub(super) enum Query {
     Promotion(MemberId),
 }
 
-/// The pending queries. Each also waits, under the same ticket, in the queue of linearizable reads.
+/// The pending queries: lease TTL lookups, lease listings and learner promotions. Each query is
+/// also in the queue of linearizable reads, under the same ticket (request ID). It waits there
+/// until this member has applied the entries that were committed when the query arrived.
 #[derive(Debug, Default)]
 pub(super) struct Queries {
     pending: BTreeMap<Ticket, Query>,
@@ -41,7 +46,8 @@ impl Queries {
             return cx.reply(ticket, Err(RequestError::NotLeader));
         }
         if let Query::Promotion(_) = query {
-            // No ReadIndex round is needed, because a deposed leader cannot commit the promotion.
+            // A learner promotion needs no ReadIndex round to confirm leadership. If this leader
+            // has been deposed, it cannot commit the promotion anyway.
             let committed = cx.consensus.committed();
             cx.reads.await_applied(cx.now, ticket, committed);
         } else {
@@ -51,8 +57,8 @@ impl Queries {
         assert!(previous.is_none(), "ticket {} is used twice", ticket.0);
     }
 
-    /// Serves the query for `ticket`. Called once this member has applied the entries that the
-    /// query waited for.
+    /// Replies to the pending query with the request ID `ticket`. Call it once this member has
+    /// applied every entry that was committed when the query arrived.
     pub(super) fn serve(&mut self, cx: &mut Context, ticket: Ticket, members: &Reconfiguration) {
         match self.pending.remove(&ticket).expect("the query is pending") {
             Query::TimeToLive { id, keys } => {

@@ -1,6 +1,6 @@
 //! The queue of linearizable reads, which are batched into ReadIndex rounds.
 //!
-//! Every read is released or expired exactly once.
+//! Every read leaves the queue exactly once: either it is released to be served, or it times out.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(super) enum ReadPurpose {
     Renewal,
     /// The leader's periodic corruption check of all data.
     CorruptionCheck,
-    /// A lease query or learner promotion.
+    /// A read-only lease request, or the promotion of a learner.
     Query,
 }
 
@@ -39,8 +39,8 @@ pub(super) struct PendingRead {
 /// oldest round is abandoned and its reads join the second oldest.
 const ROUNDS_MAX: usize = 32;
 
-/// One ReadIndex request with a unique context. It holds the reads that arrived since the previous
-/// round started.
+/// A round of linearizable reads that share one ReadIndex request, which has a unique context. The
+/// round holds the reads that arrived since the previous round started.
 #[derive(Debug)]
 pub(crate) struct ReadRound {
     pub(crate) context: [u8; 8],
@@ -50,17 +50,16 @@ pub(crate) struct ReadRound {
     reads: Vec<PendingRead>,
 }
 
-/// Batches linearizable reads into ReadIndex rounds, each of which is one ReadIndex request to
-/// Raft.
+/// Batches linearizable reads into rounds. Each round sends one ReadIndex request to Raft.
 ///
-/// A read that arrives during a round waits for the next round, because an earlier round could
-/// return a read index that is too old for it. If a round gets no response in time, another round
-/// is started. A late response to the first round still counts, so reads succeed on high-latency
-/// links.
+/// A read that arrives during a round waits for the next round, because the round in progress could
+/// return a read index that is too old for that read. If a round gets no response in time, another
+/// round is started. A late response to the first round is still accepted, so reads succeed on
+/// high-latency links.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     arrived: Vec<PendingRead>,
-    /// The unconfirmed rounds, oldest first.
+    /// The ReadIndex rounds that a quorum has not confirmed yet, oldest first.
     rounds: VecDeque<ReadRound>,
     /// Confirmed reads, grouped by the index that must be applied before they run.
     confirmed: Vec<(Index, Vec<PendingRead>)>,
@@ -75,7 +74,8 @@ impl Reads {
         });
     }
 
-    /// Queues a query that skips ReadIndex and waits only until `committed` is applied.
+    /// Queues a request that needs no ReadIndex round, such as a learner promotion. The request
+    /// waits only until the entry at index `committed` has been applied.
     pub(super) fn await_applied(&mut self, arrived_at: Time, ticket: Ticket, committed: Index) {
         let read = PendingRead {
             ticket,
@@ -91,7 +91,7 @@ impl Reads {
         self.arrived.len() + in_rounds.sum::<usize>() + confirmed.sum::<usize>()
     }
 
-    /// Starts one ReadIndex round for all waiting reads, if one is due.
+    /// Starts a round (one ReadIndex request that covers all waiting reads), if a new round is due.
     pub(super) fn begin_when_due(
         &mut self,
         now: Time,
@@ -105,7 +105,8 @@ impl Reads {
         }
     }
 
-    /// Returns the time at which the newest unconfirmed round is retried.
+    /// Returns the time at which the newest unconfirmed ReadIndex round must be retried, or
+    /// `Time::NEVER` if there is no such round or reads cannot be confirmed now.
     pub(super) fn deadline(&self, consensus: &Consensus) -> Time {
         match self.rounds.back() {
             Some(newest) if consensus.can_confirm_reads() => newest.started_at.after(ROUND_RETRY),
@@ -113,9 +114,11 @@ impl Reads {
         }
     }
 
-    /// Whether to start a ReadIndex round. If no round is pending, a round starts as soon as a read
-    /// is waiting. Otherwise the new round is a retry, which is due if the newest round started at
-    /// or before `retry_cutoff`, or in another term.
+    /// Returns whether to start a ReadIndex round. If no round is pending, a round starts as soon
+    /// as a read is waiting.
+    ///
+    /// If rounds are pending, a new round is a retry. A retry is due if the newest round started at
+    /// or before `retry_cutoff`, or if that round started in a term other than `term`.
     fn may_begin(&self, retry_cutoff: Option<Time>, term: Term) -> bool {
         match self.rounds.back() {
             None => !self.arrived.is_empty(),
@@ -125,7 +128,8 @@ impl Reads {
         }
     }
 
-    /// Starts a round for all waiting reads, and returns its context, which is never reused.
+    /// Starts one ReadIndex request (a round) that covers all waiting reads. Returns the request's
+    /// context, a unique ID that is never reused.
     fn begin(&mut self, now: Time, term: Term, ids: &mut RequestIds) -> [u8; 8] {
         failpoint!(return hook node::retry_with_old_context(self.rounds.back_mut(), now, term));
         let context = ids.take().to_be_bytes();

@@ -22,15 +22,15 @@ pub struct Recovered {
     /// Whether the entries and hard state belong to a new cluster and still have to be written to
     /// the WAL.
     pub(super) is_bootstrap: bool,
-    /// Set if the state comes from a `db` file that etcd wrote, and its membership had to be
-    /// checked against the Raft log. Describes any corrections.
+    /// The result of checking the membership in the `db` file against the Raft log, including any
+    /// corrections. Set only if etcd wrote the file and the check was needed.
     pub(super) reconciliation: Option<Reconciliation>,
 }
 
 impl LogContents {
-    /// Whether the member crashed while it wrote the first entries of a new cluster, which shows as
-    /// a WAL without the hard state that follows those entries. Such a member has sent no messages
-    /// yet, and can bootstrap again on this WAL.
+    /// Whether the member crashed while it wrote the first entries of a new cluster. A hard state
+    /// follows those entries, so a WAL without one indicates such a crash. The member has sent no
+    /// messages yet, so it can bootstrap again on this WAL.
     pub fn is_incomplete_bootstrap(&self) -> bool {
         self.hard_state.is_empty() && self.snapshot_index == Index(0)
     }
@@ -61,8 +61,9 @@ impl LogContents {
         Ok(())
     }
 
-    /// Does the same as [`Recovered::request_ids_begin_ms`]. The computation scans every entry, and
-    /// calling it here lets it run while the checkpoint is still loading.
+    /// Returns the start timestamp for generating request IDs, like
+    /// [`Recovered::request_ids_begin_ms`]. The computation scans every log entry. This method does
+    /// not need the checkpoint, so it can run while the checkpoint is still loading.
     pub fn request_ids_begin_ms(&self, member: MemberId, unix_ms: u64, entropy: u64) -> u64 {
         request_ids::begin_ms(member, unix_ms, entropy, &self.entries)
     }
@@ -99,8 +100,9 @@ impl Recovered {
         (self.log.hard_state, self.log.entries, self.state)
     }
 
-    /// Returns how the membership in a `db` file from etcd was corrected to match the Raft log, or
-    /// `None` if the file needed no such check.
+    /// Recovery checks the membership in a `db` file that etcd wrote against the Raft log, and
+    /// corrects any errors. Returns those corrections, or `None` if the file did not need the
+    /// check.
     pub fn reconciliation(&self) -> Option<&Reconciliation> {
         self.reconciliation.as_ref()
     }
@@ -110,8 +112,9 @@ impl Recovered {
         self.state.membership.members().cloned().collect()
     }
 
-    /// Returns the start timestamp for [`RequestIds::new`], given the wall clock time. It avoids
-    /// every ID that is in the member's log or was in flight when the member stopped.
+    /// Returns the start timestamp for [`RequestIds::new`], given the wall clock time. IDs
+    /// generated from this timestamp differ from every ID that is in the member's log, and from
+    /// every ID that was in flight when the member stopped.
     ///
     /// [`RequestIds::new`]: crate::boundary::RequestIds::new
     pub fn request_ids_begin_ms(&self, member: MemberId, unix_ms: u64, entropy: u64) -> u64 {

@@ -1,13 +1,13 @@
-//! Snapshot transfer: sends the checkpoint to a follower that needs purged entries, and installs a
-//! snapshot from the leader.
+//! Snapshot transfer. A leader sends its checkpoint to a follower that needs purged entries, and
+//! the follower installs it.
 //!
-//! A received snapshot waits until no local checkpoint is being written, and is then passed to
-//! Raft. If Raft ignores it, the file is discarded. If Raft accepts it, it replaces the applied
-//! state, and one WAL write installs the file and records it.
+//! A received snapshot is passed to Raft once no local checkpoint is being written. If Raft ignores
+//! the snapshot, the file is discarded. If Raft accepts the snapshot, it replaces the applied
+//! state. A single WAL write then installs the file and appends a snapshot record.
 //!
 //! The in-memory state is replaced immediately, because the snapshot holds only committed data. The
-//! acknowledgment to the leader waits until the write is durable. Read handles for the store stay
-//! valid, so watches resume from their current revision.
+//! acknowledgment to the leader waits until the WAL write is durable. Read handles for the store
+//! stay valid, so watches resume from their current revision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,8 +23,8 @@ use crate::consensus::convert::sorted;
 use crate::museum::failpoint;
 use crate::types::{Index, MemberId, Term, Time};
 
-/// How long the WAL keeps the entries that follow a snapshot after the snapshot has been sent, so
-/// that the receiver can catch up from them, as in etcd.
+/// After a snapshot has been sent, the WAL keeps the entries that follow the snapshot for this
+/// long, as etcd does. The receiver needs those entries to catch up.
 const WAL_RETENTION_AFTER_SEND: Duration = Duration::from_secs(30);
 
 /// The snapshot transfers to and from this member.
@@ -32,7 +32,8 @@ const WAL_RETENTION_AFTER_SEND: Duration = Duration::from_secs(30);
 pub(super) struct Snapshots {
     /// A received snapshot that has not been passed to Raft yet.
     incoming: Option<(raftpb::Message, Box<ReceivedSnapshot>)>,
-    /// The state of a snapshot that Raft has accepted, held until the log is reset.
+    /// The state from a received snapshot that Raft has accepted. It replaces the applied state
+    /// once Raft has reset its log to the snapshot.
     accepted: Option<Box<AcceptedState>>,
     outgoing: BTreeMap<MemberId, OutgoingSnapshot>,
 }
@@ -41,7 +42,8 @@ pub(super) struct Snapshots {
 #[derive(Debug)]
 struct AcceptedState {
     state: State,
-    /// Whether the snapshot file has an outdated membership, which `state` corrects.
+    /// Whether the membership stored in the snapshot file is outdated. `state` holds the corrected
+    /// membership.
     is_stale: bool,
 }
 
@@ -74,8 +76,9 @@ impl Snapshots {
         }
     }
 
-    /// Passes the queued snapshot to Raft. Does nothing while a local checkpoint is being written,
-    /// because that checkpoint would overwrite the installed snapshot file.
+    /// Passes the queued incoming snapshot to Raft. Does nothing while another snapshot is being
+    /// installed. Also does nothing while a local checkpoint is being written, because the finished
+    /// checkpoint would overwrite the installed snapshot.
     pub(super) fn pass_to_raft(&mut self, cx: &mut Context, is_checkpointing: bool) {
         if self.incoming.is_none() || cx.consensus.is_restoring() {
             return;
@@ -85,9 +88,10 @@ impl Snapshots {
             return;
         };
         let (state, install, is_stale) = (received.state, received.install, received.is_stale);
-        // A crash during an earlier installation can leave the applied state ahead of the Raft log,
-        // so Raft might accept a snapshot that is older than the state. Discard such a snapshot. A
-        // snapshot at the state's own index is accepted, because it brings the log up to date.
+        // A crash during an earlier snapshot installation can leave this member's applied index
+        // ahead of its Raft log. Raft might then accept a snapshot that is older than the applied
+        // index, so discard such a snapshot here. Accept a snapshot at exactly the applied index,
+        // because installing it brings the Raft log up to date.
         if state.index < cx.state.index {
             return cx.out.push(Output::Discard(install));
         }
@@ -98,20 +102,22 @@ impl Snapshots {
         }
     }
 
-    /// Replaces the applied state with the accepted snapshot, after Raft has reset the log. Returns
-    /// whether the snapshot file has an outdated membership.
+    /// Replaces the applied state with the snapshot that Raft has accepted. Call it after Raft has
+    /// reset its log. Returns `true` if the member list in the snapshot file is outdated and was
+    /// corrected in memory.
     pub(super) fn restore(&mut self, cx: &mut Context) -> bool {
         let accepted = self.accepted.take().expect("a snapshot was accepted");
         let mut state = accepted.state;
         assert!(state.index >= cx.state.index, "the snapshot is outdated");
-        // Move the snapshot's data into the existing store and auth store, and carry those two
-        // objects over into the new state, so that read handles held by other threads stay valid.
+        // Other threads hold read handles to the current key-value store and auth store, so these
+        // two objects must stay in use. Load the snapshot's data into them. Then swap them into
+        // `state`, which becomes the node's new state.
         cx.state.store.replace(std::mem::take(&mut state.store));
         std::mem::swap(&mut cx.state.store, &mut state.store);
         if state.auth.rules() != cx.state.auth.rules() {
             cx.state.auth.replace(state.auth.export());
-            // Invalidate all auth tokens: the entries that the snapshot replaces may have revoked
-            // any of them.
+            // Invalidate all auth tokens. This member never applies the entries that the snapshot
+            // covers, and those entries may have revoked any token.
             cx.out.push(Output::Token(TokenChange::AllVoid));
         }
         std::mem::swap(&mut cx.state.auth, &mut state.auth);
@@ -144,8 +150,9 @@ impl Snapshots {
         cx.consensus.report_snapshot(to, done);
     }
 
-    /// Returns the first index that the WAL must keep after a checkpoint at `index`. It is lowered
-    /// to cover the entries that follow any snapshot that is being sent or was sent recently.
+    /// Returns the first index that the WAL must keep after a checkpoint at `index`. Normally this
+    /// is `index + 1`. If this leader is sending or recently sent an older snapshot, the WAL must
+    /// also keep the entries after that snapshot.
     pub(super) fn purge_before(&mut self, cx: &Context, index: Index) -> Index {
         let is_recent = |finished: Time| cx.now < finished.after(WAL_RETENTION_AFTER_SEND);
         let is_leader = cx.consensus.is_leader();

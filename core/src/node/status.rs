@@ -40,8 +40,8 @@ pub struct Status {
     pub cluster_version: Option<String>,
     /// The most recent downgrade, whether in progress or finished.
     pub downgrade: Option<Downgrade>,
-    /// Whether this member has checkpointed at the downgrade's target version, so that an older
-    /// binary can read its data.
+    /// Whether this member has written a checkpoint (its `db` file) for the downgrade's target
+    /// version. If so, an older binary can read the member's data.
     pub is_ready_for_downgrade: bool,
     /// Bytes counted against the quota.
     pub size_bytes: u64,

@@ -15,15 +15,16 @@ use crate::types::{Ticket, Time};
 
 /// How long the node waits for one of its own proposals to take effect before it proposes it again.
 pub(super) const PROPOSAL_RETRY: Duration = Duration::from_secs(2);
-/// The number of rows (key revisions) that one compaction step removes, which takes about a
-/// millisecond.
+/// The number of rows (key revisions) that one compaction step removes. A step of this size takes
+/// about a millisecond.
 const COMPACT_ROWS_PER_FLUSH: usize = 2000;
-/// The interval between compaction steps on an idle node. A step takes about half of this time,
-/// which leaves the rest to other threads.
+/// The interval between compaction steps on an idle node. A step takes about half of the interval,
+/// so other threads can run during the other half.
 pub(super) const COMPACT_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The flags and retry timers of the background work. Proposals can be lost, so each is retried
-/// until it is applied.
+/// The state of the node's background work: publishing the member's name and client URLs, raising
+/// the NOSPACE alarm, and compaction. The first two are Raft proposals, which can be lost, so each
+/// has a timer that retries it until it is applied.
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     is_published: bool,
@@ -46,7 +47,8 @@ impl Upkeep {
         self.is_published = true;
     }
 
-    /// Proposes this member's name and client URLs, once after each start.
+    /// Proposes an entry that publishes this member's name and client URLs. After each start, the
+    /// proposal is retried periodically until the entry has been applied.
     pub(super) fn publish_when_due(&mut self, cx: &mut Context) {
         if self.is_published || cx.now < self.publish_due {
             return;
@@ -79,8 +81,9 @@ impl Upkeep {
         self.wants_no_space_alarm = true;
     }
 
-    /// Cancels the plan to raise NOSPACE, because the alarm is now active. Otherwise this member
-    /// would raise it again after an operator has freed space and disarmed it.
+    /// Clears this member's pending request to raise the NOSPACE alarm, because the alarm is now
+    /// active. If the request stayed pending, this member would raise the alarm again after an
+    /// operator had freed space and disarmed it.
     pub(super) fn on_no_space_alarm(&mut self) {
         self.wants_no_space_alarm = false;
     }
@@ -92,9 +95,9 @@ impl Upkeep {
         }
     }
 
-    /// Holds the reply to a compaction request with `physical` set until the compacted revisions
-    /// are removed. The request is already applied, so it must not time out, however long the
-    /// removal takes.
+    /// Defers the reply to a physical compaction request until the compacted revisions have been
+    /// removed. The request is already applied, so it must not time out, however long the removal
+    /// takes.
     pub(super) fn reply_after_compaction(&mut self, ticket: Ticket, response: Response) {
         self.compactions.push((ticket, response));
     }

@@ -13,8 +13,8 @@ use crate::apply::{ApplyError, State};
 use crate::member::version::{MajorMinor, major_minor, next_cluster_version};
 use crate::types::{MemberId, Time};
 
-/// How long a new leader waits for all members' versions before it falls back to
-/// `CLUSTER_VERSION_MIN`.
+/// How long a new leader waits to learn every member's version, if the cluster has no version yet.
+/// After this timeout, the leader proposes `CLUSTER_VERSION_MIN` as the cluster version.
 const PEER_VERSIONS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The cluster version to use while some member's version is unknown.
 const CLUSTER_VERSION_MIN: MajorMinor = (3, 0);
@@ -22,9 +22,10 @@ const CLUSTER_VERSION_MIN: MajorMinor = (3, 0);
 /// The members' server versions, from which the leader derives the cluster version.
 #[derive(Debug)]
 pub(super) struct Versions {
-    /// Each member's version, as reported by the driver. `None` for an unreachable member.
+    /// Each member's version, as reported to the node by the server or simulator that runs it.
+    /// `None` for an unreachable member.
     members: BTreeMap<MemberId, Option<MajorMinor>>,
-    /// The earliest time at which the leader may next propose a cluster version or the end of a
+    /// The earliest time for the leader's next proposal to set the cluster version or to end a
     /// downgrade.
     proposal_due: Time,
 }
@@ -45,9 +46,9 @@ impl Versions {
         self.proposal_due = now;
     }
 
-    /// Proposes a new cluster version if one is due, or ends a downgrade once all members run its
-    /// target version. Until a downgrade ends, the cluster can neither upgrade nor downgrade
-    /// further.
+    /// Proposes a new cluster version if one is due. During a downgrade, once all members run the
+    /// target version, proposes to end the downgrade instead. Until that happens, the cluster can
+    /// neither upgrade nor start another downgrade.
     pub(super) fn propose_when_due(&mut self, cx: &mut Context, elected_at: Time) {
         if cx.now < self.proposal_due || !cx.consensus.has_committed_in_term() {
             return;
@@ -67,7 +68,8 @@ impl Versions {
 
     /// Returns the cluster version to propose, or `None` to keep the current one.
     fn desired(&self, cx: &Context, elected_at: Time) -> Option<MajorMinor> {
-        // `None` sorts first, so the lowest version is unknown if any version is.
+        // An unknown version is `None`, which sorts first. `lowest` is therefore `None` if any
+        // member's version is unknown.
         let lowest = self.all(cx).min().flatten();
         match cluster_version(&cx.state) {
             Some(current) => next_cluster_version(current, lowest?, cx.state.downgrade.as_ref()),

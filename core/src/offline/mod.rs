@@ -1,19 +1,19 @@
 //! Offline operations on backups and data directories: status, restore, defragmentation and storage
 //! version migration.
 //!
-//! No operation modifies a `db` file in place. A backup is verified while it is copied. If it is
-//! invalid, the resulting directory cannot be started, and the caller removes it. The caller must
-//! also check for existing data in the target directory.
+//! No operation modifies a `db` file in place. A backup is verified while it is copied. If the
+//! backup is invalid, no member can start from the resulting directory, and the caller must remove
+//! that directory. The caller must also check for existing data in the target directory.
 //!
-//! A restore first writes the backup's state to `member/snap/db`, with a `.snap` file. It then
-//! builds a new WAL in the `restoring` subdirectory of the WAL directory. That WAL holds the member
-//! and cluster IDs, one conf change per member in term 1, and a snapshot record.
+//! A restore first writes the backup's state to `member/snap/db`, and writes a `.snap` file. It
+//! then builds a new WAL in the `restoring` subdirectory of the WAL directory. That WAL holds the
+//! member and cluster IDs, one conf change per member in term 1, and a snapshot record.
 //!
 //! The WAL is moved into place last. An interrupted restore therefore leaves a `db` file without a
-//! WAL, which a member refuses to start from.
+//! WAL, and a member refuses to start from such a directory.
 //!
-//! [`Replay`] applies log entries to a checkpoint without a node. [`Survivor`] builds a new cluster
-//! from a member that has lost its quorum.
+//! [`Replay`] applies Raft entries to a checkpoint without running a Raft node. [`Survivor`] builds
+//! a new cluster from one member of a cluster that has lost its quorum.
 
 mod recovery_check;
 mod replay;
@@ -65,7 +65,7 @@ pub enum OfflineError {
     /// The new WAL cannot be written.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// The [`RestoreObserver`] rejected the restore.
+    /// The caller's [`RestoreObserver`] rejected the restore after the backup's data had been read.
     #[error("the backup failed verification")]
     Refused,
     /// The member's data directory cannot be opened.
@@ -167,7 +167,8 @@ pub struct RestorePlan {
     pub bumped: Option<Revision>,
 }
 
-/// Receives the progress of a restore and approves its completion.
+/// Receives progress reports during a restore, and decides whether the restore is allowed to
+/// finish.
 pub trait RestoreObserver {
     /// Reports that about `bytes` more bytes of the backup were read.
     fn on_read(&mut self, bytes: usize);
@@ -200,8 +201,8 @@ impl Backup {
         (contents.consistent_index, contents.term)
     }
 
-    /// Returns the same hash of the backup's state as [`Replay::fingerprint`]. `revision` must be
-    /// the result of [`Backup::store_revision`].
+    /// Returns a hash of the backup's state, computed in the same way as [`Replay::fingerprint`].
+    /// `revision` must be the result of [`Backup::store_revision`].
     pub fn fingerprint(&self, revision: Revision) -> u64 {
         fingerprint(&self.loaded.contents, revision)
     }
@@ -280,8 +281,8 @@ fn write_new_cluster<D: Disk + Clone, E: Into<OfflineError>>(
     if plan.bumped.is_some() {
         contents.scheduled_compact = plan.bumped;
     }
-    // If the revision is bumped, add a row with no key at that revision, so that the restored store
-    // starts there.
+    // If the restore raises the revision to `plan.bumped`, add a keyless row at that revision. The
+    // row makes the restored store start at that revision.
     let revision_marker = plan.bumped.map(|Revision(main)| {
         Ok(Row {
             main,
@@ -316,7 +317,8 @@ fn write_initial_wal<D: Disk + Clone>(
     let directory = &plan.log.directory;
     let (parent, _) = directory.rsplit_once('/').unwrap_or_default();
     disk.make_directory(directory)?;
-    // Stage inside the WAL directory, which may be a mount point and so cannot be renamed.
+    // Build the new WAL in a temporary subdirectory of the WAL directory. Building it elsewhere and
+    // renaming it into place would not always work, because the WAL directory may be a mount point.
     let staging = wal::Options {
         directory: format!("{directory}/{WAL_STAGING}"),
         ..plan.log.clone()
@@ -387,7 +389,8 @@ pub struct StorageFormat {
     pub has_term: bool,
 }
 
-/// Reads the format markers of the directory's `db` file, even if a member could not start from it.
+/// Reads the storage version of the data directory's `db` file, and whether the file records a Raft
+/// term. This works even on a file from which a member could not start.
 pub fn storage_format<D: Disk>(disk: &mut D) -> Result<StorageFormat, OfflineError> {
     let db = Database::open(disk.open(DATABASE)?.read()?)?;
     let mut meta = meta(&db)?;
@@ -442,8 +445,8 @@ pub fn reconcile_membership<D: Disk + Clone>(
     Ok(Some(reconciled.report))
 }
 
-/// Copies the `db` file with `change_meta` applied to its `meta` bucket, then atomically replaces
-/// the original.
+/// Rewrites the `db` file: writes a copy in which `change_meta` has modified the `meta` bucket,
+/// then atomically replaces the original with that copy.
 fn rewrite<D: Disk>(
     disk: &mut D,
     change_meta: impl FnOnce(&mut BTreeMap<Bytes, Bytes>),
@@ -520,8 +523,8 @@ fn pairs(
     }))
 }
 
-/// Decodes a row's key. The key is empty in the marker row that a restore adds to bump the
-/// revision.
+/// Decodes the key of a stored `KeyValue`. The key can be empty, because a restore with
+/// `--bump-revision` adds a placeholder row with an empty key.
 fn key_of(row: &Row) -> Result<Bytes, DatabaseError> {
     let decoded: Result<KeyValue, _> = prost::Message::decode(row.key_value.clone());
     Ok(decoded.map_err(|_| invalid_row_error(row))?.key)

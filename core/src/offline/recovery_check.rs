@@ -34,11 +34,11 @@ pub struct PeerStatus {
     pub identity: Metadata,
     /// The leader that the server reports.
     pub leader: Option<MemberId>,
-    /// The term and index of its last log entry.
+    /// The term and index of the last entry in the server's Raft log.
     pub last: (Term, Index),
     /// Its commit index.
     pub committed: Index,
-    /// The revision of its store.
+    /// The revision of the server's store.
     pub revision: Revision,
 }
 
@@ -65,8 +65,8 @@ impl PeerStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// Another server is running at the given member's address. The second field holds the member
-    /// and cluster IDs that it reported.
+    /// The server at the given member's address is not that member. The second field holds the
+    /// member ID and cluster ID that the server reported.
     Replaced(MemberId, Metadata),
     /// The running voters and the member being recovered form a quorum, so the cluster needs no
     /// recovery.
@@ -82,12 +82,12 @@ pub enum Refusal {
     Unidentified(Vec<MemberId>),
     /// The given member has a more recent log, which ends at the given term and index.
     NewerLog(MemberId, (Term, Index)),
-    /// These members may or may not be running.
+    /// These members could not be reached, so it is unknown whether they are running.
     Unreachable(Vec<MemberId>),
 }
 
-/// Decides whether the disk that `summary` describes may become a new cluster, given the evidence
-/// about each other member.
+/// Decides whether it is safe to create a new cluster from one member's disk. `summary` describes
+/// that disk, and `others` holds what is known about each of the other members.
 ///
 /// # Errors
 /// Returns the strongest reason against recovery.
@@ -117,9 +117,9 @@ pub fn check_recovery(
         return Err(Refusal::QuorumIntact { available, quorum });
     }
 
-    // Refuse if a running member reports itself as the leader, or reports a leader that is not in
-    // the member list. A report about another listed member proves nothing, because a learner keeps
-    // reporting a dead leader.
+    // Refuse the recovery if a running member reports itself as the leader, or reports a leader
+    // that is not in the member list. If it names another listed member as the leader, that proves
+    // nothing: a learner never starts an election, so it can keep reporting a leader that is dead.
     let is_known =
         |id: MemberId| id == summary.own.member || others.iter().any(|(other, _)| *other == id);
     for (id, status) in &running {

@@ -14,8 +14,8 @@ use crate::lease::{self, Lessor};
 use crate::mvcc::View;
 use crate::types::{Index, Revision, Term, Time};
 
-/// The quota value that disables the check. Replay needs no quota, because the quota affects only
-/// responses and never the stored state.
+/// The quota value that disables the quota check. Replay needs no quota: a write that exceeds the
+/// quota is still applied, and only its response differs.
 const NO_QUOTA: i64 = -1;
 
 /// A state machine that applies log entries offline.
@@ -60,9 +60,9 @@ impl Replay {
         self.state.store.revision()
     }
 
-    /// Returns a hash of the revision, the compact revision, the lease IDs and the auth revision.
-    /// It distinguishes states of one cluster that clients could tell apart. Elections and restarts
-    /// do not change the hash.
+    /// Returns a hash of the revision, the compact revision, the lease IDs, the auth revision and
+    /// whether auth is enabled. If clients could tell two states of one cluster apart, the states
+    /// have different hashes. Elections and restarts do not change the hash.
     pub fn fingerprint(&self) -> u64 {
         super::fingerprint(self.state.checkpoint().contents(), self.revision())
     }
@@ -87,7 +87,9 @@ impl Replay {
         self.state.membership.members().cloned().collect()
     }
 
-    /// Applies an entry, or skips it if the checkpoint already includes it.
+    /// Applies an entry. An entry that the checkpoint already includes is skipped, unless the
+    /// membership lags behind the checkpoint's data. In that case, the entry is applied to the
+    /// membership only.
     ///
     /// # Errors
     /// Fails if earlier entries are missing, or if this version cannot apply the entry.

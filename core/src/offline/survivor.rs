@@ -1,8 +1,8 @@
 //! Disaster recovery after quorum loss: reads a surviving member's disk and builds a new cluster
 //! from it.
 //!
-//! The new cluster gets new cluster and member IDs, so it and any returning members of the old
-//! cluster reject each other's messages.
+//! The new cluster gets new cluster and member IDs. If members of the old cluster come back, the
+//! old and new members therefore reject each other's messages.
 
 use std::collections::BTreeMap;
 
@@ -25,14 +25,16 @@ pub struct DiskSummary {
     pub term: Term,
     /// The member's commit index.
     pub committed: Index,
-    /// The index of the last entry. Entries beyond `committed` may also have been acknowledged.
+    /// The index of the last entry. Entries above `committed` might also have been acknowledged to
+    /// clients, because the commit index on this disk can lag behind the cluster's.
     pub last: Index,
     /// The term of the last entry. As in an election, logs are compared by this term first and then
     /// by index.
     pub last_term: Term,
     /// The store's revision after applying all entries.
     pub revision: Revision,
-    /// The members of the old cluster.
+    /// The members of the old cluster (the one that disaster recovery replaces), after applying all
+    /// entries on this disk.
     pub members: Vec<MemberRecord>,
 }
 
@@ -46,12 +48,12 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Recovers a member's disk as startup would, then applies entries until `should_apply` returns
-    /// `false`. To avoid data loss, apply all of them: entries beyond the commit index may be the
-    /// only copy of acknowledged writes.
+    /// Recovers a member's disk in the same way as at startup, then applies WAL entries until
+    /// `should_apply` returns `false`. To avoid data loss, the caller should apply every entry,
+    /// because entries beyond the commit index might be the only copy of acknowledged writes.
     ///
     /// # Errors
-    /// Fails if the disk holds no startable member, or if the member was removed from its cluster.
+    /// Fails if no member can start from the disk, or if the member was removed from its cluster.
     pub fn read<D: Disk + Clone>(
         disk: D,
         log: wal::Options,
@@ -77,8 +79,9 @@ impl Survivor {
                 others.extend(replay.members().into_iter().map(|it| (it.id, it)));
             }
             replay.apply(entry)?;
-            // Track this member's entry in the member list. A removal counts only if it is known to
-            // be committed, so beyond the commit index, keep the last entry that was seen.
+            // `latest` tracks this member's own `MemberRecord`. A removal of this member counts
+            // only if it is known to be committed. If an entry beyond the commit index removes the
+            // member, keep the previous record.
             if entry.index <= hard_state.commit {
                 latest = record(&replay);
             } else {
@@ -122,12 +125,13 @@ impl Survivor {
         &self.own
     }
 
-    /// The other members, including those whose removal is not known to be committed.
+    /// Returns the other members of the old cluster. A member that is being removed is included
+    /// unless its removal is known to be committed.
     pub fn others(&self) -> &[MemberRecord] {
         &self.others
     }
 
-    /// Writes the new cluster's first data directory to `disk`, which must be empty.
+    /// Writes the data directory of the new cluster's first member to `disk`, which must be empty.
     ///
     /// # Errors
     /// Fails on a disk error.

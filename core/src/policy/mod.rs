@@ -21,12 +21,13 @@ use crate::types::{Index, MemberId};
 const TRANSFER_COOLDOWN_TIMEOUTS: u64 = 30;
 /// The minimum time between automatic membership changes, in election timeouts.
 const CHANGE_COOLDOWN_TIMEOUTS: u64 = 2;
-/// The minimum silence before a member counts as dead, in election timeouts. It exceeds one
-/// timeout, because a leader that resumes from a stall may run that many ticks before it reads any
-/// message.
+/// The minimum time that a member must be silent before it counts as dead, in election timeouts.
+/// One timeout would be too short: a leader that resumes from a stall can run a whole election
+/// timeout of Raft ticks before it reads any message.
 const DEAD_TIMEOUTS_MIN: u64 = 3;
-/// Leadership moves away from a slow disk only if the leader's lag is at least this many times the
-/// transferee's recent peak lag.
+/// A leader with a slow disk transfers leadership only if its own lag is at least this many times
+/// the recent peak lag of the transferee. A member's lag is the age of the oldest entry that it has
+/// not stored yet.
 const SPEEDUP_MIN: u64 = 2;
 
 /// The thresholds for the leader's automatic actions. Zero disables an action.
@@ -36,7 +37,8 @@ pub struct Policies {
     pub promote_learners_after: Duration,
     /// Replaces a voter that has been silent for this long with a learner that is in sync.
     pub replace_members_after: Duration,
-    /// Transfers leadership once an entry has waited this long for the leader's own disk.
+    /// The leader transfers leadership once an entry has waited this long to be written to the
+    /// leader's own disk.
     pub leave_slow_disk_after: Duration,
 }
 
@@ -51,7 +53,8 @@ pub enum Step {
     HandOver(MemberId),
 }
 
-/// An automatic action with its reason.
+/// A membership or leadership change that the leader has chosen automatically, and the reason for
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     /// The action.
@@ -65,8 +68,8 @@ pub struct Decision {
 pub(crate) struct MemberSample {
     pub(crate) id: MemberId,
     pub(crate) is_voter: bool,
-    /// Whether the member has ever started, which shows in its name having been published to the
-    /// cluster.
+    /// Whether the member has ever started. A member publishes its name to the cluster when it
+    /// starts, so this is true once the member has a name.
     pub(crate) is_started: bool,
     /// The member's match index: the last entry known to be on its disk.
     pub(crate) matched: Index,
@@ -79,12 +82,12 @@ struct MemberHealth {
     is_started: bool,
     /// The ticks since the member's last message.
     silent_ticks: u64,
-    /// The age of the oldest entry that the member has not stored.
+    /// The age, in Raft ticks, of the oldest log entry that this member has not stored yet.
     lag_ticks: u64,
     /// How long the member has been continuously healthy.
     healthy_ticks: u64,
-    /// The maximum of `lag_ticks` in the current period and in the previous period. Each period
-    /// lasts [`TRANSFER_COOLDOWN_TIMEOUTS`] election timeouts.
+    /// The member's highest `lag_ticks` in each of two periods: the current period and the previous
+    /// one. A period lasts [`TRANSFER_COOLDOWN_TIMEOUTS`] election timeouts.
     peak_lag: [u64; 2],
 }
 
@@ -97,16 +100,16 @@ struct Limits {
     election: u64,
 }
 
-/// Tracks the members' health for as long as this member is the leader, and decides on automatic
-/// actions.
+/// Tracks the members' health for as long as this member is the leader. It decides when to promote
+/// a learner, replace a dead voter, or transfer leadership away from a slow disk.
 #[derive(Debug)]
 pub(crate) struct PolicyMonitor {
     me: MemberId,
     tick: Duration,
     limits: Limits,
     members: BTreeMap<MemberId, MemberHealth>,
-    /// The leader's last log index at each recent Raft tick, oldest first. It converts a member's
-    /// match index into a lag in ticks.
+    /// The leader's last log index at each recent Raft tick, oldest first. Looking up a member's
+    /// match index in this history shows how many ticks the member lags behind.
     last_index_history: VecDeque<Index>,
     /// The ticks since this member became leader.
     leader_ticks: u64,
@@ -184,7 +187,7 @@ impl PolicyMonitor {
             health.is_started = sample.is_started;
             health.silent_ticks += u64::from(sample.id != self.me);
             health.lag_ticks = lag_ticks;
-            // A member that has never started cannot be in sync.
+            // A member that has never started does not count as healthy.
             health.healthy_ticks = if health.is_started && health.is_healthy(election) {
                 health.healthy_ticks + 1
             } else {
@@ -233,9 +236,11 @@ impl PolicyMonitor {
         best.map(|(id, _)| *id)
     }
 
-    /// Returns the next automatic membership change, if any. With an even number of voters, a dead
-    /// voter is removed before any learner is promoted. With an odd number, a learner is promoted
-    /// first. Neither change reduces the number of healthy voters.
+    /// Returns the next automatic membership change, if any.
+    ///
+    /// If the number of voters is even, removing a dead voter takes precedence over promoting a
+    /// learner. If the number is odd, a learner must be promoted before a dead voter is removed.
+    /// Neither change reduces the number of healthy voters.
     fn membership_change(&self) -> Option<Step> {
         let election = self.limits.election;
         if self.ticks_since_step < CHANGE_COOLDOWN_TIMEOUTS * election {

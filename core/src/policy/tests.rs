@@ -60,8 +60,8 @@ impl Leader {
         self.members.insert(id, behavior);
     }
 
-    /// Runs `ticks` ticks, applies the membership changes that the monitor decides on, and returns
-    /// all of its actions.
+    /// Simulates `ticks` Raft ticks, and returns every action that the `PolicyMonitor` chose.
+    /// Promotions and removals are also applied to `self.members`.
     fn run(&mut self, ticks: u64) -> Vec<Step> {
         let mut steps = Vec::new();
         for _ in 0..ticks {
@@ -218,8 +218,9 @@ fn stalled_leader_does_not_declare_peers_dead() {
     for id in 2..=4 {
         leader.set(id, SILENT);
     }
-    // A leader that resumes from a stall runs one election timeout of ticks before it reads any
-    // message, and then hears from its peers one by one. It must remove none of them.
+    // After a stall, a leader processes one election timeout's worth of ticks before it reads any
+    // message, so all peers appear silent. Their messages then arrive one peer at a time. The
+    // leader must not remove any peer.
     assert_eq!(leader.run(u64::from(ELECTION)), []);
     for id in 2..=4 {
         leader.set(id, HEALTHY);

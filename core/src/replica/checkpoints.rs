@@ -1,4 +1,5 @@
-//! Slow checkpoint and snapshot operations, which drivers run outside the WAL thread.
+//! The slow disk operations for writing a checkpoint and for sending or receiving a snapshot. The
+//! server and the simulator run these operations outside the WAL thread.
 
 use bytes::Bytes;
 use quorate_proto::raftpb::Message;
@@ -10,9 +11,9 @@ use crate::lease;
 use crate::node::{ReceivedSnapshot, RecoverError};
 use crate::types::{Index, Term};
 
-/// Writes a checkpoint. Returns the result, and the [`Input::Checkpointed`] to pass to the node,
-/// which then records the checkpoint and purges the WAL. A failure is not fatal: the WAL is still
-/// complete, and the node retries later.
+/// Writes a checkpoint. Returns the result, and an [`Input::Checkpointed`] that the caller must
+/// pass to the node. After a success, the node records the checkpoint and purges the WAL. A failure
+/// is not fatal: the WAL is still complete, and the node retries later.
 pub fn write_checkpoint<D: Disk>(
     disk: &mut D,
     job: Job,
@@ -22,8 +23,9 @@ pub fn write_checkpoint<D: Disk>(
     (written, Input::Checkpointed { index, done })
 }
 
-/// Opens the checkpoint to send with a snapshot message, and adds the membership to the message.
-/// The returned bytes stay valid if a later checkpoint replaces the file.
+/// Opens the checkpoint file that must accompany the Raft snapshot `message`, and adds the cluster
+/// membership to `message`. Returns the file's bytes, which stay valid even if a later checkpoint
+/// replaces the file.
 pub fn snapshot_to_send<D: Disk>(disk: &mut D, message: &mut Message) -> Result<Bytes, DiskError> {
     let snapshot = message.snapshot.get_or_insert_default();
     let (index, term) = (snapshot.metadata.index, snapshot.metadata.term);
@@ -41,7 +43,7 @@ pub fn load_received_snapshot<D: Disk>(
     match ReceivedSnapshot::load(path.clone(), content, lease) {
         Ok(snapshot_file) => Ok(Box::new(snapshot_file)),
         Err(error) => {
-            // If the deletion fails, the next startup retries it.
+            // Ignore an error here, because the next startup tries again to delete the file.
             let _ = checkpoint::remove_received(disk, &path);
             Err(error)
         }

@@ -29,7 +29,7 @@ impl<D: Disk> ReadDisk for D {
 #[derive(Debug)]
 pub struct DryRun<D>(D);
 
-/// A file on a [`DryRun`] disk. A newly created file stays empty.
+/// A file on a [`DryRun`] disk. Writes are discarded, so a newly created file stays empty.
 #[derive(Debug)]
 pub struct DryRunFile(Content);
 

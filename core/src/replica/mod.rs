@@ -47,11 +47,13 @@ use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error};
 use crate::types::{Index, WriteNumber};
 use crate::wal::{Metadata, Options, Purge, SegmentRequest, Wal, WalError};
 
-/// The number of WAL segments to retain although a checkpoint covers them, so that a briefly absent
-/// follower can catch up. It is small because startup reads and verifies every segment.
+/// The number of extra WAL segments that are kept after a checkpoint has made them unnecessary for
+/// recovery. They let a follower catch up after a short absence. The number is small because
+/// startup reads and verifies every segment.
 const EXTRA_SEGMENTS_RETAINED: usize = 1;
 
-/// A disk operation for a [`Replica`]. The order of operations matters.
+/// A disk operation for a [`Replica`], which holds a member's WAL and checkpoint directory. The
+/// order of operations matters.
 #[derive(Debug)]
 pub enum Work {
     /// Appends to the WAL, first installing any attached snapshot. Produces [`Input::Written`].
@@ -67,8 +69,8 @@ pub enum Work {
     },
     /// Deletes a received snapshot file that will not be installed.
     Discard(Install),
-    /// Reads entries for a consumer other than the node, such as a backup. The result goes to
-    /// [`Batch::copied`].
+    /// Reads Raft entries from the WAL for a consumer other than Raft itself, such as a backup. The
+    /// result is stored in [`Batch::copied`].
     Copy {
         /// The index of the first entry to read.
         first: Index,
@@ -84,12 +86,13 @@ pub enum Work {
 pub struct Copied {
     /// The first requested index.
     pub first: Index,
-    /// Contiguous entries starting at `first`, or none if the WAL lacks that index. A read error
-    /// here does not stop the member.
+    /// Contiguous entries starting at `first`. The list is empty if the WAL lacks that index. An
+    /// error from reading these entries does not stop the member.
     pub entries: Result<Vec<Entry>, WalError>,
 }
 
-/// The progress of a batch of work. After a failure, it still describes the steps that completed.
+/// The results so far of a batch of disk operations. If an operation fails, this value still
+/// describes the operations that completed before it.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     /// The applied indexes of the snapshots that were installed.
@@ -100,19 +103,21 @@ pub struct Batch {
     pub must_sync: bool,
     /// Entries before this index may be purged.
     pub purge_before: Option<Index>,
-    /// The number of WAL segments purged or handed to the driver for removal.
+    /// The number of purged WAL segments, including those whose files the caller still has to
+    /// delete.
     pub purged: usize,
     /// The error from deleting a discarded snapshot file, if that failed. The file is left on disk
     /// until the next startup deletes it.
     pub left: Option<DiskError>,
-    /// The results of [`Work::Copy`] operations.
+    /// The entries that [`Work::Copy`] operations read from the WAL, for example for a backup.
     pub copied: Vec<Copied>,
-    /// The latency of the file write, or zero unless [`Replica::set_stopwatch`] has set a clock.
+    /// The latency of the file write. It is measured only if [`Replica::set_stopwatch`] has set a
+    /// clock, and is zero otherwise.
     pub write_took: Duration,
     /// The latency of the fsync.
     pub sync_took: Duration,
-    /// The sequence number of the batch's last write. Cleared once it is reported with
-    /// [`Input::Written`].
+    /// The sequence number of the batch's last WAL write. The field is reset to `None` when
+    /// [`Input::Written`] reports that write to the Raft node.
     last_write: Option<WriteNumber>,
 }
 
@@ -123,16 +128,18 @@ pub struct Replica<D: Disk> {
     disk: D,
     metadata: Metadata,
     wal: Wal<D>,
-    /// The Raft snapshot that the WAL continued from at startup. Set only if it may be needed to
-    /// verify the membership in a `db` file that etcd wrote.
+    /// The Raft snapshot that preceded the WAL's entries at startup. It is used to verify the
+    /// cluster membership in a `db` file that etcd wrote, and is `None` if it cannot be needed for
+    /// that.
     base: Option<BaseSnapshot>,
     batch: Batch,
-    /// The node's WAL reads in the current batch, as (first, last, size limit). Empty between
-    /// batches.
+    /// The WAL reads that the Raft node requested in the current batch, as (first index, last
+    /// index, size limit in bytes). Empty between batches.
     reads: Vec<(Index, Index, u64)>,
     copies: Vec<(Index, Index, u64)>,
     discards: Vec<Install>,
-    /// Whether purged segments are left in `purge` for the driver to remove.
+    /// Whether the caller deletes purged WAL segments. If so, the replica does not delete their
+    /// files, and stores the segments in `purge` for the caller to take.
     defers_purges: bool,
     purge: Option<Purge<D::File>>,
     stopwatch: fn() -> Duration,
@@ -186,26 +193,28 @@ impl<D: Disk> Replica<D> {
         self.latch_failure(appended)
     }
 
-    /// Finishes a batch: makes it durable, appends the inputs for the node to `results`, and purges
-    /// the WAL.
+    /// Finishes a batch of WAL writes: makes it durable, and purges old WAL segments. Appends the
+    /// outcomes to `results`, as inputs for the Raft node.
     pub fn finish(&mut self, results: &mut Vec<Input>) -> Result<(), WalError> {
         let finished = self.try_finish(results);
         self.latch_failure(finished)
     }
 
-    /// The progress of the last batch.
+    /// Returns what the last batch of work has done so far, such as the number of writes that it
+    /// appended.
     pub fn batch(&self) -> &Batch {
         &self.batch
     }
 
-    /// Takes the results of the last batch's [`Work::Copy`] operations.
+    /// Removes and returns the Raft entries that the last batch read for [`Work::Copy`] requests,
+    /// on behalf of a consumer such as a backup.
     pub fn take_copied(&mut self) -> Vec<Copied> {
         std::mem::take(&mut self.batch.copied)
     }
 
-    /// Returns a request to preallocate the next WAL segment, at most once per segment. The driver
-    /// should run it in the background. If it does not, the WAL allocates the segment when it needs
-    /// it, which blocks writes.
+    /// Returns a request to preallocate the next WAL segment, at most once per segment. The caller
+    /// should execute the request in the background. Otherwise, the WAL allocates the segment
+    /// itself when the segment is needed, and writes block in the meantime.
     pub fn needs_segment(&mut self) -> Option<SegmentRequest> {
         self.wal.needs_segment()
     }
@@ -221,12 +230,14 @@ impl<D: Disk> Replica<D> {
         self.wal.on_segment_failed();
     }
 
-    /// Leaves the removal of purged segments to the driver, which must call [`Self::take_purge`].
+    /// Stops the replica from deleting purged WAL segments itself. The caller must then fetch those
+    /// segments with [`Self::take_purge`] and delete them.
     pub fn defer_purges(&mut self) {
         self.defers_purges = true;
     }
 
-    /// Takes the segments that the last batch purged, for the driver to remove.
+    /// Returns the WAL segments that became obsolete in the last batch of work. The caller must
+    /// delete their files.
     pub fn take_purge(&mut self) -> Option<Purge<D::File>> {
         self.purge.take()
     }
@@ -265,7 +276,8 @@ impl<D: Disk> Replica<D> {
     }
 
     fn append_write(&mut self, write: &Write) -> Result<(), WalError> {
-        // Install first: the WAL must never refer to a snapshot that is not in place.
+        // Install the received snapshot file before appending, because the WAL must never refer to
+        // a snapshot that is not installed yet.
         if let Some(install) = &write.install {
             install.commit(&mut self.disk)?;
             self.batch.installed.push(install.index());
@@ -296,9 +308,9 @@ impl<D: Disk> Replica<D> {
             };
         }
         if self.reads.is_empty() {
-            // Release the WAL segments that recovery or earlier reads mapped. A batch without reads
-            // means that no follower is catching up from them, and the recovered entries are
-            // applied by now.
+            // Unmap the WAL segments that recovery or earlier reads mapped. This batch has no
+            // reads, so no follower is catching up from those segments. The entries that recovery
+            // read have been applied by now.
             self.wal.release_read();
         }
         for (first, last, bytes_max) in self.reads.drain(..) {
@@ -325,9 +337,9 @@ impl<D: Disk> Replica<D> {
     }
 }
 
-/// Copies the entries' payloads out of the memory-mapped WAL segments. The entries may wait
-/// indefinitely for a slow follower or backup target, and a single reference into a segment would
-/// keep its disk space allocated after it is purged.
+/// Copies the entries' payloads out of the memory-mapped WAL segments. The entries can stay in
+/// memory indefinitely while they wait for a slow follower or backup target. Without the copy, they
+/// would keep a purged segment mapped, and its disk space could not be freed.
 fn copy_out(mut entries: Vec<Entry>) -> Vec<Entry> {
     for data in entries.iter_mut().filter_map(|entry| entry.data.as_mut()) {
         *data = Bytes::copy_from_slice(data);

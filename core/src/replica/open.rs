@@ -16,8 +16,8 @@ use crate::wal::{self, Metadata, Repair, Wal, WalError};
 pub enum Opened<D: Disk> {
     /// The disk has no data, so the member must bootstrap or join a cluster.
     Empty(EmptyDisk<D>),
-    /// The member crashed before the first entries of its new cluster were durable, and must
-    /// bootstrap again on the existing WAL.
+    /// The member crashed while it was bootstrapping a new cluster, before the first Raft entries
+    /// were durable. The member must bootstrap again, using the existing WAL.
     Begun(ExistingData<D>),
     /// The disk holds a member that has run before.
     Ready(ExistingData<D>),
@@ -44,10 +44,10 @@ pub struct ExistingData<D: Disk> {
 /// The state loaded from a checkpoint before or during WAL recovery.
 pub struct PreloadedCheckpoint(pub(super) State);
 
-/// Loads the checkpoint independently of the WAL, so that a driver can read both in parallel.
+/// Loads the checkpoint without reading the WAL, so that the caller can read both in parallel.
 ///
-/// Returns `None` if the checkpoint is missing, unreadable, or may still be replaced by a received
-/// snapshot. [`ExistingData::recover`] then loads it or reports the error.
+/// Returns `None` if the checkpoint is missing or unreadable, or if a received snapshot may still
+/// replace it. [`ExistingData::recover`] then loads the checkpoint itself, or reports the error.
 ///
 /// `join` must run the two closures that it receives, in parallel if possible. The first verifies
 /// the checksum, and the second loads the data.
@@ -57,8 +57,9 @@ pub fn preload_checkpoint<D: Disk>(
     join: impl FnOnce(&mut (dyn FnMut() + Send), &mut dyn FnMut()),
 ) -> Option<PreloadedCheckpoint> {
     let is_final = checkpoint::has_no_pending_snapshot(disk).ok()?;
-    // Map the file twice, once for the checksum and once for loading. Each reader releases the
-    // pages that it has passed, which the other reader may still need.
+    // Map the file twice: once to verify the checksum, and once to load the data. Each reader
+    // releases the pages that it has finished reading. With a shared mapping, one reader would
+    // release pages that the other still needs.
     let mut checked = read_checkpoint(disk).ok()?.filter(|_| is_final)?;
     let read = read_checkpoint(disk).ok()??;
     let (mut is_intact, mut state) = (false, None);
@@ -78,7 +79,7 @@ pub enum OpenError {
     /// The WAL cannot be read.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// Another file cannot be read, or a directory cannot be created.
+    /// A file other than the WAL cannot be read, or a directory cannot be created.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// An interrupted snapshot installation cannot be completed or cleaned up.
@@ -107,8 +108,8 @@ impl OpenError {
     }
 }
 
-/// Creates a member's directories and syncs their parents, so that files created in them can be
-/// durable.
+/// Creates a member's directories and fsyncs their parents. Otherwise a power loss could remove a
+/// new directory, together with the files that were synced in it.
 pub fn prepare<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
     disk.make_directory(DIRECTORY)?;
     let (parent, _) = DIRECTORY

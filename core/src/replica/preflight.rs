@@ -1,7 +1,9 @@
-//! Read-only check of a data directory whose `db` file etcd wrote.
+//! A read-only check of a data directory that is being migrated from etcd, that is, whose `db` file
+//! was written by etcd.
 //!
-//! Recovery repairs the WAL and deletes temporary files before it looks at the `db` file. This
-//! check runs first, so that a refused migration leaves every byte as etcd left it.
+//! Normal recovery repairs the WAL and deletes temporary files before it reads the `db` file. This
+//! check runs before recovery, so that the directory is still unmodified if the migration is
+//! rejected.
 
 use quorate_proto::etcdserverpb::InternalRaftRequest;
 use quorate_proto::raftpb::{Entry, EntryType};
@@ -17,18 +19,19 @@ use crate::disk::{Disk, DiskError};
 use crate::types::Index;
 use crate::wal;
 
-/// The result of checking a data directory that a member can start from.
+/// The result of a successful check that a member can start from its data directory.
 pub(crate) struct Preflight {
     /// The Raft snapshot that the WAL continues from.
     pub(crate) base: BaseSnapshot,
-    /// The membership after it was verified against the Raft log. `None` if a received snapshot,
-    /// whose membership needs no verification, is about to replace the `db` file.
+    /// The cluster membership, verified against the Raft log. It is `None` if a snapshot from the
+    /// leader is about to replace the `db` file, because a snapshot's membership needs no
+    /// verification.
     pub(crate) reconciled: Option<Reconciled>,
 }
 
-/// Checks that a member can start from this directory, without changing any file. Returns `None` if
-/// the membership in the `db` file needs no verification, or if the file is missing or damaged.
-/// Normal recovery handles those cases.
+/// Checks, without changing any file, that a member can start from a data directory whose `db` file
+/// etcd wrote. Returns `None` if the membership in the `db` file needs no verification, or if the
+/// file is missing or damaged. Normal recovery handles those cases.
 pub(crate) fn preflight<D: Disk + Clone>(
     disk: &mut D,
     options: &wal::Options,
@@ -62,8 +65,8 @@ pub(crate) fn preflight<D: Disk + Clone>(
     let unapplied = stored.index().0 + 1..=commit.0;
     let entries = log.entries.iter();
     let mut replayed = entries.filter(|entry| unapplied.contains(&entry.index));
-    // Check that the entries to replay are supported. Skip that if the member list is empty, which
-    // means that etcd has never run on this file.
+    // Check that Quorate supports every entry that will be replayed. Skip the check if the `db`
+    // file lists no members, because that means that etcd has never run on the file.
     if !contents.members.is_empty() {
         replayed.try_for_each(check_entry)?;
     }
@@ -75,8 +78,9 @@ fn read_contents<D: Disk>(disk: &mut D, path: &str) -> Result<Option<Contents>, 
         return Ok(None);
     };
     let bytes = file.bytes().clone();
-    // Verify the checksum before acting on a suspicious membership or an unknown version. If the
-    // file is damaged, return `None`, so that recovery reports the damage instead.
+    // A corrupt file can appear to have an unknown version, or a membership that must be verified
+    // against the Raft log. In those two cases, verify the file's checksum first. If the checksum
+    // is wrong, return `None`, so that normal recovery reports the corruption.
     let mut is_damaged =
         || checkpoint::verify_checksum(bytes.clone(), |n| file.on_read(n)).is_err();
     match checkpoint::load_membership(bytes.clone()) {
@@ -103,14 +107,15 @@ fn read_base<D: Disk>(disk: &mut D, record: &SnapshotRecord) -> Result<BaseSnaps
     })
 }
 
-/// Rejects an entry that would stop the member when it is replayed.
+/// Returns an error if this version cannot apply `entry`. Replaying such an entry would stop the
+/// member.
 fn check_entry(entry: &Entry) -> Result<(), RecoverError> {
     let data = entry.payload();
     if entry.kind() != Ok(EntryType::EntryNormal) || data.is_empty() {
         return Ok(());
     }
-    // Accept a deeply nested transaction unchecked: decoding it needs a larger stack than this
-    // thread has.
+    // Skip the check for a deeply nested transaction, because decoding it needs a larger stack than
+    // this thread has.
     let request = decode::<InternalRaftRequest>(data.clone());
     if matches!(request, Err(ReadError::TooDeep)) {
         return Ok(());

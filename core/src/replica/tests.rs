@@ -94,7 +94,8 @@ fn received(disk: &TestDisk, index: u64) -> Result<Install, DiskError> {
     Ok(Install::new(path, &loaded.contents))
 }
 
-/// Appends and finishes one batch, and returns the inputs for the node.
+/// Runs `work` as one batch: appends it to the WAL and makes it durable. Returns the results, as
+/// the inputs that the Raft node would receive.
 fn run_batch(replica: &mut Replica<TestDisk>, mut work: Vec<Work>) -> Result<Vec<Input>, WalError> {
     let mut results = Vec::new();
     replica.append(&mut work)?;
@@ -102,8 +103,8 @@ fn run_batch(replica: &mut Replica<TestDisk>, mut work: Vec<Work>) -> Result<Vec
     Ok(results)
 }
 
-/// Writes several segments, checkpoints and purges, installs a snapshot, then writes more entries.
-/// Sets `acknowledged` to the last index reported as durable.
+/// Writes several WAL segments, takes a checkpoint, purges old segments, installs a snapshot and
+/// then writes more entries. Sets `acknowledged` to the last index that was reported as durable.
 fn run_workload(disk: &TestDisk, acknowledged: &mut u64) -> Result<(), OpenError> {
     let Opened::Empty(empty) = opened(disk)? else {
         panic!("a new disk must be empty");
@@ -157,8 +158,8 @@ fn corrupt_checkpoint_is_not_preloaded() {
     assert!(can_preload(&mut disk));
     let mut file = disk.open(DATABASE).unwrap();
     let original = file.read().unwrap();
-    // Any single flipped bit must prevent the preload. Skip the first 8 KiB, which are bbolt's two
-    // meta pages.
+    // Flipping any single bit must make `preload_checkpoint` reject the file. Skip the first 8 KiB,
+    // which are bbolt's two meta pages.
     for at in (8192..original.len()).step_by(7) {
         file.write_at(at as u64, &[original[at] ^ 1]).unwrap();
         assert!(!can_preload(&mut disk), "byte {at}");

@@ -128,8 +128,8 @@ pub fn put_cost_bytes(request: &pb::PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + (request.key.len() + request.value.len()) as u64
 }
 
-/// Returns the cost of a transaction against the storage quota: that of its more expensive branch,
-/// including nested transactions.
+/// Returns the number of bytes that a transaction counts against the storage quota. This is the
+/// cost of its more expensive branch. The cost of a branch includes its nested transactions.
 pub fn txn_cost_bytes(request: &pb::TxnRequest) -> u64 {
     let branch_cost =
         |operations: &[pb::RequestOp]| operations.iter().map(operation_cost_bytes).sum::<u64>();
@@ -144,8 +144,8 @@ fn operation_cost_bytes(operation: &pb::RequestOp) -> u64 {
     }
 }
 
-/// Returns whether a request of `cost_bytes` keeps a database of `size_bytes` under the quota. A
-/// request with zero cost always fits, and a negative quota means no limit.
+/// Returns whether the database stays under the quota if a request adds `cost_bytes` to its current
+/// size, `size_bytes`. A request with zero cost always fits, and a negative quota means no limit.
 pub fn fits_quota(size_bytes: u64, cost_bytes: u64, quota_bytes: i64) -> bool {
     match u64::try_from(quota_bytes) {
         Ok(quota_bytes) => cost_bytes == 0 || size_bytes.saturating_add(cost_bytes) < quota_bytes,

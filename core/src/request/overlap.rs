@@ -1,13 +1,15 @@
 //! Detects transactions that write a key twice, using an interval set of the deleted ranges.
 //!
-//! Two puts of one key, or a put within a deleted range, are rejected, even across nested
-//! transactions. The two branches of a nested transaction may put the same key, because only one of
-//! them runs. As in etcd, one overlap is not detected: a nested transaction may delete a key that
-//! an earlier nested transaction puts.
+//! A transaction is rejected if it puts a key twice, or puts a key within a range that it deletes.
+//! This applies across nested transactions too. The two branches of a nested transaction are
+//! allowed to put the same key, because only one of them runs. As in etcd, one overlap goes
+//! undetected: a nested transaction that deletes a key after an earlier nested transaction has put
+//! that key.
 //!
-//! A delete with no upper bound covers all keys from its start key. etcd 3.7 misses this case and
-//! accepts a later put that its members cannot apply correctly: a put with `ignore_value` or
-//! `ignore_lease` crashes them, and a plain put is lost at the next compaction.
+//! A delete with no upper bound covers all keys from its start key onward, so a later put of such a
+//! key is rejected. etcd 3.7 accepts that put, but cannot apply it correctly. If the put has
+//! `ignore_value` or `ignore_lease`, the etcd members crash. Otherwise the put is lost at the next
+//! compaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -28,7 +30,8 @@ pub(super) struct Changes<'a> {
 #[derive(Debug, Default)]
 struct Intervals<'a>(BTreeMap<&'a [u8], End<'a>>);
 
-/// The upper bound of an interval. The derived `Ord` depends on the order of the fields.
+/// The upper bound of an interval. Do not reorder the fields, because the derived `Ord` compares
+/// them in declaration order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct End<'a> {
     /// Whether the interval has no upper bound.
@@ -38,8 +41,8 @@ struct End<'a> {
     inclusive: bool,
 }
 
-/// Checks `operations` and their nested transactions for overlapping writes, and returns all
-/// writes.
+/// Checks that the writes in `operations`, including those in nested transactions, do not overlap.
+/// Returns all keys that the operations put and all ranges that they delete.
 pub(super) fn check(operations: &[pb::RequestOp]) -> Result<Changes<'_>, RequestError> {
     let mut changes = Changes::default();
     for operation in operations {
@@ -68,9 +71,11 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Adds the writes of a nested transaction, whose two branches are `nested` and `other`. Always
-    /// merges the smaller set into the larger, so that keys are not moved and rechecked at every
-    /// nesting level.
+    /// Adds the writes of a nested transaction. `nested` and `other` hold the writes of its two
+    /// branches.
+    ///
+    /// Each merge inserts the smaller key set into the larger one. Otherwise, the same keys would
+    /// be moved and rechecked at every nesting level.
     fn add_nested(&mut self, mut nested: Self, other: Self) -> Result<(), RequestError> {
         merge(&mut nested.puts, other.puts);
         nested.deletes.add_all(other.deletes);

@@ -92,8 +92,9 @@ fn nested_txns_share_the_operation_limit_with_their_parent() {
     assert_eq!(check(vec![], gets(5)), Err(TooManyOps));
     assert_eq!(check(nested_gets(3), vec![]), Ok(()));
     assert_eq!(check(nested_gets(4), vec![]), Err(TooManyOps));
-    // The outer transaction's longer branch uses 2 of the 4 allowed operations. That leaves too few
-    // for the 3 nested gets, even though they are in the other branch.
+    // The outer transaction counts as its longer branch, so it uses 2 of the 4 allowed operations.
+    // The remaining 2 are too few for the 3 nested gets, even though those gets are in the other
+    // branch.
     assert_eq!(check(nested_gets(3), gets(2)), Err(TooManyOps));
 }
 
@@ -154,11 +155,11 @@ fn unbounded_delete_overlaps_all_keys_from_its_start() {
         );
     }
     assert_eq!(check(vec![delete("c", "\0"), put("b")]), Ok(()));
-    // This `range_end` is not the special `\0`. It sorts before the start key, so the delete covers
-    // nothing.
+    // Only a `range_end` of exactly `\0` makes a range unbounded. This `range_end` is an ordinary
+    // key that sorts before the start key, so the delete covers nothing.
     assert_eq!(check(vec![delete("a", "\0\u{1}"), put("b")]), Ok(()));
-    // `touch` is a put with `ignore_value`. After the delete, it would crash etcd members, because
-    // the key has no value to keep.
+    // `touch` is a put with `ignore_value`, which keeps the key's current value. Applying that put
+    // after the delete would crash etcd members, because the key no longer has a value.
     assert_eq!(check(vec![delete("a", "\0"), op::touch("b")]), duplicate);
 }
 

@@ -1,5 +1,5 @@
-//! An in-memory disk with fault injection, which provides only the durability that [`Disk`]
-//! guarantees.
+//! An in-memory disk with fault injection. Data is durable only where the [`Disk`] contract
+//! guarantees that it is.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -32,8 +32,8 @@ struct State {
     fail_sync: Option<Random>,
     /// How many retries [`Disk::wait_for_space`] allows.
     retries_max: u32,
-    /// The buffers that file reads have returned. They stand for memory maps, so that tests can
-    /// count how many are still referenced.
+    /// The buffers that file reads have returned. Each buffer simulates a memory map, so that tests
+    /// can count how many maps are still referenced.
     maps: Vec<Bytes>,
 }
 
@@ -84,8 +84,8 @@ impl TestDisk {
         self.0.borrow_mut().fail_from = operation;
     }
 
-    /// Makes one mutating operation fail with a disk-full error, when [`TestDisk::operations`]
-    /// equals `operation`.
+    /// Makes a single mutating disk operation fail with a disk-full error. The failure occurs when
+    /// the operation counter, [`TestDisk::operations`], equals `operation`.
     pub fn fail_once(&self, operation: usize) {
         self.0.borrow_mut().fail_once = Some(operation);
     }
@@ -95,13 +95,15 @@ impl TestDisk {
         self.0.borrow_mut().is_full = true;
     }
 
-    /// Makes the next file sync fail. `random` chooses which unsynced writes still become durable.
-    /// All sectors are then marked clean, so a later sync does not write the others.
+    /// Makes the next file sync fail. `random` chooses which unsynced writes become durable anyway.
+    /// All sectors are then marked clean, so a later sync does not store the remaining writes
+    /// either.
     pub fn fail_sync(&self, random: Random) {
         self.0.borrow_mut().fail_sync = Some(random);
     }
 
-    /// Lets the WAL retry this many times when the disk is full.
+    /// Sets how many times the WAL is allowed to retry an operation that failed because the disk is
+    /// full.
     pub fn allow_retries(&self, retries: u32) {
         self.0.borrow_mut().retries_max = retries;
     }
@@ -234,7 +236,8 @@ impl Disk for TestDisk {
 }
 
 impl State {
-    /// Counts a mutating operation, or fails it if a fault is injected.
+    /// Counts one operation that modifies the disk. Returns an error instead if the test has
+    /// configured this operation to fail.
     fn step(&mut self, operation: &'static str, path: &str) -> Result<(), DiskError> {
         if self.fail_from.is_some_and(|from| self.operations >= from) {
             return Err(error(operation, path, Failed));

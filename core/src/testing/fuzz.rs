@@ -1,8 +1,8 @@
-//! Fuzz targets, shared by the fuzzer binaries and by `tests/fuzz_seeds.rs`, which replays saved
-//! inputs.
+//! Fuzz targets. The fuzzer binaries run them on generated inputs, and `tests/fuzz_seeds.rs` runs
+//! them on saved inputs.
 //!
-//! A target panics when a property is violated, and the code under test must never panic. All files
-//! are in memory, so a run takes microseconds.
+//! Any panic is a failure: either the target found a violated property, or the code under test
+//! panicked, which it must never do. All files are in memory, so a run takes microseconds.
 
 use bytes::Bytes;
 use prost::Message;
@@ -83,9 +83,11 @@ pub(crate) fn check_wal_recovery(disk: TestDisk, segment_bytes: u64) {
     assert_eq!((reopened.entries, reopened.repair), (entries, None));
 }
 
-/// Parses arbitrary bytes as a checkpoint (`db` file). Parsing must terminate, a file that passes
-/// the bbolt consistency check must be readable, and its MVCC rows must be unchanged after they are
-/// written and loaded again.
+/// Parses arbitrary bytes as a checkpoint (`db` file), and checks three properties:
+///
+/// - Parsing terminates.
+/// - A file that passes the bbolt consistency check is readable.
+/// - The MVCC rows are unchanged after they are written to a new file and loaded again.
 pub fn image(input: &[u8]) {
     let mut bytes = input.to_vec();
     fix_meta_checksums(&mut bytes);
@@ -150,9 +152,9 @@ fn round_trip<M: Message + Default + PartialEq>(bytes: Bytes) -> Option<M> {
     Some(message)
 }
 
-/// Returns a copy of the WAL `segment` with a correct running CRC in each record. `checksum`
-/// carries that CRC from one segment to the next. Bytes from the first unparsable frame onward are
-/// copied unchanged.
+/// Returns a copy of the WAL `segment` in which every record has a correct CRC. The CRC is
+/// cumulative across records and segments, so `checksum` carries it from one call to the next. If a
+/// frame cannot be parsed, that frame and all later bytes are copied unchanged.
 fn with_valid_checksums(segment: &[u8], checksum: &mut u32) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut rest = segment;

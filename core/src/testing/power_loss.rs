@@ -71,16 +71,17 @@ pub(super) enum Part {
     Sector(usize),
 }
 
-/// A callback that decides the outcome of a power loss. Given a [`Part`] of the disk and the number
-/// of unsynced changes to it, the callback returns how many of them survive, counted from the
-/// oldest.
+/// A callback that decides the outcome of a power loss. It receives a [`Part`] of the disk and the
+/// number of unsynced changes to that part. If it returns `n`, the oldest `n` of those changes
+/// survive.
 pub(super) type Survivors<'a> = dyn FnMut(Part, usize) -> usize + 'a;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Directory {
     /// The inode number of each entry.
     pub(super) names: BTreeMap<String, usize>,
-    /// The earlier versions of `names` since the last sync, starting with the synced one.
+    /// The values that `names` has had since the directory was last synced, oldest first and
+    /// excluding the current value. The first element is the synced value.
     versions: Vec<BTreeMap<String, usize>>,
     /// The entries removed since the last sync. Each may independently reappear after a power loss.
     removed: Vec<(String, usize)>,
@@ -130,11 +131,12 @@ impl Directory {
 pub(super) struct File {
     pub(super) bytes: Vec<u8>,
     synced_length: usize,
-    /// For each sector written since the last sync, its earlier contents, starting with the synced
-    /// content.
+    /// The earlier versions of each sector that was written since the last sync, keyed by sector
+    /// number. Each list is ordered oldest first, so it starts with the synced version.
     versions: BTreeMap<usize, Vec<Vec<u8>>>,
-    /// The on-disk content of each sector that a failed fsync did not write. `bytes`, which models
-    /// the page cache, has newer data for these sectors, but a later fsync will not write it.
+    /// The on-disk content of the sectors that a failed fsync left unwritten. The simulated page
+    /// cache (`bytes`) has newer data for these sectors, but a later fsync will not write that
+    /// data.
     unwritten: BTreeMap<usize, Vec<u8>>,
 }
 
@@ -176,8 +178,8 @@ impl File {
         self.sync();
     }
 
-    /// Lets `survivors` choose which version of each dirty sector is on disk. If that is not the
-    /// latest version, it is recorded in `unwritten`.
+    /// Calls `survivors` to choose which version of each dirty sector has reached the disk. If an
+    /// outdated version is chosen, stores that version in `unwritten`.
     fn write_back(&mut self, survivors: &mut Survivors<'_>) {
         for (sector, mut versions) in std::mem::take(&mut self.versions) {
             let reached = survivors(Part::Sector(sector), versions.len());

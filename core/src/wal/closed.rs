@@ -13,13 +13,15 @@ use crate::types::Index;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClosedSegment {
     pub(crate) path: String,
-    /// The Raft index of the segment's first entry. The range `first..=last` is derived from the
-    /// file names, and later segments may have overwritten some entries in it.
+    /// The Raft index of the segment's first entry, taken from its file name. `last` is one less
+    /// than the index in the next segment's file name. Some entries in `first..=last` may be
+    /// obsolete, because a later segment can overwrite them.
     pub(crate) first: Index,
     pub(crate) last: Index,
 }
 
-/// Lists the closed segments that are on disk, oldest first.
+/// Lists the WAL segments on disk that the writer no longer appends to (all but the newest), oldest
+/// first.
 pub(crate) fn closed_segments(
     disk: &impl Disk,
     options: &Options,

@@ -41,7 +41,7 @@ pub(super) fn length_word(record_bytes: usize) -> u64 {
 /// The result of parsing a frame at some offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ParsedFrame {
-    /// The end of the data: a zero length word, or the end of the file.
+    /// The end of the data: either the frame's 8-byte length prefix is zero, or the file ends.
     End,
     /// A frame that is entirely inside the file.
     Frame {
@@ -88,8 +88,9 @@ pub(super) fn read(bytes: &[u8], offset: usize) -> ParsedFrame {
     }
 }
 
-/// Whether the part of `body` that lies in any one disk sector is all zeros, which suggests that
-/// the sector never reached the disk. `body` is the byte range of a frame's record and padding.
+/// Splits `body` at disk sector boundaries, and returns whether any piece consists only of zeros.
+/// Such a piece suggests that its sector never reached the disk. `body` is the byte range of a
+/// frame's record and padding.
 pub(super) fn has_zero_sector(bytes: &[u8], body: Range<usize>) -> bool {
     let mut start = body.start;
     while start < body.end {
@@ -103,10 +104,9 @@ pub(super) fn has_zero_sector(bytes: &[u8], body: Range<usize>) -> bool {
     false
 }
 
-/// Whether all bytes from offset `end - 1` on are zero, where `end` is the end of a record. This
-/// suggests a write that was interrupted in the middle of the record. A complete record almost
-/// never ends in a zero byte, so the result is false for a record that was fully written and
-/// corrupted later.
+/// Returns whether the record that ends at offset `end` looks like an interrupted write: its last
+/// byte and all later bytes are zero. A complete record almost never ends in a zero byte, so this
+/// tells an interrupted write from a complete record that was corrupted later.
 pub(super) fn is_truncated_before(bytes: &[u8], end: usize) -> bool {
     content_end(bytes) < end
 }
@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn length_words_match_etcd() {
-        // Length words from a segment that etcd wrote.
+        // Each pair holds a record's size and the 8-byte length prefix that etcd wrote for that
+        // record in a WAL segment.
         for (record_bytes, word) in [
             (4, "0400000000000084"),
             (32, "2000000000000000"),

@@ -10,8 +10,9 @@
 
 use crate::types::{Index, Term};
 
-/// The size in bytes at which a [`Span`] (a run of entries indexed by one WAL position) stops
-/// growing. It bounds how much a read decodes before it reaches the requested entry.
+/// The size in bytes at which a [`Span`] stops growing. A span is a run of consecutive entries, and
+/// only the WAL position of its first entry is stored. A read starts at that position, so this
+/// limit bounds how much the read decodes before it reaches the requested entry.
 const SPAN_BYTES_MAX: u64 = 64 * 1024;
 
 /// The position of a frame in the WAL, with the CRC state needed to start decoding there.
@@ -30,8 +31,8 @@ pub(crate) struct Position {
 pub(crate) struct Span {
     /// The index of the first entry.
     pub(super) first: Index,
-    /// The index of the last entry that is still part of the Raft log. It may be followed on disk
-    /// by entries that a later append has superseded.
+    /// The index of the span's last entry that is still part of the Raft log. On disk, this entry
+    /// can be followed by stale entries, which a later append has replaced.
     pub(super) last: Index,
     /// The term of every entry in the span.
     pub(super) term: Term,
@@ -49,13 +50,14 @@ pub(crate) struct EntryIndex {
     base: Option<Base>,
 }
 
-/// The index and term that the log starts after.
+/// The index and term of the entry just before the first entry in the log.
 #[derive(Clone, Copy, Debug)]
 struct Base {
     index: Index,
     term: Term,
-    /// Whether the next entry must have index `index + 1`. False if older segments were purged,
-    /// because the WAL may then start with an old snapshot record whose following entries are gone.
+    /// Whether the next entry must have index `index + 1`. This is false if older WAL segments were
+    /// purged. The WAL can then start with an old snapshot record, and the entries right after that
+    /// snapshot can be missing.
     contiguous: bool,
 }
 
@@ -64,7 +66,8 @@ struct Base {
 pub(super) enum Misplaced {
     /// Entries are missing between the given last index and the new entry.
     Gap(Index),
-    /// The previous entry has the given term, which is higher than the new entry's.
+    /// The new entry has a lower term than the previous entry. The field is the previous entry's
+    /// term.
     TermGoesBack(Term),
 }
 
@@ -74,8 +77,8 @@ impl EntryIndex {
         Some((self.spans.first()?.first, self.spans.last()?.last))
     }
 
-    /// Returns the index of the last entry. Without entries, returns the index that the log starts
-    /// after, or 0 if that is unknown.
+    /// Returns the index of the last entry. If the log is empty, returns the index just before the
+    /// start of the log, or 0 if that index is unknown.
     pub(super) fn last(&self) -> Index {
         self.spans
             .last()
@@ -89,8 +92,9 @@ impl EntryIndex {
         self.spans_from(index).first().map(|span| span.term)
     }
 
-    /// Returns the first index and the term of each run of same-term entries, up to `last`. Returns
-    /// an empty list if the log does not contain `last`.
+    /// Splits the log up to index `last` into groups of consecutive entries with the same term, and
+    /// returns each group's first index and term. Returns an empty list if the log does not contain
+    /// `last`.
     pub(super) fn terms_up_to(&self, last: Index) -> Vec<(Index, Term)> {
         let mut terms: Vec<(Index, Term)> = Vec::new();
         if self.term(last).is_some() {
@@ -138,9 +142,10 @@ impl EntryIndex {
         let follows = index == last.next();
         self.truncate_from(index);
         match self.spans.last_mut() {
-            // Extend the last span only if the entry `follows` the end of the log. If it overwrites
-            // entries instead, those still lie between the span and the new entry on disk, so a new
-            // span must start.
+            // Extend the last span only if the new entry is appended at the end of the log
+            // (`follows`). If the new entry overwrites older entries, it must start a new span,
+            // because the overwritten entries are still on disk between the last span and the new
+            // entry.
             Some(span) if follows && span.can_extend(term, position) => span.last = index,
             _ => self.spans.push(Span {
                 first: index,
@@ -166,8 +171,9 @@ impl EntryIndex {
 
     /// Discards all entries and restarts the log after the snapshot at `index` and `term`.
     pub(super) fn reset(&mut self, index: Index, term: Term) {
-        // A nonzero snapshot with nothing before it means that older segments were purged. The
-        // entries right after the snapshot may be gone too, so a gap must be allowed there.
+        // If a snapshot with a nonzero index is the first thing found in the WAL, then older WAL
+        // segments were purged. Those segments may also have held the first entries after the
+        // snapshot, so the log is allowed to have a gap there.
         let has_history = index == Index(0) || self.base.is_some() || !self.spans.is_empty();
         self.base = Some(Base {
             index,
@@ -177,7 +183,7 @@ impl EntryIndex {
         self.spans.clear();
     }
 
-    /// Requires the first entry of an empty log to directly follow `index`.
+    /// Sets the start of an empty log: the first entry that is added must directly follow `index`.
     pub(super) fn begin_after(&mut self, index: Index, term: Term) {
         assert!(self.spans.is_empty(), "the log must be empty");
         self.base = Some(Base {
@@ -201,8 +207,8 @@ impl EntryIndex {
         }
     }
 
-    /// Returns the term at `index - 1`, if that is an entry of the log or the position that the log
-    /// starts after.
+    /// Returns the term of the entry at `index - 1`. That entry must be in the log, or be the entry
+    /// just before the log's first entry (`base`). Otherwise returns `None`.
     fn term_before(&self, index: Index) -> Option<Term> {
         let before = Index(index.0 - 1);
         self.term(before).or(self
@@ -211,9 +217,11 @@ impl EntryIndex {
             .map(|base| base.term))
     }
 
-    /// Returns the number of leading spans that satisfy `predicate`, like `partition_point`. The
-    /// last two spans are tried before the binary search, because every append calls this three
-    /// times to look up the end of the log.
+    /// Returns the number of leading spans that satisfy `predicate`, like `partition_point`. A span
+    /// is a run of entries with the same term in one segment.
+    ///
+    /// The last two spans are tried before the binary search, because every append looks up the end
+    /// of the log three times.
     fn count_leading(&self, predicate: impl Fn(&Span) -> bool) -> usize {
         match &self.spans[..] {
             [.., before, last] if predicate(before) => {
@@ -256,7 +264,8 @@ mod tests {
         }
     }
 
-    /// Returns the index of a new WAL, which starts with a snapshot at index 0.
+    /// Returns the `EntryIndex` for a new WAL. A new WAL starts with a snapshot record at Raft
+    /// index 0.
     fn new_index() -> EntryIndex {
         let mut log = EntryIndex::default();
         apply_snapshot(&mut log, 0, 0);
@@ -311,8 +320,8 @@ mod tests {
     }
 
     proptest! {
-        /// Compares with a model: a map from index to (term, offset), which each new entry
-        /// truncates.
+        /// Compares `EntryIndex` with a reference model, which maps each Raft index to (term,
+        /// offset). In the model, writing an entry first removes all entries at or after its index.
         #[test]
         fn the_latest_version_of_each_index_is_found(
             writes in proptest::collection::vec((0..12_u64, 0..3_u64, 8..90_000_u64), 1..80),

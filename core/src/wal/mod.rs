@@ -86,10 +86,11 @@ impl Options {
         format!("{}/{name}", self.directory)
     }
 
-    /// Returns the parent of the WAL directory, which must be synced when the WAL is created.
-    /// Returns `None` if the WAL directory is an absolute path. Its parent then belongs to the
-    /// operator and may be unreadable, so the `Disk` implementation syncs that parent only if it
-    /// creates a directory there.
+    /// Returns the parent of the WAL directory. The parent must be synced when the WAL is created.
+    ///
+    /// Returns `None` if the WAL directory is an absolute path, because the operator then owns the
+    /// parent, and this process may lack permission to read it. In that case, the `Disk`
+    /// implementation syncs the parent only if it has to create a directory in it.
     fn parent(&self) -> Option<&str> {
         let parent = self
             .directory

@@ -44,7 +44,8 @@ impl<D: Disk> Wal<D> {
         Ok(entries)
     }
 
-    /// Releases the memory of the segments that [`Wal::read_entries`] or recovery has read.
+    /// Releases the memory that caches the contents of WAL segments. A segment is cached when
+    /// [`Wal::read_entries`] or recovery reads it.
     pub fn release_read(&mut self) {
         for segment in &mut self.segments {
             segment.release();
@@ -61,8 +62,8 @@ fn find_segment<F>(segments: &mut [Segment<F>], sequence: u64) -> &mut Segment<F
     &mut segments[at]
 }
 
-/// Calls `visit` for each entry that is both in `span` (a run of consecutive entries in `segment`)
-/// and in `first..=last`, until `visit` returns false.
+/// Reads `span`, which is a run of consecutive entries in `segment`. Calls `visit` for each entry
+/// whose index is in `first..=last`, and stops when `visit` returns `false`.
 fn read_span<F: DiskFile>(
     segment: &mut Segment<F>,
     span: &Span,

@@ -137,7 +137,7 @@ impl Encoder {
         start
     }
 
-    /// Pads the frame at offset `start` and fills in its length word.
+    /// Pads the frame at offset `start`, and fills in its 8-byte length prefix.
     fn end_frame(&mut self, start: usize) {
         let record_bytes = self.buffer.len() - start - LENGTH_BYTES;
         self.buffer.put_bytes(0, frame::padding(record_bytes));

@@ -23,18 +23,20 @@ use crate::types::{ClusterId, Index, MemberId, Term};
 pub struct Recovered<D: Disk> {
     /// The IDs of the member and cluster that own the WAL.
     pub metadata: Metadata,
-    /// The snapshot records at or below the commit index, in WAL order. Never empty. Replay starts
-    /// after the last one.
+    /// The WAL's snapshot records whose index is at most the commit index, in the order in which
+    /// they were written. There is always at least one. Replay starts after the last of these
+    /// records.
     pub snapshots: Vec<SnapshotRecord>,
     /// The last hard state, or an empty one if none was written.
     pub hard_state: HardState,
     /// The consecutive Raft entries after the last record in `snapshots`. Their payloads are
-    /// zero-copy slices of the segments. The `db` file can be newer than that record, so some or
-    /// all of these entries may already be applied in it.
+    /// zero-copy slices of the WAL segments. The `db` file can be newer than that snapshot record,
+    /// so the file may already include the effects of some or all of these entries.
     pub entries: Vec<Entry>,
-    /// The terms of the older entries that the WAL still holds, up to the index of the last record
-    /// in `snapshots`. Each pair is the first index and the term of a run of same-term entries. The
-    /// runs are ascending and gapless. Use [`Wal::read_entries`] to read the entries themselves.
+    /// The terms of the older entries that are still in the WAL. These are the entries up to the
+    /// index of the last record in `snapshots`. Each pair `(first index, term)` describes a run of
+    /// entries with the same term. The runs are in ascending order and have no gaps. Use
+    /// [`Wal::read_entries`] to read the entries themselves.
     pub older: Vec<(Index, Term)>,
     /// The WAL, open for appending.
     pub wal: Wal<D>,
@@ -82,7 +84,8 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
         None => missing_first_segment(&scan, oldest),
     };
     let last = segments.last_mut().expect("a WAL has at least one segment");
-    // A missing segment is reported only if the remaining segments are not enough to recover from.
+    // A missing segment is not an error in itself. Report it only if recovery from the remaining
+    // segments fails.
     let snapshots = choose_snapshots(&mut scan, first)
         .map_err(|mismatch| missing.unwrap_or_else(|| mismatch.at(&last.path, last.length)))?;
     let begin = snapshots.last().expect("a snapshot was chosen").index;
@@ -150,8 +153,9 @@ fn scan_segments<F: DiskFile>(segments: &mut [Segment<F>]) -> Result<(Scan, Tail
         tail = scan.add_segment(&segment.path, segment.sequence, &mut content, is_last)?;
         segment.length = tail.length;
         content.release();
-        // Keep a handle to the memory map. Replaying the entries that the scan collected pages
-        // parts of it back in, and the handle lets `Wal::release_read` release them again.
+        // Keep a handle to the segment's memory map. The collected entries point into the map, so
+        // replaying them loads its pages into memory again. `Wal::release_read` uses the handle to
+        // release those pages.
         segment.cached = Some((content, tail.length as usize));
     }
     let last = segments.last_mut().expect("a WAL has at least one segment");
@@ -194,8 +198,9 @@ fn missing_segment<F>(before: &Segment<F>, after: &Segment<F>) -> WalError {
     Mismatch::new(expected, "a gap in the sequence numbers").at(&after.path, 0)
 }
 
-/// Returns a missing-segment error if entries are missing between every snapshot record and the
-/// start of the `oldest` segment on disk. Returns `None` otherwise, or if `oldest` is segment 0.
+/// Returns an error if a required segment is missing before `oldest`, the oldest segment on disk.
+/// Earlier segments are required unless some snapshot record covers all entries that precede
+/// `oldest`. Returns `None` if there is such a record, or if `oldest` is segment 0.
 fn missing_first_segment<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError> {
     let before = oldest.sequence.checked_sub(1)?;
     let mut records = scan.snapshots.iter();
@@ -204,8 +209,9 @@ fn missing_first_segment<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError
     (!is_covered).then(|| Mismatch::new(expected, "no such file").at(&oldest.path, 0))
 }
 
-/// If the writer crashed between a snapshot record and the hard state that commits it, marks that
-/// record and everything after it as a torn write, for recovery to truncate.
+/// Handles a crash between the write of a snapshot record and the write of the hard state that
+/// commits the snapshot. Marks the snapshot record and everything after it as a torn write, which
+/// recovery then truncates.
 fn drop_unfinished_snapshot<F>(
     scan: &mut Scan,
     last: &mut Segment<F>,
@@ -224,9 +230,11 @@ fn drop_unfinished_snapshot<F>(
     Ok(())
 }
 
-/// Returns the snapshot records at or below the commit index, and checks that the entries continue
-/// from the last such record. `oldest` is the first entry index of the oldest usable segment,
-/// according to its file name.
+/// Returns the snapshot records at or below the commit index. Fails if Raft entries are missing
+/// after the last of these snapshots.
+///
+/// `oldest` is the index of the first entry in the oldest usable WAL segment, as given by that
+/// segment's file name.
 fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord>, Mismatch> {
     let commit = scan.hard_state.commit;
     let snapshots: Vec<SnapshotRecord> = scan
@@ -298,9 +306,9 @@ fn repair_tail<D: Disk>(
 
 /// Makes the last segment durable, and extends it to the full segment size.
 ///
-/// An fsync alone is not enough: after a failed fsync, the page cache marks unwritten data as
-/// clean. So all data from the last CRC record on, which may never have been synced, is written
-/// again.
+/// An fsync alone is not enough. If an earlier fsync failed, the page cache may have marked data as
+/// clean that never reached the disk, and a new fsync would skip that data. The data from the last
+/// CRC record (at `crc_offset`) onward may never have been synced, so it is written again first.
 fn make_durable<D: Disk>(
     disk: &mut D,
     options: &Options,

@@ -14,8 +14,8 @@ use super::record::{self, Mismatch, RecordBody};
 use crate::disk;
 use crate::types::{Index, Term};
 
-/// The number of frames in a segment header: a CRC record and the metadata. They are synced before
-/// the segment gets its final name, so they cannot be torn.
+/// The number of frames in a segment header: one for the CRC record and one for the metadata
+/// record. Both frames are synced before the segment gets its final name, so they cannot be torn.
 const HEADER_FRAMES: u64 = 2;
 
 /// The state accumulated from the records scanned so far.
@@ -31,30 +31,34 @@ pub(super) struct Scan {
     pub(super) snapshots: Vec<walpb::Snapshot>,
     /// The index that maps each Raft entry scanned so far to its term and WAL position.
     pub(super) log: EntryIndex,
-    /// The snapshot records that will discard all earlier entries once a later hard state commits
-    /// them.
+    /// The snapshot records that have not taken effect yet. A record takes effect when a later hard
+    /// state commits its index, and all earlier entries are then discarded.
     pub(super) pending: Vec<PendingSnapshot>,
-    /// The offset of the last CRC record, which is in the last segment because every segment starts
-    /// with one. All data before this offset was synced successfully.
+    /// The offset of the last CRC record within the last segment. Every segment starts with a CRC
+    /// record, so the last segment always has one. All data before this offset was synced
+    /// successfully.
     pub(super) crc_offset: u64,
-    /// The latest run of consecutive Raft entries after the last snapshot record. These are usually
-    /// all the entries that recovery must return, which saves reading the segments a second time.
+    /// The latest sequence of consecutive Raft entries after the last snapshot record. Recovery
+    /// usually needs only these entries, and then does not have to read the segments a second time.
     entries: Vec<Entry>,
     /// The position of the last record scanned.
     last_record: Option<Position>,
 }
 
-/// A snapshot record that is ahead of the Raft log, and takes effect once a later hard state
-/// commits its index. If later entries continue the log from before the snapshot instead, the
-/// writer crashed before that commit, and the record is ignored.
+/// A WAL snapshot record that is ahead of the Raft log or conflicts with it. The record takes
+/// effect once a later hard state commits the snapshot's index.
+///
+/// If the entries after the record continue the old log instead, the WAL writer crashed before it
+/// wrote that hard state. The record is then ignored.
 #[derive(Debug)]
 pub(super) struct PendingSnapshot {
     index: Index,
     term: Term,
     /// The position of the snapshot record.
     position: Position,
-    /// A copy of `Scan::log` from before the snapshot. It is saved when an entry follows the
-    /// snapshot, so that the log can be restored if the snapshot is never committed.
+    /// A copy of `Scan::log` from before the log was reset to this snapshot. The scan makes the
+    /// copy when it finds an entry that follows the snapshot. If the snapshot is never committed,
+    /// the log is restored from the copy.
     log_before: Option<EntryIndex>,
 }
 
@@ -80,7 +84,7 @@ struct WalkResult {
 
 /// The reason why decoding of a segment stopped.
 enum WalkEnd {
-    /// A zero length word, or the end of the file.
+    /// Decoding reached the end of the file, or a frame whose length field is zero.
     Clean,
     /// An invalid frame that a torn write can explain.
     Torn(Mismatch),
@@ -135,9 +139,10 @@ impl Scan {
         Ok(Tail { length, torn })
     }
 
-    /// Resets the scan at a missing segment, as if all earlier segments had been purged. The
-    /// metadata and the hard state are kept, so that later segments must still belong to the same
-    /// member and cannot lower the term or the commit index.
+    /// Resets the scan when it finds that a segment is missing, as if all earlier segments had been
+    /// purged. The metadata and the hard state are kept. The scan can therefore still check that
+    /// later segments belong to the same member, and that they do not lower the term or the commit
+    /// index.
     pub(super) fn skip_gap(&mut self) {
         *self = Self {
             metadata: self.metadata.take(),
@@ -160,8 +165,9 @@ impl Scan {
                 ParsedFrame::Malformed(word) => {
                     let word = format!("{:016x}", word.swap_bytes());
                     let mismatch = Mismatch::new("a valid frame length", word);
-                    // The frame is torn if only zeros follow its length prefix. The `+ 1` stands
-                    // for the first byte of the record, which a complete frame always has.
+                    // The frame is torn if only zeros follow its length prefix.
+                    // `is_truncated_before` takes the end of the record, which is unknown here. A
+                    // record has at least one byte, so the `+ 1` gives the earliest possible end.
                     let is_truncated =
                         frame::is_truncated_before(bytes, offset + frame::LENGTH_BYTES + 1);
                     break if is_truncated {
@@ -249,7 +255,7 @@ impl Scan {
         Ok(())
     }
 
-    /// Caches an entry for replay, replacing any cached entries from its index on.
+    /// Caches an entry for replay. Cached entries with the same or a higher index are discarded.
     fn cache_entry(&mut self, entry: Entry) {
         let first = self.entries.first().map_or(entry.index, |it| it.index);
         let offset = entry.index.checked_sub(first);
@@ -297,8 +303,9 @@ impl Scan {
         Ok(())
     }
 
-    /// Finds the last pending snapshot record at or below the commit index, and resets the Raft log
-    /// to it unless that has already happened. That record and all earlier ones stop being pending.
+    /// Applies the last pending snapshot record whose index is committed: resets the Raft log to
+    /// that snapshot, unless an entry after the record has already caused the reset. Removes that
+    /// record and all earlier ones from `pending`.
     fn commit_pending(&mut self) {
         let commit = self.hard_state.commit;
         let Some(at) = self.pending.iter().rposition(|it| it.index.0 <= commit) else {
@@ -310,9 +317,9 @@ impl Scan {
         }
     }
 
-    /// Rolls back a snapshot record if the writer crashed before the hard state that commits it.
-    /// Such a record is either the last record in the WAL, or is followed by entries that reached
-    /// the disk without the hard state.
+    /// Rolls back a snapshot record that was never committed, because the writer crashed before it
+    /// wrote the hard state that would commit the record. Such a record is either the last record
+    /// in the WAL, or is followed by entries that reached the disk without that hard state.
     ///
     /// Returns the record's position. The caller must truncate the WAL there, because appending
     /// after the record would be unsafe.
@@ -333,10 +340,13 @@ impl Scan {
         Some(pending.position)
     }
 
-    /// Decides what happens to uncommitted snapshot records when an entry at `index` follows them.
-    /// If the entry is beyond the end of the Raft log and directly follows one of the snapshots,
-    /// the log is provisionally reset to that snapshot. Otherwise the writer abandoned the
-    /// snapshots, and they are dropped.
+    /// Resolves the uncommitted snapshot records (`pending`) when the next WAL record is an entry
+    /// at `index`.
+    ///
+    /// If `index` would leave a gap in the Raft log and is one more than the index of a pending
+    /// snapshot, the log is provisionally reset to that snapshot. Otherwise the WAL writer
+    /// abandoned the snapshots, and they are dropped. Does nothing if the log is already
+    /// provisionally reset.
     fn resolve_pending(&mut self, index: Index) {
         if self.pending.iter().any(|it| it.log_before.is_some()) {
             return;
@@ -386,9 +396,11 @@ fn is_zero_from(content: &mut disk::Content, offset: usize) -> bool {
     })
 }
 
-/// Searches after the invalid frame at offset `bad` for a CRC record that is followed by a record
-/// with a matching checksum, and returns its offset. The writer emits a CRC record only after
-/// syncing all earlier data, so a match proves that the invalid frame is corrupt rather than torn.
+/// Returns the offset of a CRC record after the invalid frame at offset `bad`. A CRC record counts
+/// only if the record that follows it has a matching checksum.
+///
+/// The WAL writer emits a CRC record only after it has synced all earlier data. Finding one
+/// therefore proves that the invalid frame is corrupt, and is not a torn write.
 fn find_crc_record(bytes: &Bytes, bad: usize) -> Option<usize> {
     let end = frame::content_end(bytes);
     let mut offsets = (bad + frame::LENGTH_BYTES..end).step_by(frame::LENGTH_BYTES);

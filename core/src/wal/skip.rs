@@ -3,11 +3,12 @@
 //! The entry keeps its index and term, which are all that Raft compares, but loses its payload.
 //! Like the empty entry that starts a term, it then has no effect in either Quorate or etcd.
 //!
-//! The protobuf tag of the payload (`0x22`) is replaced by that of an unknown field (`0x7a`), which
-//! decoders skip, and the payload bytes are overwritten with underscores. The record keeps its
-//! length, and its last four bytes are chosen to leave the WAL's running CRC unchanged. That CRC
-//! carries through all later records and segments, so no other byte of the WAL has to change, and
-//! each affected file is replaced atomically.
+//! The protobuf tag of the payload (`0x22`) is replaced by the tag of an unknown field (`0x7a`),
+//! which decoders skip. The payload bytes are overwritten with underscores.
+//!
+//! The WAL has a running CRC, on which all later records and segments depend. The record therefore
+//! keeps its length, and its last four bytes are chosen to leave that CRC unchanged. No other byte
+//! of the WAL then has to change. Each affected file is replaced atomically.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -20,8 +21,8 @@ use super::record::{self, Mismatch, RecordBody};
 use super::{Options, segment};
 use crate::disk::{Disk, DiskFile, remove_on_error, write_synced};
 
-/// The protobuf tag of an entry's payload field. `UNKNOWN_TAG` tags a field that no etcd version
-/// defines.
+/// `PAYLOAD_TAG` is the protobuf tag of a Raft entry's payload field. `UNKNOWN_TAG` is the tag of a
+/// field that no etcd version defines.
 const PAYLOAD_TAG: u8 = 0x22;
 const UNKNOWN_TAG: u8 = 0x7a;
 
@@ -65,8 +66,8 @@ pub fn skip_entry<D: Disk>(
     Ok(records)
 }
 
-/// Returns a copy of `segment` with the payload of `entry` removed, and the number of records
-/// changed. The copy is empty if no record matches.
+/// Copies `segment`, removing the payload from each WAL record that holds `entry`. Returns the copy
+/// and the number of records changed. The copy is empty if no record matches.
 fn blank_in_segment(
     segment: &Bytes,
     entry: &Entry,
@@ -115,8 +116,8 @@ fn is_same(data: &Bytes, entry: &Entry) -> bool {
 }
 
 /// Turns the entry payload, which is the last `payload_len` bytes of `record`, into an unknown
-/// protobuf field. The new bytes are chosen so that the record still takes the running CRC from
-/// `before` to `after`.
+/// protobuf field. `before` and `after` are the WAL's running CRC before and after the original
+/// record. The new bytes are chosen so that the modified record produces the same `after`.
 fn blank_payload(
     record: &mut [u8],
     payload_len: usize,
@@ -148,8 +149,8 @@ fn data_of(record: &[u8]) -> Result<Bytes, Mismatch> {
     Ok(read.data.unwrap_or_default())
 }
 
-/// Returns the four bytes that change the CRC `from` into `to`, by running the CRC register
-/// backward from the target value.
+/// Returns four bytes that, when appended to data whose CRC is `from`, make the CRC equal `to`. The
+/// bytes are computed by running the CRC register backward from `to`.
 fn forge_crc(from: u32, to: u32) -> [u8; PATCH_BYTES] {
     let mut register = !to;
     for _ in 0..u32::BITS {

@@ -24,8 +24,8 @@ const SPARE_PREALLOCATED: &str = "0.tmp";
 /// creating that file.
 const SPARE_FALLBACK: &str = "1.tmp";
 
-/// Whether `name` is one that Quorate or etcd uses for temporary files in the WAL directory. Only
-/// exact names match, because the directory may also hold files that belong to the operator.
+/// Whether Quorate or etcd uses `name` for a temporary file in the WAL directory. The name must
+/// match exactly, because the directory may also hold the operator's own files.
 pub(super) fn is_temporary(name: &str) -> bool {
     let rewritten = name.strip_suffix(".tmp").and_then(segment::parse_name);
     matches!(name, SPARE_PREALLOCATED | SPARE_FALLBACK) || rewritten.is_some()
@@ -43,12 +43,13 @@ pub struct Wal<D: Disk> {
     pub(super) spare: Spare<D::File>,
     /// The buffer of unwritten frames, and the running CRC.
     pub(super) encoder: Encoder,
-    /// The metadata record's data, byte for byte as in the first segment.
+    /// The payload of the WAL's metadata record, which holds the member and cluster IDs. The bytes
+    /// are exactly those in the first segment.
     pub(super) metadata: Bytes,
     /// The last hard state that was appended.
     pub(super) hard_state: HardState,
-    /// The Raft index of the last snapshot record that recovery can start from: both the record and
-    /// a commit index that covers it are durable.
+    /// The Raft index of the last snapshot record that recovery can start from. Recovery can use a
+    /// record once it is durable and the durable commit index has reached the record's index.
     pub(super) snapshot_durable: Index,
     /// The Raft index of the last snapshot record that was appended, whether or not it is durable.
     pub(super) snapshot_appended: Index,
@@ -106,8 +107,8 @@ impl<F> Purge<F> {
         self.segments.len()
     }
 
-    /// Deletes the oldest segment and syncs the directory, so that a crash cannot leave a gap in
-    /// the sequence.
+    /// Deletes the oldest segment. Also syncs the directory, so that deletions become durable in
+    /// order and a crash cannot leave a gap between the remaining segments.
     pub fn step(&mut self, disk: &mut impl Disk) -> Result<(), DiskError> {
         let Some(segment) = self.segments.pop_front() else {
             return Ok(());
@@ -244,8 +245,9 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Returns a request to preallocate the next segment, once the active segment is a quarter
-    /// full. The request is made only once per segment. If no file is supplied in time, the writer
-    /// allocates the segment itself at rollover, which blocks it.
+    /// full. The request is made only once per segment. If the caller has not supplied the file by
+    /// the time the active segment is full, the WAL writer allocates the file itself and blocks
+    /// while doing so.
     pub fn needs_segment(&mut self) -> Option<SegmentRequest> {
         let due = self.position() >= self.options.segment_bytes / 4;
         if !due || !matches!(self.spare, Spare::None) || self.failed.is_some() {
@@ -306,8 +308,8 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Returns the index of the last entry or, if there are no entries, of the snapshot that the
-    /// log starts after.
+    /// Returns the index of the last entry. If the log has no entries, returns the index of the
+    /// snapshot that precedes the log.
     pub fn last_index(&self) -> Index {
         self.log.last()
     }
@@ -318,8 +320,8 @@ impl<D: Disk> Wal<D> {
         self.log.range().map(|(first, _)| first)
     }
 
-    /// Returns the approximate size of the WAL from the entry at `index` on, which is the amount
-    /// that recovery would replay.
+    /// Returns the approximate number of WAL bytes from the entry at `index` to the end of the WAL.
+    /// A recovery that starts at `index` would replay that many bytes.
     pub fn bytes_from(&self, index: Index) -> u64 {
         let Some(span) = self.log.spans_from(index).first() else {
             return 0;
@@ -342,10 +344,12 @@ impl<D: Disk> Wal<D> {
         self.segments.len()
     }
 
-    /// Appends a snapshot record. If the snapshot discards the Raft log, because it is ahead of the
-    /// log or conflicts with it, a hard state that commits the snapshot follows immediately, before
-    /// any entry. After a crash, such a record is therefore either committed or the last record in
-    /// the WAL.
+    /// Appends a snapshot record.
+    ///
+    /// A snapshot replaces the Raft log if it is ahead of the log or conflicts with it. In that
+    /// case, this function also appends a hard state that commits the snapshot, before any entry
+    /// can follow. After a crash, the record of such a snapshot is therefore either committed or
+    /// the last record in the WAL.
     fn append_snapshot(&mut self, snapshot: &SnapshotRecord, state: HardState) {
         self.encoder.snapshot(snapshot);
         self.snapshot_appended = snapshot.index;
@@ -417,8 +421,9 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Switches to a new segment. The old segment is synced before the new one gets its final name,
-    /// and the new header and name are durable before anything is appended.
+    /// Switches to a new segment. The old segment is synced before the new segment's file gets its
+    /// final name. The new segment's header and file name are both durable before anything is
+    /// appended to it.
     fn roll_over(&mut self) -> Result<(), WalError> {
         self.try_sync()?;
         self.encoder.crc_record();
@@ -439,7 +444,8 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Durably creates the file of the segment `path`, with the buffered frames as its header.
+    /// Durably creates a WAL segment file at `path`. The frames that are currently buffered become
+    /// the segment's header.
     fn add_segment_file(&mut self, path: &str) -> Result<D::File, DiskError> {
         let file = match self.activate_spare(path)? {
             Some(file) => file,
@@ -450,8 +456,9 @@ impl<D: Disk> Wal<D> {
         Ok(file)
     }
 
-    /// Turns the preallocated file into the segment `path`, with the buffered frames as its header.
-    /// Returns `None` if no preallocated file is available.
+    /// Turns the preallocated file into the WAL segment at `path`. The frames buffered in
+    /// `self.encoder` become the segment's header. Returns `None` if no preallocated file is
+    /// available.
     fn activate_spare(&mut self, path: &str) -> Result<Option<D::File>, DiskError> {
         if matches!(self.spare, Spare::Requested) {
             return Ok(None);

@@ -1,14 +1,17 @@
-//! Event delivery: dispatches new revisions to live (synced) watchers, and builds responses when
-//! the server pulls them with [`Hub::next`].
+//! Delivers watch events. This module dispatches new revisions to the watchers that have caught up
+//! ("synced" in etcd, "live" here). It builds a response when the server requests one with
+//! [`Hub::next`].
 
 use quorate_proto::{etcdserverpb as pb, mvccpb};
 
 use super::*;
 
 impl Hub {
-    /// Returns the stream's next response, if any. Call this only while the client can accept more,
-    /// and repeat until it returns `None`. One call scans only a limited part of the MVCC history.
-    /// If it returns `None` because of that limit, [`Hub::ready`] returns the stream again.
+    /// Returns the stream's next response, if any. Call this only while the client can accept more
+    /// responses, and repeat until it returns `None`.
+    ///
+    /// One call scans only a limited part of the MVCC history, so it can return `None` while events
+    /// remain. In that case, [`Hub::ready`] reports the stream as ready again.
     pub fn next(&mut self, id: StreamId, view: &View) -> Option<pb::WatchResponse> {
         let mut rows_left = PULL_ROWS_MAX;
         loop {
@@ -32,15 +35,16 @@ impl Hub {
         }
     }
 
-    /// Dispatches new revisions to the live (synced) watchers. Stops after about `ADVANCE_ROWS_MAX`
-    /// MVCC rows, and sets `lagging` if revisions remain.
+    /// Dispatches the events of new revisions to the watchers that have caught up ("synced" in
+    /// etcd). Stops after reading about `ADVANCE_ROWS_MAX` key versions, and sets `lagging` if
+    /// revisions remain.
     pub(super) fn dispatch_new_revisions(&mut self, view: &View) {
         if view.revision().0 <= self.revision {
             self.lagging = false;
             return;
         }
-        // Take the guard against compaction before reading, so that revisions written after this
-        // point are still available to the next call.
+        // Before reading, create a guard (`pin`) that keeps compaction from removing revisions
+        // written from now on. The next call to this function needs those revisions.
         let pin = view.pin_current();
         let target = pin.revision.0;
         if self.index.is_empty() {
@@ -91,8 +95,9 @@ impl Hub {
         self.cache.clear();
     }
 
-    /// Takes a watcher in the `Behind` state. If it has read every revision dispatched so far, it
-    /// becomes `Live`. Otherwise it is added to its stream's output queue, to continue catching up.
+    /// Marks the watcher as `Live` (synced) if it has read every revision dispatched so far.
+    /// Otherwise, adds the watcher to its stream's output queue, so that it continues to catch up.
+    /// The watcher must be in the `Behind` state.
     pub(super) fn sync_or_queue(&mut self, key: WatcherKey) {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let WatchState::Behind(next) = watcher.state else {
@@ -107,10 +112,12 @@ impl Hub {
         }
     }
 
-    /// Handles the loss of undispatched revisions, which happens when a snapshot that is compacted
-    /// at `compacted` replaces the store. Live watchers that need the lost revisions move to the
-    /// `Behind` state, and are canceled when they try to catch up. Watches that start at or after
-    /// `compacted` are unaffected.
+    /// Handles the replacement of the store by a snapshot whose compact revision is `compacted`.
+    /// Earlier revisions that were not yet dispatched to watchers are lost.
+    ///
+    /// Live (synced) watchers that need those revisions move to the `Behind` state, and are
+    /// canceled when they try to catch up. Watches that start at or after `compacted` are
+    /// unaffected.
     fn on_history_lost(&mut self, compacted: i64) {
         let dispatched = self.revision;
         let next = |watcher: &Watcher| {
@@ -168,8 +175,8 @@ impl Hub {
         }
     }
 
-    /// Moves a live (synced) watcher to the `Behind` state. It drops its unsent events, and will
-    /// read the MVCC history from revision `next` instead.
+    /// Moves a live (synced) watcher to the `Behind` state and discards its unsent events. The
+    /// watcher will instead read events from the MVCC history, starting at revision `next`.
     pub(crate) fn fall_behind(&mut self, key: WatcherKey, next: i64) {
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let WatchState::Live(pending) = &watcher.state else {
@@ -249,8 +256,9 @@ impl Hub {
         stream.fragments.pop_front()
     }
 
-    /// Builds a response from a live (synced) watcher's unsent events, up to revision `barrier`. If
-    /// the shared event cache has evicted them, reads them from the MVCC history instead.
+    /// Builds a response from a live (synced) watcher's unsent events, up to revision `barrier`.
+    /// The events normally come from the cache that all watchers share. If they have been evicted,
+    /// they are read from the MVCC history.
     fn take_pending(
         &mut self,
         key: WatcherKey,
@@ -292,8 +300,11 @@ impl Hub {
         })
     }
 
-    /// Builds a response from the MVCC history for a watcher that is behind (unsynced), up to
-    /// revision `barrier`. Scans about `rows_left` rows at most, and subtracts the number scanned.
+    /// Builds a response from the MVCC history for a watcher that is behind (unsynced). The
+    /// response includes no revision above `barrier`.
+    ///
+    /// `rows_left` is a soft limit on the number of rows to scan. It is reduced by the number
+    /// scanned.
     fn catch_up(
         &mut self,
         key: WatcherKey,
@@ -343,9 +354,9 @@ impl Hub {
         if next > self.revision {
             self.sync_or_queue(key);
         }
-        // The header carries the last revision that this watch has fully delivered. etcd reports
-        // the store's current revision instead, so a client that resumes after the header's
-        // revision can miss events there.
+        // The header carries the last revision that this watch has fully delivered, so a client can
+        // safely resume after it. etcd puts the store's current revision in the header instead.
+        // With etcd, a client that resumes after the header's revision can therefore miss events.
         let response = pb::WatchResponse {
             events: batch.events,
             ..watch_response(watch_id, next - 1)
@@ -373,9 +384,9 @@ impl Batch {
         }
     }
 
-    /// Whether an event of revision `main` may be added. An event of the same revision as the
-    /// previous event is accepted regardless of the limits, so that no revision is split across
-    /// responses.
+    /// Returns whether an event can be added to this batch. `main` is the event's revision. An
+    /// event with the same revision as the previous event is accepted even if the batch is full, so
+    /// that no revision is split across responses.
     pub(super) fn accepts(&self, main: i64) -> bool {
         main == self.last_revision
             || (self.revisions < RESPONSE_REVISIONS_MAX && self.bytes_left > 0)

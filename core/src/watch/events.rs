@@ -1,5 +1,5 @@
-//! Converts MVCC rows (versions of keys) to watch events, and caches recent events for all watchers
-//! of one server thread.
+//! Converts MVCC rows (versions of keys) to watch events. Each server thread has one cache of
+//! recent events, which all of its watchers share.
 
 use std::collections::VecDeque;
 

@@ -60,12 +60,14 @@ pub const RESPONSE_REVISIONS_MAX: usize = 1000;
 pub const QUEUED_RESPONSES_MAX: usize = 128;
 /// The minimum interval between periodic progress notifications.
 pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The maximum number of unsent events of a live (synced) watcher. With more, the watcher drops
-/// them and later reads them from the MVCC history instead.
+/// The maximum number of unsent events that a live (synced) watcher buffers. If more events arrive,
+/// the watcher drops its unsent events and later reads them from the MVCC history instead.
 const PENDING_MAX: usize = if cfg!(test) { 4 } else { 256 };
-/// The maximum size in bytes of the cache of decoded events that live (synced) watchers share.
+/// The maximum size in bytes of the cache of decoded events. The cache is shared by all synced
+/// watchers, which are those that have caught up with the store.
 const CACHE_BYTES_MAX: usize = 16 << 20;
-/// A second limit on the cache of decoded events: this many times the maximum response size.
+/// Limits the cache of decoded events to this multiple of the maximum response size.
+/// `CACHE_BYTES_MAX` also applies, and the smaller limit wins.
 const CACHE_RESPONSES: usize = 8;
 /// The number of MVCC rows (versions of keys) that one [`Hub::advance`] call scans before it yields
 /// to other work.
@@ -78,15 +80,16 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
-/// Identifies a watch stream within one [`Hub`]. IDs are never reused.
+/// Identifies a watch stream within one watch server ([`Hub`]). IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u64);
 
-/// The configuration of a [`Hub`], the watch server of one thread.
+/// The configuration of a [`Hub`], which serves all watches of one thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HubConfig {
-    /// The response size limit in bytes: `--max-request-bytes` plus 512 KiB. Larger responses are
-    /// fragmented if the watch requested it, and catch-up batches end at about this size.
+    /// The response size limit in bytes: `--max-request-bytes` plus 512 KiB. A larger response is
+    /// split into fragments if the watch has the `fragment` option. A watcher that is catching up
+    /// receives past events in batches of at most about this size.
     pub response_bytes_max: usize,
     /// The value of `--watch-progress-notify-interval`. It is raised to at least
     /// [`PROGRESS_INTERVAL_MIN`], and each stream adds up to 10% of jitter.
@@ -96,7 +99,7 @@ pub struct HubConfig {
     pub seed: u64,
 }
 
-/// The watch server of one thread.
+/// Serves the watch streams of one thread: tracks their watchers and dispatches events to them.
 #[derive(Debug)]
 pub struct Hub {
     config: HubConfig,
@@ -106,14 +109,16 @@ pub struct Hub {
     pub(crate) index: WatcherIndex,
     /// The last revision whose events have been dispatched to the live (synced) watchers.
     pub(crate) revision: i64,
-    /// A guard that keeps compaction from removing the events after `revision`, while there are
-    /// live (synced) watchers that need them.
+    /// A guard that keeps compaction from removing the events after `revision`. It is held while
+    /// live (synced) watchers need those events.
     pub(crate) pin: Option<Pin>,
-    /// Whether the store is known to have revisions that have not been dispatched yet.
+    /// Whether the store is known to have newer revisions whose events have not yet been dispatched
+    /// to the watchers.
     lagging: bool,
     cache: EventCache,
-    /// The total number of unsent events over all live (synced) watchers. At zero, nothing refers
-    /// to `cache`, so it can be cleared.
+    /// The total number of unsent events of all synced watchers, which are those that have caught
+    /// up with the store. When this number is zero, no watcher refers to `cache`, so the cache can
+    /// be cleared.
     pending: usize,
     /// The number of watchers that a compaction has canceled, and that keep their watch IDs until
     /// their clients send a cancel request.
@@ -173,18 +178,19 @@ impl Hub {
         }
     }
 
-    /// Whether the stream can accept another request, which requires fewer than
-    /// [`QUEUED_RESPONSES_MAX`] queued responses. For backpressure, the caller should pull as many
-    /// responses as it can with [`Hub::next`], and stop reading the stream's requests while this is
-    /// false.
+    /// Returns whether the stream can accept another request. It can while it has fewer than
+    /// [`QUEUED_RESPONSES_MAX`] queued responses.
+    ///
+    /// To apply backpressure, the caller should stop reading the stream's requests while this
+    /// returns `false`. The caller should also take as many responses as it can with [`Hub::next`].
     pub fn accepts(&self, id: StreamId) -> bool {
         self.streams
             .get(&id)
             .is_some_and(|stream| stream.queued_responses() < QUEUED_RESPONSES_MAX)
     }
 
-    /// Handles a client's create, cancel or progress request. Requests of an unknown type, or on a
-    /// closed stream, are ignored.
+    /// Handles a client's create, cancel or progress request. The request is ignored if its type is
+    /// unknown or if the stream is closed.
     pub fn handle(&mut self, now: Time, id: StreamId, request: pb::WatchRequest, view: &View) {
         if !self.streams.contains_key(&id) {
             return;
@@ -217,8 +223,9 @@ impl Hub {
         self.reject(id, &reason, view);
     }
 
-    /// Dispatches new revisions to the live (synced) watchers, and fires expired progress timers.
-    /// Call this when the store's revision changes, and at [`Hub::deadline`].
+    /// Dispatches new revisions to the watchers that have caught up (etcd's synced watchers), and
+    /// fires the expired timers for progress notifications. Call this when the store's revision
+    /// changes, and at the time that [`Hub::deadline`] returns.
     pub fn advance(&mut self, now: Time, view: &View) {
         self.dispatch_new_revisions(view);
         while let Some((at, id)) = self.ticks.first().copied().filter(|(at, _)| *at <= now) {
@@ -227,9 +234,9 @@ impl Hub {
         }
     }
 
-    /// Returns the streams that may have new responses since they were last returned. A stream is
-    /// not returned again for the same responses, so if its client cannot accept them now, the
-    /// caller must remember to call [`Hub::next`] later.
+    /// Returns the streams that may have new responses. Each stream is reported only once for the
+    /// same responses. If a stream's client cannot accept the responses now, the caller must
+    /// remember the stream and call [`Hub::next`] for it later.
     pub fn ready(&mut self) -> Vec<StreamId> {
         let mut ready = std::mem::take(&mut self.ready);
         ready.retain(|id| {
@@ -250,9 +257,9 @@ impl Hub {
         self.ticks.first().map_or(Time::NEVER, |(at, _)| *at)
     }
 
-    /// Whether [`Hub::advance`] must be called when the store changes. This is true while there are
-    /// watches, and afterward until `advance` has released the guard that holds back compaction for
-    /// them. [`Hub::handle`] can change the result.
+    /// Whether the caller must call [`Hub::advance`] when the store changes. This is true while any
+    /// watch exists. Watches hold back compaction, so it also stays true after the last watch ends,
+    /// until `advance` has released that hold. A call to [`Hub::handle`] can change the result.
     pub fn follows_store(&self) -> bool {
         !self.watchers.is_empty() || self.pin.is_some()
     }
@@ -348,8 +355,8 @@ impl Hub {
             return self.reject(id, DUPLICATE_ID, view);
         };
         if self.index.is_empty() {
-            // No watcher is live (synced), so none is waiting for the revisions that have not been
-            // dispatched yet, and they can be skipped.
+            // Skip the revisions that have not been dispatched yet. Only live (synced) watchers
+            // need them, and there are no such watchers.
             self.skip_to_current(view);
         }
         let current = view.revision().0;
@@ -385,8 +392,9 @@ impl Hub {
         self.enqueue(id, QueueItem::Control(Box::new(canceled)));
     }
 
-    /// Handles a progress request. Queues a stream-wide progress notification if all of the
-    /// stream's watches are synced, and otherwise sends no response.
+    /// Handles a progress request. Queues a stream-wide progress notification if the stream has
+    /// watches, all of them are synced, and the stream's response queue is not full. Otherwise,
+    /// sends no response.
     fn request_progress(&mut self, id: StreamId, view: &View) {
         self.dispatch_new_revisions(view);
         failpoint!(hook watch::send_early_progress(self, id, view));
@@ -418,7 +426,8 @@ impl Hub {
     }
 
     /// Handles the expiry of a stream's progress timer. Queues a progress notification for each
-    /// synced `progress_notify` watch that has been sent no events since the previous expiry.
+    /// watch that requested `progress_notify`, is synced, and has had no events since the timer
+    /// last expired.
     fn tick(&mut self, now: Time, id: StreamId) {
         let stream = self.stream_mut(id);
         stream.tick_at = None;
@@ -476,8 +485,8 @@ impl Hub {
     }
 }
 
-/// Returns a watch response without events or flags. Clients read such a response as a progress
-/// notification, unless the caller fills in more fields.
+/// Returns a watch response without events or flags. Unless the caller sets more fields, clients
+/// interpret it as a progress notification.
 pub(crate) fn watch_response(watch_id: i64, revision: i64) -> pb::WatchResponse {
     pb::WatchResponse {
         header: Some(header(revision)),

@@ -1,9 +1,12 @@
 //! An index from keys to watchers: a map for single keys, and an interval tree for ranges.
 //!
 //! Watchers with the same key or range share an entry. The interval tree is a treap ordered by
-//! range, in which each node stores the maximum range end of its subtree, so a lookup costs O(log
-//! ranges + hits). A map split at every range boundary would be simpler, but is quadratic for
-//! nested ranges. Treap priorities are a hash of a counter, which makes the tree deterministic.
+//! range. Each node stores the highest range end in its subtree, so a lookup costs O(log n + k) for
+//! n ranges and k matches. Each node's treap priority is the hash of a counter, which makes the
+//! tree deterministic.
+//!
+//! A simpler design would split the key space at every range boundary and map each piece to its
+//! watchers. Its cost would be quadratic in the number of nested ranges.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -120,7 +123,7 @@ struct IntervalTree {
     nodes: Vec<Node>,
     free: Vec<u32>,
     root: Link,
-    /// The number of nodes ever created, which is hashed to get treap priorities.
+    /// The number of nodes created so far. A new node's treap priority is a hash of this counter.
     nodes_created: u64,
 }
 

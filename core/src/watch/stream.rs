@@ -10,18 +10,19 @@ use crate::types::Time;
 
 use super::watcher::WatcherKey;
 
-/// An upper bound on the header bytes that the server adds later: the cluster ID, member ID and
-/// term.
+/// An upper bound on the encoded size of the response header fields that the server fills in just
+/// before sending: the cluster ID, member ID and term.
 const HEADER_RESERVE_BYTES: usize = 33;
 
 /// A watch stream and its pending output.
 ///
-/// Output is sent in this order: first `fragments`, the remaining parts of a fragmented response,
-/// and then the items in `queue`.
+/// The remaining parts of a fragmented response (`fragments`) are sent first, followed by the items
+/// in `queue`. Two kinds of item are special:
 ///
-/// An `Events` item in the queue is a placeholder for the events that its watcher has when the item
-/// is dequeued. A `Progress` item is a barrier: events with a higher revision are deferred until
-/// the progress notification has been sent.
+/// - An `Events` item holds no events itself. When the item is dequeued, the events that its
+///   watcher has at that moment are sent.
+/// - A `Progress` item is a progress notification, and acts as a barrier. Events with a higher
+///   revision are deferred until the notification has been sent.
 #[derive(Debug)]
 pub(crate) struct Stream {
     /// The stream's watchers, by client-visible watch ID.
@@ -33,8 +34,9 @@ pub(crate) struct Stream {
     /// Watchers whose next event has a higher revision than the first queued progress notification.
     /// They return to `queue` once that notification has been sent.
     deferred: Vec<WatcherKey>,
-    /// The revisions of the progress notifications in `queue`, in nondecreasing order. No event
-    /// above the first revision may be sent yet.
+    /// The revisions of the progress notifications in `queue`, in nondecreasing order. An event
+    /// with a higher revision than the first notification must wait until that notification has
+    /// been sent.
     barriers: VecDeque<i64>,
     /// The number of create and cancel responses (`Control` items) in `queue`.
     controls: usize,
@@ -109,9 +111,11 @@ impl Stream {
         self.queue.push_back(item);
     }
 
-    /// Requeues a watcher that has more events, starting at revision `next`. If a progress
-    /// notification is queued, events up to its revision are sent before it, and later events after
-    /// it.
+    /// Requeues a watcher that has more events to send. `next` is the revision at which those
+    /// events start.
+    ///
+    /// A queued progress notification acts as a barrier. Events up to the notification's revision
+    /// are sent before the notification, and later events are sent after it.
     pub(super) fn requeue(&mut self, watcher: WatcherKey, next: i64) {
         match self.barriers.front() {
             None => self.queue.push_back(QueueItem::Events(watcher)),
@@ -141,8 +145,9 @@ impl Stream {
         Some(item)
     }
 
-    /// Returns the highest event revision that may be sent now: that of the first queued progress
-    /// notification, or `i64::MAX` if there is none.
+    /// Returns the highest revision whose events can be sent now. This is the revision of the first
+    /// queued progress notification, which later events must not overtake. Returns `i64::MAX` if no
+    /// notification is queued.
     pub(super) fn barrier(&self) -> i64 {
         self.barriers.front().copied().unwrap_or(i64::MAX)
     }
@@ -153,7 +158,9 @@ impl Stream {
         self.controls + self.barriers.len()
     }
 
-    /// Whether `watcher` is queued or deferred. Panics if it appears more than once.
+    /// Returns whether `watcher` is waiting to send events, either in `queue` or in `deferred`
+    /// (held back until a progress notification is sent). Panics if the watcher is listed more than
+    /// once.
     pub(super) fn has_queued(&self, watcher: WatcherKey) -> bool {
         let count = self
             .queue

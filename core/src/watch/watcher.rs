@@ -9,8 +9,8 @@ use super::StreamId;
 use super::ranges::KeyRange;
 use crate::museum::failpoint;
 
-/// An internal ID of a watcher, unique among all streams of one `Hub`. Unlike client-visible watch
-/// IDs, it is never reused.
+/// An internal ID of a watcher, unique among all watch streams that one thread serves (one `Hub`).
+/// Unlike a client-visible watch ID, it is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WatcherKey(pub(super) u64);
 
@@ -30,13 +30,13 @@ pub(crate) struct Watcher {
     /// Whether a progress notification for this watcher is already queued. At most one is queued at
     /// a time.
     pub(super) progress_queued: bool,
-    /// The lowest revision that this watcher may receive events for.
+    /// The lowest revision whose events can be sent to this watcher.
     pub(crate) first_revision: i64,
-    /// The lowest revision that a progress notification may report: the watch's start revision, or
-    /// the store's revision when the watch was created if that is higher.
+    /// The lowest revision that a progress notification is allowed to report. It is the higher of
+    /// the watch's start revision and the store's revision when the watch was created.
     pub(super) progress_min: i64,
-    /// Whether the stream's queue has an item for this watcher. Always true while there is
-    /// something to send.
+    /// Whether this watcher is listed in its stream's queue of pending responses. Always true while
+    /// the watcher has something to send.
     pub(super) queued: bool,
     pub(super) state: WatchState,
 }
@@ -44,11 +44,12 @@ pub(crate) struct Watcher {
 /// The delivery state of a watcher.
 #[derive(Debug)]
 pub(super) enum WatchState {
-    /// The watcher is synced: new events are dispatched to it by key. It has been sent every event
-    /// dispatched so far, except those listed here.
+    /// The watcher is synced: each new event that matches its keys is dispatched to it. The queue
+    /// holds the dispatched events that have not been sent to the client yet.
     Live(VecDeque<PendingEvent>),
     /// The watcher is unsynced: new events are not dispatched to it. When its client can accept
-    /// more, it reads the MVCC history from this revision on. Until then it costs nothing.
+    /// more events, the watcher reads the MVCC history, starting at this revision. Until then, no
+    /// work is done for the watcher.
     Behind(i64),
     /// The watcher was canceled because its next revision was compacted. It remains only to keep
     /// its watch ID in use until the client sends a cancel request.
@@ -100,8 +101,9 @@ impl Watcher {
         matches!(self.state, WatchState::Live(_))
     }
 
-    /// Whether a progress notification at `revision` may be sent: the watcher is live (synced), and
-    /// `revision` is at least `progress_min`.
+    /// Returns whether this watcher can be sent a progress notification for `revision`. The watcher
+    /// must have caught up with the store (etcd's "synced"), and `revision` must be at least
+    /// `progress_min`.
     pub(super) fn can_report_progress(&self, revision: i64) -> bool {
         let is_reached = self.progress_min <= revision;
         failpoint!(ProgressBeforeStart if self.is_live() && !is_reached => return true);

@@ -95,8 +95,9 @@ impl Cluster {
         self.handle(id, Input::PeerActivity { member, is_active });
     }
 
-    /// Marks all peer connections as active, and waits until they are old enough (five seconds) for
-    /// the strict reconfiguration check.
+    /// Marks all peer connections as active, and then waits just over five seconds. The strict
+    /// reconfiguration check counts a peer as healthy only after it has been connected for that
+    /// long.
     pub(crate) fn connect_all(&mut self) {
         for id in self.ids() {
             for peer in self.ids().into_iter().filter(|peer| *peer != id) {

@@ -1,4 +1,5 @@
-//! Tests that a member applies unusual entries that Go's protobuf decoder accepts.
+//! Tests that a member can apply Raft entries whose protobuf encoding is unusual but is accepted by
+//! Go's decoder.
 
 use bytes::Bytes;
 use quorate_core::apply::entry;
@@ -11,8 +12,9 @@ fn unhex(text: &str) -> Bytes {
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
-/// Replays the unusual requests in `go_reads.txt` that Go decodes, except those of an unknown type.
-/// None may stop the member. They include requests that an etcd client may be unable to send.
+/// `go_reads.txt` lists unusual encoded requests, including some that an etcd client may be unable
+/// to send. This test replays the requests that Go's protobuf library accepts, except those of an
+/// unknown request type. The member must keep running.
 #[test]
 fn entries_that_go_decodes_stop_a_member_only_if_their_type_is_unknown() {
     let payloads: Vec<Bytes> = include_str!("../../../proto/tests/go_reads.txt")

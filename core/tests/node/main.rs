@@ -96,8 +96,8 @@ fn wal_replay_stays_short_under_insert_only_load() {
         applied.0 - last.0 < count / 2,
         "a restart would replay from {last:?} to {applied:?}"
     );
-    // Each checkpoint is about 1.5 times as large as the previous one, so their number grows
-    // logarithmically.
+    // Each checkpoint is about 1.5 times as large as the previous one, so the number of checkpoints
+    // grows only logarithmically with the number of puts.
     assert!(cluster.checkpoints.len() < 20, "{:?}", cluster.checkpoints);
 }
 
@@ -121,8 +121,9 @@ fn idle_member_checkpoints_once_after_a_delay_that_grows_with_store_size() {
         "an unchanged store needs no checkpoint"
     );
 
-    // A larger store waits longer for its next checkpoint, so that these checkpoints average at
-    // most 256 KiB/s. For the 20 MiB written here, the wait is 80 seconds.
+    // The larger the store, the longer an idle member waits before it writes a checkpoint. The wait
+    // limits such checkpoints to an average of 256 KiB/s of disk writes. For the 20 MiB written
+    // here, the wait is 80 seconds.
     cluster.put_keys(40, &"x".repeat(512 << 10));
     assert_eq!(checkpoints_after(&mut cluster, 70), 1);
     assert_eq!(checkpoints_after(&mut cluster, 15), 2);

@@ -254,8 +254,8 @@ fn leader_transfers_leadership_before_its_removal_via_any_member() {
         let started_at = cluster.now;
         let term = cluster.nodes[&leader].term();
         let removal = cluster.request(via, Request::ChangeMembers(remove(leader)));
-        // Writes that immediately follow the removal must succeed, although Raft drops proposals
-        // during a leadership transfer.
+        // The leader transfers leadership before it is removed, and Raft drops proposals during a
+        // transfer. Writes that are sent right after the removal request must still succeed.
         cluster.step();
         let puts: Vec<_> = (1..=size)
             .map(|id| cluster.start_put(id, "key", &id.to_string()))
@@ -281,8 +281,8 @@ fn leader_removal_waits_until_the_successor_accepts_conf_changes() {
     cluster.connect_all();
     let successor = if leader == 5 { 4 } else { 5 };
     // Stall the disks of the other three members, so that the put is durable on only two of five.
-    // The successor is then elected before the put commits, and raft-rs drops conf changes until
-    // the successor has applied it.
+    // The next leader, `successor`, is then elected before the put commits. raft-rs drops conf
+    // changes until `successor` has applied the put.
     let others = (1..=5).filter(|id| ![leader, successor].contains(id));
     cluster.stalled_disks = others.collect();
     let put = cluster.start_put(leader, "key", "value");

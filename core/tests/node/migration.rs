@@ -444,8 +444,8 @@ fn promote(id: u64) -> ConfChange {
     ConfChange::new(0, ConfChangeType::ConfChangeAddNode, id, context.into())
 }
 
-/// Recovers from the Raft log `log` and an etcd 3.4 `db` file that lists `members` and has the
-/// consistent index `index`.
+/// Recovers a member's state from `log` and an etcd 3.4 `db` file. The file is built with `members`
+/// as its member list and `index` as its consistent index.
 fn recover(members: Vec<MemberRecord>, index: u64, log: LogContents) -> Result<Recovered, String> {
     let contents = Contents {
         consistent_index: Index(index),

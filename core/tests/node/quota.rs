@@ -9,7 +9,8 @@ use quorate_proto::raftpb;
 use crate::cluster::Cluster;
 
 impl Cluster {
-    /// Completes the oldest write on a stalled disk, by reporting it to its member as durable.
+    /// Tells a member that a write to its stalled disk has become durable. Of all writes that are
+    /// still pending, this completes the oldest.
     fn report_one_write(&mut self) {
         let (id, number) = self.pending_writes.remove(0);
         self.handle(id, Input::Written(number));
@@ -23,7 +24,8 @@ fn earlier_rejections_do_not_raise_a_disarmed_alarm_again() {
     cluster.quota_bytes = 1;
     cluster.restart(1);
     cluster.wait_until_published(1);
-    // Keep two writes in flight, so that both are rejected before the alarm is applied.
+    // Stall the disk to keep two writes in flight, so that both are rejected for exceeding the
+    // quota before the NOSPACE alarm is applied.
     cluster.stalled_disks = vec![1];
     let first = cluster.start_put(1, "a", "1");
     cluster.flush(1);
@@ -64,8 +66,8 @@ fn full_member_accepts_writes_after_installing_a_smaller_snapshot() {
     cluster.run_for(Duration::from_secs(5));
     assert!(!cluster.status(follower).alarms.is_empty());
     assert!(size_of(&cluster, follower) > empty + 15_000);
-    // Pause the follower while the others compact and purge their WALs. It resumes with its full
-    // store and needs a snapshot.
+    // Pause the follower while the other members compact their stores and purge their WALs. When
+    // the follower resumes, its store is still at the quota, and it needs a snapshot to catch up.
     let paused = cluster.nodes.remove(&follower).unwrap();
     cluster.compact(leader, revision, true).unwrap();
     for alarm in cluster.status(leader).alarms.iter() {

@@ -145,8 +145,8 @@ fn pending_physical_compaction_completes_on_snapshot_install() {
     for value in ["old", "new"] {
         cluster.put(follower, "key", value).unwrap();
     }
-    // Pin the follower's MVCC history, as a long scan does. Compaction cannot remove pinned rows,
-    // so the physical compaction cannot finish.
+    // Take a guard (`pin`) that keeps compaction from removing the follower's MVCC history, as a
+    // long scan does. The physical compaction cannot finish while the guard is held.
     let view = cluster.nodes[&follower].view();
     let reader = view.pin();
     let compaction = cluster.start_compaction(follower, view.revision().0, true);
@@ -189,8 +189,8 @@ fn crash_between_snapshot_install_and_wal_record_is_recovered() {
 #[test]
 fn lost_snapshot_is_sent_again() {
     let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
-    // Raft messages still arrive, so the leader learns that the follower needs a snapshot, but the
-    // first two transfers fail.
+    // Lose the first two snapshot transfers. Raft messages are still delivered, so the leader
+    // learns that the follower needs a snapshot.
     cluster.lost_snapshots = 2;
     cluster.restart(follower);
     cluster.catch_up(follower);

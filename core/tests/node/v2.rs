@@ -28,8 +28,9 @@ fn v2_request(method: &str, path: &str) -> Vec<u8> {
     [id, field(2, method), field(3, path), field(4, b"bar")].concat()
 }
 
-/// Restarts a single-member cluster after appending a committed entry with `data`, followed by one
-/// more put. Returns the cluster and the index of that entry.
+/// Creates a single-member cluster and appends two committed entries to its log on disk: one with
+/// the payload `data`, and then a put. Restarts the member, and returns the cluster and the index
+/// of the `data` entry.
 fn restarted_with(data: Vec<u8>) -> (Cluster, u64) {
     let mut cluster = Cluster::new(1);
     cluster.put(1, "key", "value").unwrap();

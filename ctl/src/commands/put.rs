@@ -37,7 +37,8 @@ pub(crate) struct Put {
 pub(crate) enum Stdin {
     /// Read the value from stdin.
     Value,
-    /// Do not read stdin, because it contains the transaction.
+    /// Do not read stdin. The put is part of a `txn` command, which reads its operations from
+    /// stdin.
     Unavailable,
 }
 

@@ -25,8 +25,9 @@ use crate::failure::{Exit, Failure, describe_error, log_fields, log_line};
 use crate::globals::{CallTimeout, Context};
 use crate::output::write;
 
-/// A snapshot is a database, whose size is a multiple of this value, followed by a SHA-256 digest.
-/// A download has received the digest if its size modulo this value is `DIGEST_BYTES`.
+/// A snapshot consists of a database followed by a SHA-256 digest. The size of the database is a
+/// multiple of `SECTOR_BYTES`. A download therefore includes the digest if
+/// `size % SECTOR_BYTES == DIGEST_BYTES`.
 const SECTOR_BYTES: u64 = 512;
 const DIGEST_BYTES: u64 = 32;
 

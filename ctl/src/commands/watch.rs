@@ -173,9 +173,9 @@ impl Environment {
     }
 }
 
-/// Returns the next response, and the indexes (in order of creation) of the watchers that it is
-/// addressed to. If the stream fails permanently, prints the error and returns a response with
-/// `canceled` set.
+/// Returns the next watch response, with the indexes of the watchers that it is addressed to.
+/// Watchers are numbered in order of creation. If the stream fails permanently, prints the error
+/// and returns a response with `canceled` set.
 async fn next_response(watches: &mut Watches<'_>) -> (Vec<usize>, pb::WatchResponse) {
     match watches.next().await {
         Ok((indexes, response)) => {

@@ -9,12 +9,14 @@ use serde::Serialize;
 use super::octets::Octets;
 use super::response::ApiError;
 
-/// Whether authentication is enabled, and the users and roles with their permissions.
+/// The auth state that the console shows: the enabled flag, the users, and the roles with their
+/// permissions.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct AuthOverview {
     enabled: bool,
-    /// Whether `users` and `roles` contain only the user that the console authenticates as and that
-    /// user's roles, because it lacks permission to list all users.
+    /// Whether the lists are incomplete, because the console's own user lacks permission to list
+    /// all users. `users` then contains only that user, and `roles` contains only that user's
+    /// roles.
     partial: bool,
     users: Vec<User>,
     roles: Vec<Role>,
@@ -42,8 +44,8 @@ struct Permission {
     end: Octets,
 }
 
-/// Reads all users and roles. If listing users fails, reads only `caller`, the user that the
-/// console authenticates as, and that user's roles.
+/// Reads all users and roles. If listing the users fails, reads only the user `caller` and that
+/// user's roles. `caller` is the user that the console is logged in as.
 pub(crate) async fn auth_overview(
     client: &Client,
     caller: Option<&str>,

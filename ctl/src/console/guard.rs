@@ -15,7 +15,7 @@ use hyper::{Response, StatusCode};
 
 use super::response::{ApiError, Body};
 
-/// Number of random bytes in a token.
+/// The number of random bytes in the secret token that every console URL must contain.
 const TOKEN_BYTES: usize = 24;
 
 /// The Content Security Policy. The web app may load resources from and connect to only the
@@ -36,7 +36,7 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Creates a guard with a new random token.
+    /// Creates the console's access check, with a new random token that every URL must contain.
     pub(crate) fn new(is_tls: bool, is_loopback: bool, names: Vec<String>) -> Self {
         let mut bytes = [0; TOKEN_BYTES];
         aws_lc_rs::rand::fill(&mut bytes).expect("the random number generator is available");
@@ -89,8 +89,8 @@ impl Guard {
         let name = authority.host();
         let address = name.trim_start_matches('[').trim_end_matches(']');
         match address.parse::<IpAddr>() {
-            // DNS rebinding needs a host name, so an IP address is safe. A console that listens on
-            // loopback still accepts only loopback addresses.
+            // Any IP address is safe from DNS rebinding, because that attack needs a host name.
+            // However, if the console listens on loopback, only loopback addresses are accepted.
             Ok(address) => address.is_loopback() || !self.is_loopback,
             Err(_) => name == "localhost" || self.names.iter().any(|allowed| allowed == name),
         }

@@ -187,8 +187,8 @@ struct PreviewedChange {
     before: Option<KeyVersion>,
 }
 
-/// Parses the file to import, and pairs each of its key-value pairs with the key's current value in
-/// the cluster. Nothing is written.
+/// Parses the file to import, and looks up the cluster's current value of each key in the file.
+/// Writes nothing.
 pub(crate) async fn preview(client: &Client, file: &PreviewRequest) -> Result<Preview, ApiError> {
     let entries = parse(&file.text).map_err(ApiError::bad_request)?;
     let mut changes = Vec::with_capacity(entries.len());
@@ -247,8 +247,8 @@ pub(crate) async fn import(
     Ok(response)
 }
 
-/// Splits changes of the given byte sizes into transactions, and returns the number of changes in
-/// each.
+/// Groups a sequence of changes into transactions. `sizes` yields the size of each change in bytes.
+/// Returns the number of changes in each transaction.
 fn batch_lengths(sizes: impl Iterator<Item = usize>) -> Vec<usize> {
     let mut lengths: Vec<usize> = Vec::new();
     let mut bytes = 0;

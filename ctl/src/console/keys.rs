@@ -19,9 +19,9 @@ use super::response::ApiError;
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// Page size of a key's version history, in versions.
 const VERSIONS_MAX: usize = 50;
-/// Maximum number of revisions to scan for versions that a key had before it was deleted. The scan
-/// is expensive, because the server must read every revision in the span. A request can lift this
-/// limit with [`HistoryRequest::deep`].
+/// Maximum number of revisions to scan when searching for a key's versions from before the key was
+/// deleted. The scan is expensive, because the server must read every revision in the scanned
+/// range. A request can lift this limit with [`HistoryRequest::deep`].
 const SCAN_REVISIONS_MAX: i64 = 20_000;
 /// Interval between progress requests on a watch that replays past events. The revision in a
 /// progress notification shows whether the replay is complete.
@@ -184,8 +184,8 @@ pub(crate) struct HistoryRequest {
     key: Octets,
     /// Return only versions older than this revision; 0 starts at the latest version.
     before: i64,
-    /// Whether to search for versions that the key had before it was deleted, even if that means
-    /// scanning more than `SCAN_REVISIONS_MAX` revisions.
+    /// Whether to lift the `SCAN_REVISIONS_MAX` limit. That limit applies to the scan for old
+    /// versions of a key that has since been deleted.
     deep: bool,
 }
 
@@ -197,8 +197,9 @@ pub(crate) struct History {
     /// Whether older versions may exist. To fetch them, set [`HistoryRequest::before`] to the
     /// `modified` revision of the last version in this page.
     has_more: bool,
-    /// If the search for versions from before a deletion was skipped because it would exceed
-    /// `SCAN_REVISIONS_MAX`, the number of revisions that it would have scanned. Otherwise 0.
+    /// The number of revisions that were not searched, or 0 if no search was skipped. Finding the
+    /// versions from before a deletion of the key requires a scan of past revisions. By default,
+    /// that scan is skipped if it would cover more than `SCAN_REVISIONS_MAX` revisions.
     unsearched: i64,
     /// The oldest revision that has not been compacted.
     oldest: i64,
@@ -256,8 +257,8 @@ pub(crate) async fn history(client: &Client, request: HistoryRequest) -> Result<
 pub(crate) async fn oldest_revision(client: &Client, key: &[u8]) -> Result<i64, ClientError> {
     let (mut readable, _) = read(client, key, 0).await?;
     let mut compacted = 0;
-    // Start the search at revision 1 and not at the midpoint, because usually either nothing or
-    // nearly everything is compacted. In the first case, one read suffices.
+    // Try revision 1 first instead of the midpoint. Usually either nothing or nearly everything is
+    // compacted, and if nothing is, this one read ends the search.
     let mut middle = 1;
     while compacted + 1 < readable {
         match read(client, key, middle).await {

@@ -1,9 +1,9 @@
 //! The console's API for leases, their keys, and the wait queues of locks and elections.
 //!
-//! In etcd's lock and election recipes, each candidate creates a key `<name>/<lease ID>` attached
-//! to that lease, and the candidate with the oldest key holds the lock or leads. This module
-//! therefore treats every key that ends with the ID of its own lease as a candidate in the queue
-//! `<name>`.
+//! In etcd's lock and election recipes, each candidate creates the key `<name>/<lease ID>` and
+//! attaches it to that lease. The candidate with the oldest key holds the lock or is the leader. So
+//! if a key ends with the ID of the lease that it is attached to, this module treats the key as a
+//! candidate in the queue `<name>`.
 
 use std::collections::BTreeMap;
 
@@ -32,8 +32,9 @@ pub(crate) struct LeasesRequest {
     id: String,
 }
 
-/// Details of up to `LEASES_MAX` leases, the total number of leases, and the lock and election
-/// queues.
+/// The console's overview of leases. `leases` describes up to `LEASES_MAX` of them, and `total`
+/// counts them all. `queues` lists the locks and elections, each with its holder and waiting
+/// candidates.
 #[derive(Debug, Serialize)]
 pub(crate) struct Leases {
     leases: Vec<Lease>,
@@ -56,12 +57,13 @@ struct Lease {
 #[derive(Debug, Serialize)]
 struct Queue {
     name: Octets,
-    /// The candidates' keys in order of creation, so the holder is first.
+    /// The keys of the clients that hold or wait for this lock or election, in order of creation.
+    /// The first key belongs to the current holder.
     places: Vec<KeyVersion>,
 }
 
-/// Fetches the TTL and keys of the requested leases, and groups their lock and election keys into
-/// queues.
+/// Fetches the TTL and keys of the requested leases. Keys that belong to a lock or an election are
+/// also grouped into one queue per lock or election, which lists the holder and then the waiters.
 pub(crate) async fn leases(client: &Client, filter: &LeasesRequest) -> Result<Leases, ApiError> {
     let ids: Vec<i64> = if filter.id.is_empty() {
         let all = client.lease_leases().await?.leases;

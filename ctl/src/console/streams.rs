@@ -25,8 +25,9 @@ pub(crate) struct WatchRequest {
     prefix: Octets,
 }
 
-/// One JSON line of the response to a [`WatchRequest`], with the events of one or more revisions.
-/// The first line has no events and gives the revision after which the watch starts.
+/// One JSON line of the response to a [`WatchRequest`]. A line holds the events of one or more
+/// revisions. The exception is the first line, which has no events: the watch starts just after
+/// that line's `revision`.
 #[derive(Debug, Default, Serialize)]
 struct Changes {
     revision: i64,
@@ -145,7 +146,7 @@ struct SearchProgress {
     done: bool,
 }
 
-/// Streams matching keys until the limit or the end of the range is reached.
+/// Streams the keys that match `query`. Stops at the query's limit or at the end of the key range.
 pub(crate) fn search(client: Arc<Client>, query: SearchRequest) -> Body {
     let (sender, body) = stream();
     tokio::spawn(async move {

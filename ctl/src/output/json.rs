@@ -187,8 +187,8 @@ fn hex(id: u64) -> Json {
     Json::text(format!("{id:x}"))
 }
 
-/// Encodes the response of any `member` command. With `--hex`, IDs are hexadecimal strings, and the
-/// `header`, ID and `members` fields are written even if they are zero or empty.
+/// Encodes the response of any `member` command. With `--hex`, IDs are hexadecimal strings. `--hex`
+/// also causes `header`, `members` and the ID fields to be written even if they are zero or empty.
 fn with_members(
     is_hex: bool,
     head: Option<pb::ResponseHeader>,

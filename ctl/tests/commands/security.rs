@@ -90,8 +90,8 @@ fn assert_handshake_fails(address: SocketAddr, flags: &[&str], reason: &str) {
         assert!(text.ends_with(timeout), "{text}");
         text.contains(reason)
     };
-    // Retry, because on a busy machine the command can time out before the handshake fails, and it
-    // then has no reason to log.
+    // Retry, because on a busy machine the command can time out before the handshake fails. The
+    // output then does not contain `reason`.
     assert!(
         (0..100).any(|_| reports_reason()),
         "the output never contained {reason:?}"

@@ -17,8 +17,8 @@ fn install_binary() -> TempDir {
     directory
 }
 
-/// Runs the quoratectl in `directory` with `path` as its `PATH`. Returns stdout, stderr and the
-/// exit code.
+/// Runs the `quoratectl` binary that is located in `directory`, with the environment variable
+/// `PATH` set to `path`. Returns stdout, stderr and the exit code.
 fn run(directory: &Path, path: &Path, arguments: &str) -> (String, String, Option<i32>) {
     let output = Command::new(directory.join("quoratectl"))
         .args(arguments.split(' '))

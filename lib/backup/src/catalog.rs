@@ -1,4 +1,6 @@
-//! Parses the listing of a backup target into clusters, timelines, snapshots and log segments.
+//! Parses the list of objects in a backup target (a directory or an S3 bucket). Groups the
+//! snapshots and log segments by cluster and then by *timeline*, which is one gapless Raft log
+//! together with its snapshots.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,8 +20,8 @@ pub struct Catalog {
 pub struct Cluster {
     /// The cluster ID.
     pub id: u64,
-    /// The cluster's timelines, each of which is the backup of one Raft log. They are sorted by
-    /// name, and a name starts with the creation time.
+    /// The cluster's timelines. A timeline is the backup of one Raft log. The list is sorted by
+    /// timeline name, and each name starts with the timeline's creation time.
     pub timelines: Vec<Timeline>,
 }
 
@@ -94,22 +96,24 @@ pub(crate) fn cluster_path(cluster: u64) -> String {
 }
 
 impl Cluster {
-    /// Returns the objects that are not needed to restore any time within `retention` before `now`,
-    /// in the order in which to delete them.
+    /// Returns the expired objects, in the order in which to delete them. An object is expired if
+    /// no restore to a time between `now - retention` and `now` needs it.
     ///
-    /// Deleting them is safe only if all timelines come from the same Raft log. The caller must
-    /// ensure that.
+    /// Deleting the objects is safe only if all of the cluster's timelines (Raft log backups) come
+    /// from the same Raft log. The caller must ensure that.
     pub fn expired_objects(&self, now: Moment, retention: Duration) -> Vec<&Object> {
         let timelines: Vec<_> = self.timelines.iter().collect();
         expired(&timelines, now, retention, Duration::MAX)
     }
 }
 
-/// Returns the objects that can be deleted: those that precede the newest of the snapshots that are
-/// older than `retention`. All `timelines` must come from the same Raft log, oldest first.
+/// Returns the snapshots and log segments that can be deleted. Among the snapshots that are older
+/// than `retention`, the newest one is kept, and everything before it is returned. A timeline is a
+/// backup of a Raft log. All `timelines` must come from the same Raft log, and be sorted oldest
+/// first.
 ///
-/// When the age of a snapshot is computed, the time between two snapshots counts as at most
-/// `interval`, so a clock that jumps forward cannot expire the whole history at once.
+/// When a snapshot's age is computed, each gap between two snapshots counts as at most `interval`.
+/// A clock that jumps forward therefore cannot expire the whole history at once.
 ///
 /// The result lists snapshots before their segments, so an interrupted deletion never leaves a
 /// snapshot that is followed by a gap.
@@ -163,15 +167,16 @@ impl Timeline {
         }
     }
 
-    /// Parses the creation time from a timeline's path.
+    /// Parses the creation time of a timeline (a gapless Raft log in the backup) from the
+    /// timeline's path.
     pub(crate) fn start_time(path: &str) -> Option<Moment> {
         let (_, name) = path.rsplit_once('/')?;
         Moment::from_name(name.split_once('-')?.0)
     }
 
-    /// Returns the first Raft index after `index` that no segment contains, or `None` if nothing is
-    /// missing. `end` is the last index known to have been uploaded, which reveals missing segments
-    /// at the end of the timeline.
+    /// Returns the first Raft index after `index` that no log segment contains, or `None` if
+    /// nothing is missing. `end` is the last index that is known to have been uploaded. If the
+    /// segments stop before `end`, the last segments are missing.
     pub(crate) fn missing_after(&self, index: u64, end: u64) -> Option<u64> {
         let (segments, missing) = self.segments_after(index);
         let reached = segments.last().map_or(index, |segment| segment.last());
@@ -199,7 +204,7 @@ impl Timeline {
         (following, None)
     }
 
-    /// Returns the snapshot or segment with the highest last Raft index.
+    /// Returns the snapshot or segment that reaches furthest into the Raft log.
     pub fn newest(&self) -> Option<&Object> {
         // The last segment in sort order does not always end last: segments overlap if two leaders
         // uploaded the same entries.
@@ -207,7 +212,8 @@ impl Timeline {
         objects.max_by_key(|object| (object.last(), object.time))
     }
 
-    /// Returns the total size of the timeline's snapshots and segments, in bytes.
+    /// Returns the total size in bytes of the snapshots and log segments in this timeline (the
+    /// backup of one Raft log).
     pub fn bytes(&self) -> u64 {
         let objects = self.images.iter().chain(&self.segments);
         objects.map(|object| object.bytes).sum()
@@ -221,8 +227,8 @@ pub(crate) mod tests {
 
     const HOUR: i64 = 3_600_000;
 
-    /// A test timeline: its name, its snapshots as `(hour, index)`, and its segments as
-    /// `(hour, first, last)`.
+    /// A test description of a timeline (the backup of one Raft log). The fields are its name, its
+    /// snapshots as `(hour, index)`, and its log segments as `(hour, first index, last index)`.
     pub(crate) struct TimelineSpec<'a>(
         pub(crate) &'a str,
         pub(crate) &'a [(i64, u64)],
@@ -294,8 +300,9 @@ pub(crate) mod tests {
             [],
             "restoring hour 1 needs the first snapshot"
         );
-        // At hour 10, a retention of 7 hours reaches back to hour 3. Timeline "b" has a snapshot
-        // from that hour, so both objects of timeline "a" expire. Each pair is
+        // At hour 10, a retention of 7 hours must keep hour 3 restorable. The catalog has two
+        // timelines (Raft log backups), "a" and "b". "b" has a snapshot from hour 3, so the
+        // snapshot and the segment of the older "a" both expire. Each expired object is shown as
         // `(size, last index)`.
         assert_eq!(expired_at(10, 7), [(100, 10), (10, 15)]);
         // A retention of 3 hours reaches back to hour 7. Restoring that hour needs only the

@@ -1,14 +1,17 @@
-//! Heads: small objects in which each leader records the progress of its backup. Writers read them
-//! to detect and fence each other. A restore reads them to order the timelines, each of which is
-//! the backup of one Raft log.
+//! Progress records of the backup, called *heads*. Each leader writes one small head object that
+//! shows how far its backup has progressed.
+//!
+//! Backup writers read the heads to detect and fence each other. A *timeline* is the backup of one
+//! Raft log, and a restore reads the heads to put the timelines in order.
 //!
 //! ```text
 //!   path:     <cluster>/heads/<timeline>.<term>-<writer>
 //!   content:  a protobuf message, followed by its SHA-256
 //! ```
 //!
-//! A head is the only kind of object that is overwritten, and only by the writer named in its path.
-//! A delayed write from a deposed leader therefore never replaces the head of its successor.
+//! Heads are the only objects that are ever overwritten. Only the writer named in a head's path
+//! writes that head, so a delayed write from a deposed leader never replaces the head of its
+//! successor.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -17,18 +20,21 @@ use sha2::{Digest as _, Sha256};
 
 use crate::segment::{Damaged, checked_content};
 
-/// The directory that holds a cluster's heads (the leaders' progress records). It is a sibling of
-/// the cluster's timeline directories.
+/// The name of the directory in which each leader of a cluster stores a record of its backup
+/// progress (a `Head`). It is a sibling of the directories that hold the cluster's snapshots and
+/// log segments.
 pub(crate) const DIRECTORY: &str = "heads";
 
-/// The record of how far one leader has backed up its Raft log to one timeline (a directory of
-/// snapshots and log segments). It is stored in the backup target.
+/// One leader's progress record, which is stored in the backup target. It says how much of the Raft
+/// log the leader has uploaded to one timeline. A timeline is a directory of snapshots and log
+/// segments.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Head {
-    /// The timeline's path.
+    /// The path of the timeline, which is the directory that this leader writes its snapshots and
+    /// log segments to.
     #[prost(string, tag = "1")]
     pub(crate) timeline: String,
-    /// The Raft term in which the writer leads.
+    /// The Raft term of the leader that wrote this progress record.
     #[prost(uint64, tag = "2")]
     pub(crate) term: u64,
     /// The random ID of the writing process. The member ID and term would not identify the writer,
@@ -36,19 +42,21 @@ pub(crate) struct Head {
     /// term.
     #[prost(uint64, tag = "3")]
     pub(crate) writer: u64,
-    /// The ID of the lineage, which is the set of timelines known to come from the same Raft log.
-    /// The ID is the path of the first of those timelines.
+    /// The ID of this timeline's lineage. A lineage is a set of timelines (backup directories) that
+    /// are known to come from the same Raft log. Its ID is the path of its first timeline.
     #[prost(string, tag = "4")]
     pub(crate) lineage: String,
-    /// The start time of the lineage, in milliseconds on the hybrid logical clock.
+    /// The time at which the backup of this Raft log (the `lineage`) began, in milliseconds on the
+    /// hybrid logical clock.
     #[prost(int64, tag = "5")]
     pub(crate) lineage_start: i64,
-    /// The last time that a quorum confirmed the writer's leadership, in milliseconds on the hybrid
-    /// logical clock.
+    /// The last time that a quorum confirmed that the writer of this record was leader. The time is
+    /// in milliseconds on the hybrid logical clock.
     #[prost(int64, tag = "6")]
     pub(crate) heartbeat: i64,
-    /// The last Raft log position that the writer may upload. The writer publishes this position
-    /// before it uploads, so that other writers can compare it with their own Raft logs.
+    /// The last Raft log position that the writer (the leader that writes this backup) is allowed
+    /// to upload. The writer publishes this position before it uploads, so that other writers can
+    /// compare the position with their own Raft logs.
     #[prost(message, required, tag = "7")]
     pub(crate) announced: Position,
     /// The index of the last uploaded Raft entry.
@@ -58,51 +66,58 @@ pub(crate) struct Head {
     /// acknowledged earlier has an index of at most `end`.
     #[prost(int64, tag = "9")]
     pub(crate) complete_until: i64,
-    /// Set if this timeline was started because a clone (another cluster with the same ID) took
-    /// over the previous timeline. Records where the two clusters diverged.
+    /// The point at which this cluster and a clone (another cluster with the same ID) diverged. It
+    /// is set if this cluster started the current timeline (a directory with the backup of one Raft
+    /// log) because the clone took over the previous timeline.
     #[prost(message, optional, tag = "10")]
     pub(crate) fork: Option<Fork>,
 }
 
-/// The point at which a clone (another cluster with the same ID) took over a timeline from the
-/// original cluster. Later entries in that timeline belong to the clone.
+/// The point at which a clone (another cluster with the same ID) took over a timeline (the backup
+/// of one Raft log) from the original cluster. The timeline's entries after this point belong to
+/// the clone.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Fork {
-    /// The path of the timeline that the clone took over.
+    /// The path of the timeline that the clone took over. A timeline is a directory in the backup
+    /// target that holds the backup of one Raft log.
     #[prost(string, tag = "1")]
     pub(crate) timeline: String,
     /// The last Raft index up to which the original cluster and its clone are known to have the
     /// same entries.
     #[prost(uint64, tag = "2")]
     pub(crate) last_shared: u64,
-    /// The index of the last entry that the original cluster uploaded to the timeline.
+    /// The index of the last Raft entry that the original cluster uploaded to `timeline`, the
+    /// backup directory that its clone later took over.
     #[prost(uint64, tag = "3")]
     pub(crate) end: u64,
-    /// The time, in Unix milliseconds, up to which the original cluster's backup was complete. See
+    /// The time, in Unix milliseconds, up to which the original cluster had backed up every
+    /// acknowledged write when a clone (another cluster with the same ID) took over its backup. See
     /// [`Head::complete_until`].
     #[prost(int64, tag = "4")]
     pub(crate) complete_until: i64,
-    /// The original cluster's last heartbeat in the timeline. See [`Head::heartbeat`].
+    /// The last time that a quorum confirmed the original cluster's leader before the clone took
+    /// over the backup. Copied from that leader's [`Head::heartbeat`].
     #[prost(int64, tag = "5")]
     pub(crate) heartbeat: i64,
 }
 
-/// A position in a Raft log. The fingerprint distinguishes clones of a cluster, which reuse indexes
-/// and terms.
+/// A position in a Raft log. Two clusters that were cloned from the same data can have different
+/// entries at the same index and term. `fingerprint` tells their logs apart.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Position {
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) term: u64,
-    /// A hash of the last non-empty entry at or before `index`, or zero if unknown. Such an entry
-    /// contains a unique request ID, so different Raft logs have different hashes.
+    /// A hash of the last non-empty entry at or before `index`, or zero if the hash is unknown. A
+    /// non-empty entry contains a unique request ID, so Raft logs that have diverged have different
+    /// hashes.
     #[prost(fixed64, tag = "3")]
     pub(crate) fingerprint: u64,
 }
 
-/// The heads of one cluster: the progress records that its leaders have written to the backup
-/// target.
+/// The progress records ("heads") that one cluster's leaders have written to the backup target.
+/// Each record states how far one leader has backed up its Raft log.
 #[derive(Clone, Debug, Default)]
 pub struct Heads {
     pub(crate) valid: Vec<Head>,
@@ -148,8 +163,8 @@ pub(crate) fn is_head(path: &str) -> bool {
     })
 }
 
-/// Returns the [`Position::fingerprint`] of a log that ends with `entry`, or `None` if the entry
-/// has no payload.
+/// Returns a hash of `entry`'s index, term and payload, or `None` if the entry has no payload. The
+/// hash identifies a Raft log that ends with `entry`; see [`Position::fingerprint`].
 pub(crate) fn fingerprint(entry: &Entry) -> Option<u64> {
     let payload = Some(entry.payload()).filter(|payload| !payload.is_empty())?;
     let mut hash = Sha256::new();
@@ -181,13 +196,15 @@ impl Heads {
         heads.filter(move |head| head.timeline == timeline)
     }
 
-    /// Returns the progress record of the most recent leader that wrote to `timeline`.
+    /// Returns the progress record of the most recent leader that wrote to `timeline`. A timeline
+    /// is a directory with the backup of one Raft log.
     pub(crate) fn latest<'a>(&'a self, timeline: &'a str) -> Option<&'a Head> {
         let heads = self.for_timeline(timeline);
         heads.max_by_key(|head| (head.term, head.heartbeat, head.writer))
     }
 
-    /// Returns the earliest point at which a clone of the cluster took over `timeline`, if any did.
+    /// Returns the earliest point at which a clone (another cluster with the same ID) took over
+    /// writing to the backup at the path `timeline`. Returns `None` if no clone did.
     pub(crate) fn fork_of(&self, timeline: &str) -> Option<&Fork> {
         let forks = self.valid.iter().filter_map(|head| head.fork.as_ref());
         forks

@@ -1,15 +1,17 @@
-//! Orders a cluster's timelines and selects the timeline to restore from. A timeline is the backup
-//! of one Raft log.
+//! Orders a cluster's timelines and selects the timeline to restore from. A timeline is a series of
+//! snapshots and log segments that backs up one Raft log.
 //!
-//! A lineage is a set of timelines that are known to come from the same Raft log. Copied and
-//! restored clusters can share a cluster ID, but each has its own lineage. Lineages are ordered by
-//! the heartbeats that their leaders wrote to the backup target, never by name:
+//! One Raft log can have several timelines. The timelines that are known to come from the same Raft
+//! log form a *lineage*. Copied and restored clusters can share a cluster ID, but each has its own
+//! lineage.
 //!
-//! - A lineage that started after another had stopped is its successor.
-//! - A lineage that ran only while an older one was running is a clone, and is restored only on
-//!   request.
-//! - If a lineage started while an older one was running and then outlived it, the operator must
-//!   choose between them.
+//! Leaders write heartbeats to the backup target, which show when each lineage was running.
+//! Lineages are ordered by these heartbeats, never by name. For an older lineage A and a newer
+//! lineage B:
+//!
+//! - If B started after A had stopped, B is the successor of A.
+//! - If B ran only while A was running, B is a clone, and is restored only on request.
+//! - If B started while A was running and then outlived A, the operator must choose between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,14 +28,18 @@ use crate::timestamps::PRECISION;
 /// are at most this far apart. The value is two heartbeat intervals.
 pub(crate) const CONCURRENT_MS: i64 = 10_000;
 
-/// How far a stopped cluster's last heartbeat may be after the start of its successor without the
-/// two counting as concurrent. The successor picks a start time after every heartbeat that it has
-/// read. But it cannot have read a heartbeat that was still being uploaded, and clock skew can make
-/// that heartbeat look later.
+/// The tolerance for deciding whether a cluster ran concurrently with its successor. The two do not
+/// count as concurrent if the old cluster's last heartbeat (a timestamp written to the backup
+/// target) is at most this long after the successor's start time.
+///
+/// The successor picks a start time after every heartbeat that it has read. However, it cannot have
+/// read a heartbeat that was still being uploaded, and clock skew can put that heartbeat's
+/// timestamp after the start time.
 const LATE_HEARTBEAT_MS: i64 = 2_000;
 
-/// The timelines (Raft log backups) of one cluster, combined with the progress and heartbeats that
-/// its leaders recorded in the backup target.
+/// An overview of one cluster's backups. It lists the cluster's timelines, each of which is the
+/// backup of one Raft log. It also holds the upload progress and heartbeats that the cluster's
+/// leaders stored with those backups.
 #[derive(Clone, Debug)]
 pub struct Inventory {
     cluster: u64,
@@ -41,33 +47,37 @@ pub struct Inventory {
     damaged: Vec<Damaged>,
 }
 
-/// One timeline of an [`Inventory`], with the metadata from the progress records (heads) of the
-/// leaders that wrote it.
+/// A summary of one timeline (the backup of one Raft log) in an [`Inventory`]. It includes metadata
+/// from the progress records of the leaders that wrote the timeline.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Summary {
-    /// The timeline's snapshots and segments.
+    /// The snapshots and log segments that make up the timeline, which is the backup of one Raft
+    /// log.
     pub timeline: Timeline,
-    /// The time up to which the timeline contains every acknowledged write. `None` if no leader's
-    /// progress record (head) exists for the timeline.
+    /// Every write that was acknowledged up to this time is in the timeline (this backup of the
+    /// Raft log). `None` if the backup target has no record of a leader's upload progress for the
+    /// timeline.
     pub complete: Option<Moment>,
-    /// Whether the timeline was written by a clone: a cluster that ran only while an older cluster
-    /// with the same ID was running.
+    /// Whether a clone wrote this timeline (the backup of one Raft log). A cluster counts as a
+    /// clone if an older cluster with the same ID was running during its whole lifetime.
     pub is_clone: bool,
     pub(crate) lineage: String,
     pub(crate) lineage_start: i64,
     pub(crate) heartbeat: i64,
     /// The index of the last uploaded entry, even if its segment has since been deleted.
     pub(crate) end: u64,
-    /// The part of the timeline that the original cluster wrote, if another cluster with the same
-    /// ID later took the timeline over.
+    /// Set if another cluster with the same ID took over this timeline (a backed-up Raft log and
+    /// its snapshots). Summarizes only the part that the original cluster wrote.
     before_fork: Option<Box<Summary>>,
 }
 
 impl Inventory {
-    /// Combines a cluster's object listing with its leaders' progress records, `heads`. Read
-    /// `heads` before listing the objects. Otherwise, a segment uploaded between the two reads is
-    /// recorded but not listed, and looks deleted.
+    /// Builds the inventory from the list of a cluster's backup objects and from `heads`, the
+    /// records in which the cluster's leaders note their upload progress.
+    ///
+    /// The caller must read `heads` before listing the objects. Otherwise, a segment uploaded
+    /// between the two reads would appear in `heads` but not in the list, and would look deleted.
     pub fn new(cluster: Cluster, heads: &Heads) -> Self {
         let mut timelines = cluster.timelines;
         let named: BTreeSet<_> = heads.valid.iter().map(|head| &head.timeline).collect();
@@ -106,19 +116,22 @@ impl Inventory {
         self.cluster
     }
 
-    /// Returns all timelines, oldest first, including those of which only a leader's progress
-    /// record remains.
+    /// Returns all timelines, oldest first. A timeline is the backup of one Raft log. The list
+    /// includes a timeline whose snapshots and log segments are gone, as long as a leader's record
+    /// of its backup progress still refers to that timeline.
     pub fn timelines(&self) -> &[Summary] {
         &self.timelines
     }
 
-    /// Returns an error for each progress record (head) that could not be decoded. The timelines
-    /// that those records describe may be in the wrong order.
+    /// Returns an error for each of the leaders' progress records that could not be decoded. These
+    /// records determine the order of the timelines (Raft log backups), so the affected timelines
+    /// might be in the wrong order.
     pub fn damaged(&self) -> &[Damaged] {
         &self.damaged
     }
 
-    /// Selects the objects needed to restore `point`, using only `timeline` if a name is given.
+    /// Selects the backup objects that are needed to restore `point`. If `timeline` is given, only
+    /// the timeline (the backup of one Raft log) with that name or path is used.
     ///
     /// # Errors
     /// Fails if the backup does not contain the requested state, or if the choice of timeline is
@@ -134,9 +147,9 @@ impl Inventory {
         self.plan_among(&[found], point)
     }
 
-    /// Returns the timelines that a restore considers without `--timeline`, oldest first. This
-    /// excludes data written by clones: clusters that ran only while an older cluster with the same
-    /// ID was running.
+    /// Returns the timelines (gapless Raft logs in the backup) that a restore considers if
+    /// `--timeline` is not set, oldest first. Data written by clones is excluded. A cluster counts
+    /// as a clone if an older cluster with the same ID was running during its entire lifetime.
     pub(crate) fn eligible(&self) -> Vec<&Summary> {
         let timelines = self.timelines.iter().filter(|summary| !summary.is_clone);
         timelines.map(Summary::original).collect()
@@ -167,8 +180,9 @@ impl Inventory {
         Ok(plan)
     }
 
-    /// Fails if another timeline in [`Self::eligible`] was written by a different cluster that ran
-    /// at the same time as the cluster that wrote `subject`.
+    /// Fails if two clusters with the same ID wrote backups concurrently. `subject` describes one
+    /// timeline, which is a gapless series of backup objects. The cluster that wrote `subject` is
+    /// compared with the clusters that wrote the other timelines in [`Self::eligible`].
     pub(crate) fn check_no_concurrent_cluster(
         &self,
         subject: &Summary,
@@ -184,8 +198,9 @@ impl Inventory {
             } else {
                 overlap(a.min(b), a.max(b))
             };
-            // A timeline without objects is no conflict. An operator can thus resolve a conflict by
-            // deleting the timeline's directory, although its progress records in `heads/` remain.
+            // A timeline (one directory of snapshots and log segments) causes no conflict if it is
+            // empty. An operator can therefore resolve a conflict by deleting the timeline's
+            // directory, even though the timeline's progress records remain in `heads/`.
             is_concurrent && !other.is_empty()
         };
         match self.eligible().into_iter().rfind(is_conflicting) {
@@ -246,9 +261,10 @@ impl Inventory {
                 newest: newest.name().to_owned(),
                 older: chosen.name().to_owned(),
             };
-            // The newest timeline has no snapshot. That is an error if it has a leader's progress
-            // record. Without such a record, it may be left over from a deposed leader, so only
-            // warn.
+            // The newest backup history (timeline) has no snapshot, so the plan uses an older one.
+            // This is an error if a leader has recorded its progress for the newest timeline
+            // (`complete`). Otherwise that timeline might be left over from a deposed leader, so
+            // only warn.
             if newest.complete.is_some() {
                 return Err(refusal);
             }
@@ -262,9 +278,10 @@ impl Summary {
     fn new(timeline: Timeline, heads: &Heads) -> Self {
         let path = timeline.path.clone();
         let head = heads.latest(&path);
-        // Find the objects beyond every index that a leader announced in its head (progress
-        // record). They come from version 0.1.0, which writes no heads, so only their timestamps
-        // show when that writer was running.
+        // A leader announces each Raft index in its head (progress record) before it uploads that
+        // index. Objects beyond the highest announced index therefore come from Quorate 0.1.0,
+        // which writes no heads. Only the timestamps of those objects show when that writer was
+        // running.
         let announced = heads
             .for_timeline(&path)
             .map(|head| head.announced.index)
@@ -299,14 +316,14 @@ impl Summary {
         summary
     }
 
-    /// Returns the name of the timeline's directory.
+    /// Returns the directory name of this timeline (the backup of one Raft log).
     pub fn name(&self) -> &str {
         let path = &self.timeline.path;
         path.rsplit_once('/').map_or(path, |(_, name)| name)
     }
 
-    /// Returns the first Raft index that was uploaded but is no longer in the backup target. Only
-    /// indexes after the oldest snapshot count.
+    /// Returns the first Raft index whose entry was uploaded but is now missing from the backup
+    /// target. Entries that the oldest snapshot covers are ignored.
     pub fn missing(&self) -> Option<u64> {
         let snapshot = self.timeline.images.first()?;
         self.timeline.missing_after(snapshot.last(), self.end)
@@ -320,9 +337,9 @@ impl Summary {
         self.before_fork.as_deref().unwrap_or(self)
     }
 
-    /// Returns whether two timelines that continue the same Raft log must have been written by
-    /// different clusters. That happens if a copy of the cluster continues a timeline that the
-    /// original cluster has left.
+    /// Returns whether two timelines (gapless Raft logs in the backup) must have been written by
+    /// different clusters, although both continue the same Raft log. This happens if the original
+    /// cluster stops writing to a timeline, and a copy of the cluster continues that timeline.
     fn has_diverged_from(&self, other: &Self) -> bool {
         let lifetime = |summary: &Self| {
             let started = Timeline::start_time(&summary.timeline.path);
@@ -350,14 +367,15 @@ impl Summary {
     }
 }
 
-/// The period in which a cluster was writing backups, from its first heartbeat to its last, in
-/// milliseconds.
+/// The period in which a cluster was writing backups, in milliseconds. It ends at the last
+/// heartbeat that one of the cluster's leaders wrote to the backup target, and starts at the first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Lifetime {
     first: i64,
     last: i64,
-    /// Whether the times come from the hybrid logical clock in the leaders' progress records.
-    /// Otherwise, they include wall-clock times from the names of objects written by version 0.1.0.
+    /// Whether `first` and `last` both come from the hybrid logical clock that leaders store in
+    /// their backup progress records. If `false`, some of the backup was written by version 0.1.0,
+    /// and the times for that part are wall-clock times taken from object names.
     is_logical: bool,
 }
 
@@ -391,9 +409,11 @@ fn is_clone_of(subject: Lifetime, older: Lifetime) -> bool {
     older.first < subject.first && (older.last >= subject.last || both_alive)
 }
 
-/// Returns the position in `timelines` of the newest timeline that contains `revision`. If
-/// `revision` falls in a gap in one cluster's backup, this fails instead of using the backup of an
-/// older cluster, where the same revision has different data.
+/// Returns the index in `timelines` of the newest timeline that contains `revision`. A timeline is
+/// the backup of one Raft log.
+///
+/// Fails if `revision` falls in a gap in one cluster's backup. The search does not fall back to an
+/// older cluster's backup, because the same revision has different data there.
 fn find_revision(timelines: &[&Summary], revision: i64) -> Result<Option<usize>, RestoreError> {
     for (at, summary) in timelines.iter().enumerate().rev() {
         if !summary.has_snapshot(|snapshot| snapshot.revision <= revision) {

@@ -7,10 +7,13 @@
 //!   TARGET/<cluster>/heads/<timeline>.<term>-<writer>                      a leader's progress
 //! ```
 //!
-//! A [`Timeline`] is a gapless Raft log, stored in segments, plus snapshots in the format of
-//! `snapshot save`. A snapshot and the segments after it can reproduce every later state of the
-//! cluster. A leader that cannot continue an existing timeline starts a new one. Objects are
-//! written atomically, and only heads are overwritten.
+//! A [`Timeline`] is a directory that holds a gapless Raft log, split into segment files, and
+//! snapshots in the format of `snapshot save`. A snapshot and the segments after it can reproduce
+//! every later state of the cluster. A leader that cannot continue an existing timeline starts a
+//! new one.
+//!
+//! A *head* is an object in `heads/` that records how far one leader has backed up its log. All
+//! objects are written atomically, and only heads are ever overwritten.
 //!
 //! [`writer::Writer`] decides what a member writes and deletes. [`Inventory`] and [`Plan`] decide
 //! what a restore reads. All three are sans-IO; [`BackupTarget`] performs the IO.

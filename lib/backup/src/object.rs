@@ -1,5 +1,5 @@
-//! Object names. Each name encodes the object's Raft indexes, revision and time, so a restore can
-//! be planned from a listing alone.
+//! The names of backup objects. Each name encodes the object's Raft indexes, revision and time, so
+//! a restore can be planned from the list of names without reading any object.
 
 use crate::moment::Moment;
 
@@ -23,10 +23,11 @@ pub enum Kind {
 /// A snapshot or log segment, stored as one file or S3 object in the backup target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Object {
-    /// The object's type and Raft indexes.
+    /// Whether the object is a snapshot or a log segment, and the Raft indexes that it covers.
     pub kind: Kind,
-    /// The store revision after the object's last entry. For a segment from a busy member, this is
-    /// an upper bound: the segment may end at an earlier revision.
+    /// The store revision after the object's last Raft entry. For a log segment, this is only an
+    /// upper bound if the member was busy, because the member samples its revision periodically,
+    /// not after every entry.
     pub revision: i64,
     /// The time by which every write in the object had been applied.
     pub time: Moment,

@@ -15,32 +15,40 @@ use crate::recipe::{NoRecipe, Recipe, RestorePoint};
 use crate::segment::{Damaged, Segment, UncertaintyWindow};
 use crate::timestamps::PRECISION;
 
-/// The longest that a healthy backup lags behind the cluster. A restore time at most this far past
-/// the end of the backup causes a warning; a later time is rejected.
+/// The maximum time by which a healthy backup lags behind the cluster. A restore to a time after
+/// the end of the backup causes a warning if the gap is at most this long. A larger gap is an
+/// error, unless the backup has no leader heartbeats and the cluster might just have been idle.
 const BACKUP_LAG_MAX: Duration = Duration::from_secs(10);
 
-/// The state of one restore. Load the snapshot named in [`Plan::recipe`], pass each segment listed
-/// there to [`Plan::select`] in order until [`Plan::is_done`], and then call [`Plan::finish`].
+/// The state of one restore. To run the restore:
+///
+/// - Load the snapshot named in [`Plan::recipe`].
+/// - Pass the log segments listed in `recipe` to [`Plan::select`], in order, until
+///   [`Plan::is_done`] returns `true`.
+/// - Call [`Plan::finish`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Plan {
-    /// The name of the timeline to restore from.
+    /// The name of the timeline to restore from. A timeline is the directory that holds the backup
+    /// of one Raft log.
     pub timeline: String,
-    /// The snapshot and segments to read.
+    /// The snapshot to load, and the Raft log segments to replay on top of it.
     pub recipe: Recipe,
     /// Reasons why the restored state may differ from what the operator intended.
     pub warnings: Vec<String>,
     cluster: u64,
     point: RestorePoint,
-    /// The index of the last entry known to have been uploaded to the timeline.
+    /// The index of the last Raft entry that is known to have been uploaded to the timeline (the
+    /// backup of one Raft log) that is being restored.
     end: u64,
     complete: Option<Moment>,
-    /// The first snapshot of the timeline that follows the one being restored. `None` if no
-    /// timeline follows, and `Some(None)` if the following timeline has no snapshot.
+    /// The first snapshot in the next timeline. A timeline is the backup of one Raft log. `None` if
+    /// the timeline being restored is the last one, and `Some(None)` if the next timeline has no
+    /// snapshot.
     next: Option<Option<Object>>,
     /// The index of the last entry selected so far.
     index: u64,
-    /// Whether an entry with a timestamp after the requested time has been seen.
+    /// Whether the restore has already seen an entry that is newer than the requested restore time.
     is_past_point: bool,
     is_done: bool,
 }
@@ -106,10 +114,10 @@ pub enum RestoreError {
 /// The timeline (the backup of one Raft log) that a [`Plan`] restores from.
 pub(crate) struct Source<'a> {
     pub(crate) name: &'a str,
-    /// The index of the last entry known to have been uploaded to the timeline.
+    /// The index of the last Raft entry that is known to have been uploaded to this backup.
     pub(crate) end: u64,
     pub(crate) complete: Option<Moment>,
-    /// The next newer timeline, if any.
+    /// The timeline (the backup of one Raft log) that follows this one in time, if any.
     pub(crate) next: Option<&'a Timeline>,
 }
 
@@ -158,8 +166,8 @@ impl Plan {
         Ok(segment)
     }
 
-    /// Returns the number of entries at the start of the segment that had been acknowledged by
-    /// `time`.
+    /// Counts the segment's entries in order, stopping at the first entry that had not been
+    /// acknowledged by `time`.
     fn count_until(
         &mut self,
         time: Moment,
@@ -244,8 +252,9 @@ impl Plan {
         complete: Moment,
         revision: i64,
     ) -> Result<(), RestoreError> {
-        // `complete` comes from a leader's heartbeats. Without it, an idle cluster is
-        // indistinguishable from a backup that has stopped.
+        // `self.complete` is the time up to which the backup holds every acknowledged write,
+        // according to a leader's heartbeats. If it is `None`, an idle cluster cannot be
+        // distinguished from a backup that has stopped.
         let may_be_idle = self.complete.is_none();
         let is_plausible = match &self.next {
             Some(Some(snapshot)) if may_be_idle && snapshot.revision == revision => true,

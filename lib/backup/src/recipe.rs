@@ -23,8 +23,8 @@ pub struct Recipe {
     pub image: Object,
     /// The log segments to replay on top of the snapshot, in order.
     pub segments: Vec<Object>,
-    /// The first missing Raft index, if `segments` ends at a gap and the timeline has more segments
-    /// beyond the gap.
+    /// The first missing Raft index, if the backed-up Raft log has a gap directly after `segments`
+    /// and continues beyond that gap.
     pub missing: Option<u64>,
 }
 
@@ -55,8 +55,8 @@ pub enum NoRecipe {
         /// The time of the last revision in the backup.
         time: Moment,
     },
-    /// The requested time falls in a gap in the backup, between the end of one timeline and the
-    /// start of the next.
+    /// The requested time falls in a gap in the backup: one continuous stretch of the Raft log ends
+    /// before that time, and the next stretch starts after it.
     #[error(
         "the requested time falls in a gap in the backup, which stops at {end} (revision \
          {end_revision}) and resumes at {begin} (revision {begin_revision}); restore one of these \
@@ -75,8 +75,9 @@ pub enum NoRecipe {
 }
 
 impl Recipe {
-    /// Finds the objects for `point` in the newest timeline that contains it. A restored cluster
-    /// reuses revisions, so several timelines can contain the same revision.
+    /// Finds the snapshot and log segments that restore `point`. They come from the newest timeline
+    /// (the backup of one Raft log) that contains `point`. Several timelines can contain the same
+    /// revision, because a restored cluster reuses revisions.
     ///
     /// # Errors
     /// Fails if no timeline contains the requested state.
@@ -164,8 +165,9 @@ mod tests {
 
     const HOUR: i64 = 3_600_000;
 
-    /// Returns the index of the selected snapshot and of the last selected entry, or the error
-    /// message.
+    /// Plans a restore to `point` from a fixed set of backups. Returns the Raft index of the
+    /// snapshot that the restore starts from, and the last index of the last selected log segment.
+    /// On failure, returns the error message.
     fn restore_range(point: RestorePoint) -> Result<(u64, u64), String> {
         let catalog = catalog(&[
             TimelineSpec(
@@ -176,8 +178,8 @@ mod tests {
             // Timeline "b" comes from a cluster that was restored at revision 25 and then accepted
             // more writes.
             TimelineSpec("b", &[(6, 25)], &[(7, 26, 35)]),
-            // Timeline "c" cannot be restored yet, because its first snapshot is still being
-            // uploaded.
+            // The backup history "c" has a log segment but no snapshot, because its first snapshot
+            // is still being uploaded. It cannot be restored yet.
             TimelineSpec("c", &[], &[(9, 90, 95)]),
         ]);
         let recipe = Recipe::find(&catalog.clusters[0], point).map_err(|it| it.to_string())?;

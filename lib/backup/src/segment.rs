@@ -1,9 +1,9 @@
-//! The log segment format: a range of committed Raft entries with the times at which they were
-//! applied.
+//! The format of a backup's log segments. A segment holds a range of committed Raft entries and the
+//! times at which they were applied.
 //!
-//! A segment is a protobuf message, [`Segment`], whose entries are etcd's `raftpb.Entry`. Field 5
-//! of the message lists the ranges of entries whose timestamps are imprecise. A SHA-256 checksum
-//! follows the message, as in a file from `etcdctl snapshot save`.
+//! A segment is a protobuf message, [`Segment`], whose entries are etcd's `raftpb.Entry`. Protobuf
+//! field 5 of the message lists the index ranges in which the timestamps are imprecise. A SHA-256
+//! checksum follows the message, as in a file from `etcdctl snapshot save`.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -23,8 +23,9 @@ pub struct Segment {
     /// The ID of the cluster that committed the entries.
     #[prost(uint64, tag = "1")]
     pub cluster: u64,
-    /// The times at which the entries were applied, in index order. One mark can cover several
-    /// entries, and the last mark covers the last entry.
+    /// The times at which the entries were applied, in index order. Each `Mark` gives the time by
+    /// which all entries up to its index had been applied, so several entries can share one `Mark`.
+    /// The last `Mark` has the index of the last entry.
     #[prost(message, repeated, tag = "2")]
     pub marks: Vec<Mark>,
     /// The Raft entries, with consecutive indexes.
@@ -36,7 +37,8 @@ pub struct Segment {
     pub lease_ttl_min: i64,
 }
 
-/// A timestamp in a segment: every entry up to `index` had been applied by `time`.
+/// A timestamp in a backup segment (an uploaded part of the Raft log). It states that every entry
+/// up to `index` had been applied by `time`.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Mark {
     /// The wall-clock time, in milliseconds since the Unix epoch.
@@ -47,8 +49,8 @@ pub struct Mark {
     pub index: u64,
 }
 
-/// A range of entries with imprecise timestamps. Each entry was acknowledged to its client after
-/// `since`, and no later than the apply time that the segment records for it.
+/// A range of entries whose timestamps are imprecise. For each entry, the client received its
+/// response after the time `since`, and no later than the entry's timestamp in the segment.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct UncertaintyWindow {
     #[prost(uint64, tag = "1")]
@@ -65,8 +67,8 @@ impl UncertaintyWindow {
     }
 }
 
-/// The fields of the segment message that version 0.1.0 neither writes nor reads. They are encoded
-/// in the same protobuf message as [`Segment`].
+/// Additional fields of a backup log segment, which Quorate 0.1.0 neither writes nor reads. They
+/// are encoded in the same protobuf message as the fields of [`Segment`].
 #[derive(Clone, PartialEq, prost::Message)]
 struct Extension {
     #[prost(message, repeated, tag = "5")]
@@ -122,8 +124,9 @@ impl Segment {
         Ok((segment, extension.windows))
     }
 
-    /// Returns the time by which the entry at `index` had been applied, or `None` if `index` is
-    /// after the last mark.
+    /// Returns a time by which the entry at `index` had been applied. The time comes from `marks`,
+    /// the segment's (index, time) samples. Returns `None` if every sample has a lower index than
+    /// `index`.
     pub fn time_of(&self, index: u64) -> Option<Moment> {
         let at = self.marks.partition_point(|mark| mark.index < index);
         self.marks.get(at).map(|mark| Moment(mark.time))
@@ -179,8 +182,9 @@ impl Builder {
         prost::encoding::message::encode(ENTRIES_TAG, entry, &mut self.entries);
     }
 
-    /// Appends an entry that was applied by `time`. If `time` is imprecise, `since` is a lower
-    /// bound on when the entry was acknowledged.
+    /// Appends an entry that was applied no later than `time`. If `time` is only a rough upper
+    /// bound, pass a lower bound as `since`: the entry was acknowledged to its client after that
+    /// moment.
     pub(crate) fn add_with_time(&mut self, entry: &Entry, time: Moment, since: Option<Moment>) {
         self.add(entry);
         let index = entry.index;
@@ -201,7 +205,7 @@ impl Builder {
         }
     }
 
-    /// Records that all entries added so far had been applied by `now`.
+    /// Records a timestamp in the segment: every entry added so far was applied at or before `now`.
     pub fn mark(&mut self, now: Moment) {
         if let Some((_, index)) = self.range
             && self.marks.last().is_none_or(|last| last.index < index)

@@ -1,21 +1,25 @@
 //! Estimates when each Raft entry was acknowledged to its client, for point-in-time restore.
 //!
-//! Entries carry no timestamp, so every member records when it applies them. Followers do so too,
-//! because a new leader uploads the entries that its predecessor did not. The estimate is an
-//! interval. Its upper bound is the time at which the entry was applied. Its lower bound is the
-//! start of the last linearizable read that did not see the entry.
+//! Entries carry no timestamp, so every member records when it applies them. This includes
+//! followers, because a follower that becomes leader uploads the entries that the previous leader
+//! did not upload.
+//!
+//! The estimate is an interval. The upper bound is the time at which the entry was applied. The
+//! lower bound is the start time of the last linearizable read that did not see the entry.
 
 use std::time::Duration;
 
 use crate::moment::Moment;
 
-/// The precision of entry timestamps. If the earliest and the latest time at which an entry may
-/// have been acknowledged are further apart than this, its segment records both times, and a
-/// restore rejects any time between them.
+/// The precision of the timestamps of backed-up Raft entries. The time at which an entry was
+/// acknowledged is known only as an interval. If the interval is longer than this, the backup's log
+/// segment records both ends of the interval, and a restore to a time within the interval is
+/// rejected.
 pub(crate) const PRECISION: Duration = Duration::from_secs(1);
 
-/// The maximum number of [`Sample`]s, which limits their memory to about 2 MiB. With one sample per
-/// [`PRECISION`], that covers hours during which the backup target is unreachable.
+/// The maximum number of [`Sample`]s kept in memory, about 2 MiB in total. Samples accumulate while
+/// the backup target is unreachable. At one sample per [`PRECISION`], the limit is enough for an
+/// outage of several hours.
 const SAMPLES_MAX: usize = 32 << 10;
 
 /// A simultaneous reading of the wall clock and the monotonic clock.
@@ -37,7 +41,8 @@ impl ClockReading {
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Observation {
-    /// The time before the status was read, and before the linearizable read if there was one.
+    /// The time at which this observation began. It precedes both the optional linearizable read
+    /// and the reading of the member's Raft status.
     pub before: ClockReading,
     /// The time after the status was read.
     pub after: ClockReading,
@@ -51,8 +56,8 @@ pub struct Observation {
     pub revision: i64,
 }
 
-/// The earliest and latest acknowledgment time of all entries that were applied between two
-/// readings of the member's Raft status.
+/// Lower and upper bounds on the times at which a group of entries was acknowledged to clients. The
+/// group consists of all entries that the member applied between two readings of its Raft status.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
     /// The index of the last entry in the sample.
@@ -64,14 +69,15 @@ pub(crate) struct Sample {
     pub(crate) until: ClockReading,
 }
 
-/// Bounds on the acknowledgment time of each Raft entry that this process has applied.
+/// Tracks the earliest and latest time at which each Raft entry can have been acknowledged to its
+/// client. Covers the entries that this process has applied.
 #[derive(Debug, Default)]
 pub(crate) struct Timestamps {
     samples: Vec<Sample>,
     /// The start time of the last successful linearizable read.
     confirmed: Option<ClockReading>,
-    /// A time before this member was elected: that of the last status reading in which it was not
-    /// yet the leader of `term`.
+    /// A lower bound on the time at which this member was elected. It is the time of the last
+    /// observation in which the member was not yet the leader of `term`.
     elected: Option<ClockReading>,
     term: Option<u64>,
     previous: Option<ClockReading>,
@@ -104,15 +110,18 @@ impl Timestamps {
         self.samples.last().map_or(0, |sample| sample.index)
     }
 
-    /// Returns the sample that covers `index`, or `None` if that entry has not been applied.
+    /// Returns the sample whose range of Raft entries includes `index`, or `None` if that entry has
+    /// not been applied. A sample holds the earliest and latest possible acknowledgment time of its
+    /// entries.
     pub(crate) fn sample(&self, index: u64) -> Option<&Sample> {
         let at = self.samples.partition_point(|sample| sample.index < index);
         self.samples.get(at)
     }
 
-    /// Returns the time by which an entry was applied. If that is an imprecise estimate of when the
-    /// entry was acknowledged, also returns a lower bound. `floor` is the lower bound to use for
-    /// entries that predate this process.
+    /// Returns (upper bound, lower bound) for the time at which the Raft entry at `index` was
+    /// acknowledged. The upper bound is a time by which the entry had been applied. The lower bound
+    /// is `None` if the upper bound alone is precise enough. For entries from before this process
+    /// started, `floor` serves as the lower bound.
     pub(crate) fn time_bounds(
         &self,
         index: u64,
@@ -120,8 +129,8 @@ impl Timestamps {
         floor: Moment,
     ) -> (Moment, Option<Moment>) {
         let sample = self.sample(index).expect("only applied entries are copied");
-        // If this member leads the entry's term, its election is another lower bound, because the
-        // entry was proposed after it.
+        // If this member was elected leader in the entry's term, the entry was proposed after that
+        // election. The election time is then a second lower bound on the entry's time.
         let elected = self.elected.filter(|_| Some(term) == self.term);
         let since = sample.since.into_iter().chain(elected);
         let since = match since.max_by_key(|since| since.monotonic) {
@@ -132,15 +141,17 @@ impl Timestamps {
         (sample.until.wall, since)
     }
 
-    /// Returns the latest time at which no entry after `index` had been acknowledged.
+    /// Returns the latest time at which every acknowledged entry is known to have had an index of
+    /// at most `index`. A backup that ends at `index` is complete up to this time.
     pub(crate) fn complete_until(&self, index: u64) -> Option<Moment> {
         let next = self.sample(index + 1);
         let since = next.map_or(self.confirmed, |sample| sample.since);
         since.map(|since| since.wall)
     }
 
-    /// Frees at least a quarter of the samples by merging old ones. A merged sample spans more than
-    /// [`PRECISION`] only if that is necessary to free enough.
+    /// Reduces the number of samples by at least a quarter, by merging old samples. A merged sample
+    /// normally spans at most [`PRECISION`]. If those merges do not remove enough samples, the
+    /// oldest samples are merged into one that spans a longer time.
     fn shrink(&mut self) {
         let recent = self.samples.split_off(SAMPLES_MAX * 3 / 4);
         self.samples.dedup_by(|next, kept| {

@@ -10,9 +10,8 @@
 //! ```
 //!
 //! # Example
-//!
-//! The `quorate` binary offers its command line to [`run`] first, and starts a member if it does
-//! not name a proxy:
+//! The `quorate` binary first passes its command line to [`run`]. If the command line is not a
+//! proxy subcommand, `run` returns `None`, and the binary starts a member instead:
 //!
 //! ```
 //! use std::process::ExitCode;

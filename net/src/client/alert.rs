@@ -12,8 +12,8 @@ use super::security::TlsRejection;
 use crate::intercept::Interceptor;
 use crate::tls;
 
-/// Records the TLS alert if the first read from a TLS stream fails with an alert. The field becomes
-/// `None` after the first read, so later errors are not recorded.
+/// Records the TLS alert, if the first read from a TLS stream fails with one. The first read sets
+/// the inner `Option` to `None`, so later errors are not recorded.
 #[derive(Debug)]
 pub(super) struct AlertRecorder(pub(super) Option<TlsRejection>);
 

@@ -131,9 +131,11 @@ impl Endpoint {
         let (target, tls_policy, security) =
             (self.target.clone(), self.tls_policy, security.clone());
         let rejection = TlsRejection::default();
-        // Only the first connection gets the shared `rejection`, which tells the caller that a
-        // failed call was not executed. Once tonic has reconnected, that is no longer certain: the
-        // call may have reached the server over an earlier connection.
+        // `rejection` records that the server rejected this client with a TLS alert. The caller
+        // then knows that a failed call was not executed. That conclusion holds only for the first
+        // connection: after tonic has reconnected, the call may have reached the server over an
+        // earlier connection. Later connections therefore get a separate value that the caller does
+        // not see.
         let mut first = Some(rejection.clone());
         let connector = tower::service_fn(move |_| {
             let (target, security) = (target.clone(), security.clone());
@@ -172,8 +174,8 @@ impl Endpoint {
             .map_err(|reason| self.unreachable(reason))
     }
 
-    /// Returns an error if the server rejected `connection` with a TLS alert, in which case it
-    /// executed none of the connection's calls.
+    /// Returns an error if the server rejected `connection` with a TLS alert. In that case, the
+    /// server executed none of the calls on the connection.
     pub(super) fn rejection(&self, connection: &Connection) -> Option<EndpointError> {
         let reason = connection.rejection.reason()?;
         Some(self.unreachable(reason))

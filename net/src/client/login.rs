@@ -17,7 +17,8 @@ use crate::grpc::etcdserverpb::auth_client::AuthClient;
 /// etcd's error message when authentication is disabled.
 const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 
-/// etcd's error messages that a new token may fix. The last is for a call without a token.
+/// The etcd errors that logging in again for a new token may fix. etcd returns "user name is empty"
+/// for a call without a token.
 const TOKEN_ERRORS: [&str; 3] = [
     "etcdserver: invalid auth token",
     "etcdserver: revision of auth store is old",
@@ -43,7 +44,8 @@ impl Client {
     /// Obtains a token for the configured user, within the dial timeout. Does nothing if no user is
     /// configured or authentication is disabled.
     ///
-    /// Calls log in automatically when needed; logging in explicitly reports errors earlier.
+    /// Calling this method is optional, because the client logs in automatically when a request
+    /// needs it. An explicit call only reports login errors earlier.
     pub async fn log_in(&self) -> Result<(), ClientError> {
         let Some(User { name, password }) = self.config.user.clone() else {
             return Ok(());

@@ -284,9 +284,10 @@ impl Client {
         self.channel().await.map(|(_, channel)| channel)
     }
 
-    /// Returns a channel for custom RPCs to the first reachable endpoint, starting at the current
-    /// one. Also returns the endpoint's index, for [`Client::discard_connection`]. The caller
-    /// handles retries.
+    /// Returns a gRPC channel on which the caller can make its own RPCs. Tries the endpoints in
+    /// order, starting with the current one, and uses the first that is reachable. Also returns
+    /// that endpoint's index, to pass to [`Client::discard_connection`]. The caller is responsible
+    /// for retrying its RPCs.
     pub async fn channel(&self) -> Result<(usize, Channel), ClientError> {
         let mut last_error = None;
         for _ in 0..self.config.endpoints.len() {

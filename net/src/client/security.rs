@@ -33,9 +33,9 @@ pub(super) enum TlsPolicy {
     IfSupported,
 }
 
-/// Holds the reason if the server rejected this client with a TLS alert. The connection's reader
-/// records it (see `alert.rs`), and the client looks it up after a failed call. Clones share the
-/// value.
+/// The reason why the server rejected this client, if it did so with a TLS alert. The code that
+/// reads from the connection stores the reason (see `alert.rs`), and the client looks it up after a
+/// failed call. Clones share the value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TlsRejection(Arc<OnceLock<String>>);
 

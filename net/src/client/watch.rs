@@ -1,11 +1,11 @@
 //! Watches that resume after a broken connection without missing events.
 //!
-//! [`Watches`] multiplexes any number of watchers over one gRPC stream. If the stream breaks, it
-//! opens a new one and re-creates each watcher at the first revision that the watcher has not fully
-//! received.
+//! [`Watches`] multiplexes any number of watchers over one gRPC stream. If the stream breaks,
+//! `Watches` opens a new stream and re-creates each watcher at the first revision that the watcher
+//! has not fully received.
 //!
-//! Only lost connections and rejected auth tokens are recovered from automatically. All other
-//! errors, including "no leader", and canceled watches are returned to the caller.
+//! Recovery is automatic only for a lost connection or a rejected auth token. Every other error,
+//! including "no leader", is returned to the caller. So is the cancellation of a watch.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use super::{Client, ClientError};
 
 /// Delay between attempts to open a watch stream.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// Capacity of a watch stream's queue of outgoing requests, on top of the space for one create
-/// request per watcher.
+/// The spare capacity in a watch stream's queue of outgoing requests. The queue holds one create
+/// request per watcher, plus this many other requests.
 const QUEUED_REQUESTS_MAX: usize = 16;
-/// The watch ID of a progress response, which applies to all watchers.
+/// The watch ID that marks a progress response as addressed to all watchers on the stream.
 const BROADCAST_WATCH_ID: i64 = -1;
 /// etcd's error message for a member without a leader.
 const NO_LEADER: &str = "etcdserver: no leader";
@@ -40,7 +40,8 @@ pub struct Watches<'c> {
 
 #[derive(Debug)]
 struct Watcher {
-    /// The create request. Its `start_revision` advances to the revision to resume from.
+    /// The request that creates the watch. Its `start_revision` is kept up to date, so that
+    /// resending the request resumes the watch where it stopped.
     request: pb::WatchCreateRequest,
     /// The watch ID that the server assigned on the current stream.
     id: Option<i64>,
@@ -175,8 +176,9 @@ impl Watches<'_> {
         }
     }
 
-    /// Updates the watchers from `response` and returns the indexes of those it applies to. Returns
-    /// `None` if there are none, or if the response only confirms a watcher's creation.
+    /// Updates the watchers from `response`, and returns the indexes of the watchers that the
+    /// response is addressed to. Returns `None` if it is addressed to no watcher, or if it only
+    /// confirms a watcher's creation.
     fn handle_response(&mut self, response: &pb::WatchResponse) -> Option<Vec<usize>> {
         let stream = self
             .stream
@@ -218,8 +220,8 @@ impl Watches<'_> {
 }
 
 impl Stream {
-    /// Queues a request. A send error is ignored, because the watchers are re-created on the next
-    /// stream.
+    /// Queues a request. A send error means that the gRPC stream has broken. The error is ignored,
+    /// because the client then opens a new stream and re-creates its watchers there.
     async fn send(&mut self, request: RequestUnion) {
         let request = pb::WatchRequest {
             request_union: Some(request),

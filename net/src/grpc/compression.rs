@@ -21,7 +21,8 @@ pub const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 pub fn negotiate(headers: &mut HeaderMap) -> Result<(), Status> {
     match find(headers, ENCODING).map(HeaderValue::as_bytes) {
         // The request is uncompressed, so leave the response uncompressed too, which saves CPU
-        // time. Remove the list of accepted encodings, which clients send on every call.
+        // time. Clients list the encodings that they accept on every call, so remove that header to
+        // keep the response from being compressed.
         None | Some(b"" | b"identity") => {
             for name in [ENCODING, ACCEPT_ENCODING] {
                 if find(headers, name).is_some() {

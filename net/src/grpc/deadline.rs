@@ -43,10 +43,10 @@ pub struct Deadline {
 pub struct MalformedTimeout(String);
 
 impl Deadline {
-    /// The deadline of a gRPC call that arrives now.
+    /// Returns the deadline of a gRPC call that arrives now, based on its `grpc-timeout` header.
     ///
     /// # Errors
-    /// When the header is present and malformed.
+    /// Fails if the `grpc-timeout` header is present but malformed.
     pub fn of_call(headers: &HeaderMap) -> Result<Self, MalformedTimeout> {
         let Some(value) = metadata::find(headers, HEADER) else {
             return Ok(Self::default());
@@ -59,7 +59,8 @@ impl Deadline {
             .ok_or_else(|| MalformedTimeout(String::from_utf8_lossy(value.as_bytes()).into()))
     }
 
-    /// The deadline that is `timeout` from now.
+    /// Returns the deadline that is `timeout` from now. If `timeout` exceeds `TIMEOUT_MAX`, the
+    /// deadline never expires.
     pub fn after(timeout: Duration) -> Self {
         Self {
             at: (timeout <= TIMEOUT_MAX).then(|| Instant::now() + timeout),
@@ -81,8 +82,9 @@ impl Deadline {
         timer.as_mut().poll(context)
     }
 
-    /// Runs `call` under this deadline. If the deadline passes first, drops the call's future or
-    /// ends its response stream, and sends the client the status [`exceeded`].
+    /// Runs `call` under this deadline. If the deadline passes first, cancels the call and sends
+    /// the client the `DEADLINE_EXCEEDED` status from [`exceeded`]. Canceling drops the call's
+    /// future, or ends its response stream if the response has already started.
     pub async fn limit_call<F>(mut self, call: impl FnOnce() -> F) -> Response<Body>
     where
         F: Future<Output = Response<Body>>,
@@ -125,7 +127,8 @@ pub fn exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-/// Parses an unsigned integer of any length followed by a unit, such as `500m` for half a second.
+/// Parses a gRPC timeout: an unsigned integer followed by a unit, such as `500m` for half a second.
+/// The integer can have any number of digits, but must fit in a `u64`.
 pub fn parse(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number: u64 = number.parse().ok()?;

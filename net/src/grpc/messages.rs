@@ -7,9 +7,9 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 /// Size of a gRPC frame header: a compression flag and a 4-byte message length.
 pub const FRAME_HEADER_BYTES: usize = 5;
 
-/// Message and field names of the fields that etcd sets only from version 3.8 on. They are left out
-/// of JSON responses, because JSON clients may reject unknown fields, whereas gRPC clients skip
-/// them.
+/// The response fields that only etcd 3.8 and later set, as (message name, field name). JSON
+/// responses omit these fields, because a JSON client might reject an unknown field. gRPC clients
+/// simply skip unknown fields.
 const NEWER_FIELDS: [(&str, &str); 4] = [
     ("ResponseHeader", "leader_id"),
     ("DefragmentResponse", "header"),

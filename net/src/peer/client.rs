@@ -270,7 +270,8 @@ impl BufferedResponse {
     }
 }
 
-/// Builds a request from parts that are already valid.
+/// Builds an HTTP request. Unlike `Request::builder`, this cannot fail, because the arguments are
+/// already parsed.
 pub(crate) fn request<B>(method: Method, uri: Uri, headers: HeaderMap, body: B) -> Request<B> {
     let mut request = Request::new(body);
     *request.method_mut() = method;

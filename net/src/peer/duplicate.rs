@@ -1,19 +1,19 @@
 //! Detects two processes that use the same member ID, which happens when a data directory is
-//! copied. This breaks Raft's safety, because neither process knows what the other has voted for or
-//! acknowledged.
+//! copied. Such a duplicate breaks Raft's safety, because neither process knows what the other has
+//! voted for or acknowledged.
 //!
 //! Each process picks a random process ID (not its OS PID) at startup and sends it to its peers.
-//! After a restart, the old process ID never appears again, so one that reappears means that two
-//! processes are running. The detector only reports the conflict; it does not reject either
-//! process.
+//! After a normal restart, the old process ID never appears again. If an old process ID does
+//! reappear, two processes must be running. The detector only reports the conflict; it does not
+//! reject either process.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Number of earlier process IDs to remember. More simultaneous copies of one member are not
-/// expected.
+/// Number of earlier process IDs to remember per member. It is meant to exceed the number of
+/// processes that would ever use the same member ID at once.
 const HISTORY_MAX: usize = 8;
 /// Minimum time between reports, because duplicate processes reconnect continuously.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,9 +28,12 @@ pub(super) struct DuplicateDetector {
 }
 
 impl DuplicateDetector {
-    /// Records that the process `process_id` connected as the tracked member. Returns `true` if a
-    /// duplicate should be reported, which is when this process has reappeared after another
-    /// process replaced it, and no report was made recently.
+    /// Records that the process `process_id` connected with the member ID that this detector
+    /// tracks. Returns `true` if a duplicate member should be reported, which requires two
+    /// conditions:
+    ///
+    /// - The process has connected again after another process replaced it.
+    /// - No duplicate was reported recently.
     pub(super) fn observe(&mut self, process_id: &str, now: Instant) -> bool {
         if self.current.as_deref() == Some(process_id) {
             return false;

@@ -39,8 +39,8 @@ use crate::rt::{BoxedStream, Executor, Stream, TcpStream, Timer};
 #[derive(Clone, PartialEq, Eq)]
 pub struct Endpoint {
     scheme: Scheme,
-    /// `host:port`, or the hex-encoded path of a Unix socket, because a path is not a valid URI
-    /// authority.
+    /// `host:port` for TCP. For a Unix socket, this is the socket's path in hex, because a plain
+    /// path is not a valid URI authority.
     authority: Authority,
 }
 

@@ -18,8 +18,9 @@ pub const PIPELINE_MESSAGES_MAX: usize = 64;
 /// Maximum number of concurrent POST requests to one peer.
 pub const PIPELINE_WORKERS: usize = 4;
 
-/// Maximum number of senders outside this member's member list whose URLs are kept so that replies
-/// can reach them. etcd has no limit, but these senders are untrusted.
+/// Maximum number of unknown senders whose URLs this member keeps, so that it can reply to them. A
+/// sender is unknown if it is not in the local member list. etcd has no such limit, but Quorate
+/// sets one because these senders are untrusted.
 pub const REMOTES_MAX: usize = 32;
 
 /// Maximum size of a Raft message on any stream. Same as in etcd.
@@ -38,14 +39,15 @@ pub const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum body size of a forwarded lease request. Same as in etcd.
 pub const LEASE_REQUEST_BYTES_MAX: usize = 64 << 10;
 
-/// Maximum size of small responses (versions, members, hashes). Far above their actual size.
+/// Maximum size of a response to a query for a peer's version, member list or hash. Real responses
+/// are far smaller.
 pub const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum size of a lease response, which may list all of the lease's keys. Same as in etcd.
 pub const LEASE_RESPONSE_BYTES_MAX: usize = 100 << 20;
 
-/// Maximum bytes that a read buffer reserves at once, regardless of the length that a frame
-/// declares.
+/// The maximum number of bytes that a read buffer reserves at once, even if the incoming frame
+/// declares a greater length.
 pub const BUFFER_STEP_BYTES: usize = 1 << 20;
 
 /// A stream encodes queued messages into one write until the batch reaches this many bytes.
@@ -88,6 +90,7 @@ pub const RENEWALS_MAX: usize = 64;
 /// could otherwise cause thousands of them.
 pub(crate) const FORWARDED_MAX: usize = 16;
 
-/// Timeout for serving a lease request that a follower has forwarded. The leader spends this time
-/// waiting until it has applied its committed entries. Same as in etcd.
+/// Timeout for serving a lease request that a follower has forwarded. Before serving the request,
+/// the leader waits at most this long for its committed entries to be applied. The value is the
+/// same as in etcd.
 pub const LEASE_APPLY_TIMEOUT: Duration = Duration::from_secs(1);

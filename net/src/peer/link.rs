@@ -1,5 +1,6 @@
-//! The link to one peer: a send queue for each stream, the pipeline (a fallback that sends messages
-//! by POST), and the tasks that read the peer's streams and probe its health.
+//! The link to one peer. It consists of a send queue for each stream, a fallback that sends
+//! messages by HTTP POST (etcd's "pipeline"), and background tasks. The tasks read the peer's
+//! streams and probe the peer's health.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -34,8 +35,8 @@ pub(super) struct Link {
     _tasks: AbortOnDrop,
 }
 
-/// A send-only link for replying to a sender that is not in this member's member list yet. Dropping
-/// it aborts its tasks.
+/// A send-only link to a peer that is not in this member's member list yet. It lets this member
+/// reply to that peer's messages. Dropping the link aborts its tasks.
 #[derive(Debug)]
 pub(super) struct Remote {
     pub(super) pipeline: Arc<Pipeline>,

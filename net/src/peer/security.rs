@@ -21,7 +21,8 @@ mod real {
     use super::*;
     use crate::tls::{self, ClientTls, ServerTls, TlsError, TlsInfo};
 
-    /// ALPN protocol ID for peers. They use HTTP/1.1, with one connection per stream.
+    /// ALPN protocol ID for peer connections. Peers use HTTP/1.1, with one connection per rafthttp
+    /// stream.
     const ALPN_HTTP1: &str = "http/1.1";
 
     /// The TLS configuration with which members authenticate each other.

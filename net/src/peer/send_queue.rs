@@ -48,7 +48,7 @@ struct State {
     attached: u64,
     /// The ID that `attach` assigned most recently.
     last_attachment: u64,
-    /// Waker of the task that writes the attached stream.
+    /// The waker of the task that writes this queue's messages to the currently attached stream.
     waker: Option<Waker>,
 }
 
@@ -100,7 +100,7 @@ impl SendQueue {
         OfferResult::Queued
     }
 
-    /// Wakes the attached stream.
+    /// Wakes the peer stream that is currently sending this queue's messages, if there is one.
     pub(crate) fn wake(&self) {
         let waker = self.lock().waker.take();
         if let Some(waker) = waker {

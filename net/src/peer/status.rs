@@ -36,8 +36,8 @@ pub struct PeerStatus {
     pub member: MemberId,
     /// The time at which the link became active, or `None` if it is inactive.
     pub active_since: Option<Instant>,
-    /// Whether the peer has opened each of the streams that carry messages to it:
-    /// `[msgapp, message]`.
+    /// Whether each of the two rafthttp streams to the peer is open, in the order
+    /// `[msgapp, message]`. The peer opens these streams, and this member sends messages on them.
     pub streams: [bool; 2],
     /// Round-trip time of the last successful probe.
     pub round_trip: Option<Duration>,
@@ -54,7 +54,7 @@ pub struct PeerStatus {
     pub sent_failures: u64,
     /// Number of inbound streams that broke.
     pub received_failures: u64,
-    /// Number of transitions from active to inactive.
+    /// Number of times that the link to the peer went from active to inactive because of a failure.
     pub disconnects: u64,
 }
 

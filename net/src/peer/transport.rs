@@ -80,7 +80,7 @@ pub struct Transport {
 /// State shared by all tasks of the transport.
 pub(crate) struct Shared {
     pub(crate) identity: Identity,
-    /// The identity headers for requests to peers.
+    /// The HTTP headers that identify this member and its cluster in requests to peers.
     pub(crate) headers: HeaderMap,
     pub(crate) client: PeerClient,
     pub(crate) config: TransportConfig,
@@ -386,8 +386,8 @@ impl Transport {
         )
     }
 
-    /// Records the random ID of the process that opened a stream as member `from`, to detect two
-    /// processes with the same member ID.
+    /// Records `process_id`, the random ID of a process that has opened a stream as member `from`.
+    /// This is used to detect two processes that run with the same member ID.
     pub(crate) fn check_duplicate(&self, from: MemberId, process_id: &str) {
         if let Some(link) = self.lock().members.get(&from) {
             link.check_duplicate(from, process_id);

@@ -35,8 +35,8 @@ pub struct ConnectionPermit {
 }
 
 impl ConnectionLimit {
-    /// Creates a limit. `kind` names the connections in log lines, such as "peer". A listener that
-    /// is waiting for a connection already counts as one, so `connections_max` must be at least the
+    /// Creates a limit. `kind` names the connections in log lines, such as "peer". Each listener
+    /// reserves one connection while it waits to accept, so `connections_max` must be at least the
     /// number of listeners.
     pub fn new(kind: &'static str, connections_max: usize) -> Self {
         let connections_max = connections_max.clamp(1, Semaphore::MAX_PERMITS);

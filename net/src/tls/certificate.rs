@@ -1,5 +1,5 @@
-//! Extracts the names and serial number from a verified peer certificate, and matches hosts against
-//! it.
+//! Extracts the names and serial number from a verified peer certificate, and checks whether the
+//! certificate is valid for a given host.
 
 use std::net::IpAddr;
 
@@ -28,8 +28,9 @@ impl PeerCertificate {
         let mut dns_names = Vec::new();
         let mut addresses = Vec::new();
         let alternatives = certificate.subject_alternative_name().ok()?;
-        // Use the alternative names only if the certificate is X.509 version 3. Like Go, chain
-        // validation ignores the extensions of older versions, so it has not checked their names.
+        // Use the subject alternative names only if the certificate is X.509 version 3. In older
+        // certificates these names are unverified, because our chain validation, like Go's, ignores
+        // their extensions.
         let alternatives = alternatives.filter(|_| certificate.version() == X509Version::V3);
         let alternatives = alternatives.map(|extension| extension.value.general_names.as_slice());
         for name in alternatives.unwrap_or_default() {

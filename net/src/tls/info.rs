@@ -57,12 +57,13 @@ impl TlsVersion {
 /// TLS settings for a server or a client. An empty string or list means that the setting is unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsInfo {
-    /// Path of the certificate and its chain. A server presents it, and so does a client unless
-    /// [`Self::client_cert_file`] is set.
+    /// Path of the certificate and its chain. A server presents this certificate. A client presents
+    /// it too, unless [`Self::client_cert_file`] is set.
     pub cert_file: String,
     /// Path of the private key for [`Self::cert_file`].
     pub key_file: String,
-    /// Path of the certificate that a client presents instead of [`Self::cert_file`].
+    /// Path of the certificate to present on outbound connections. If it is empty,
+    /// [`Self::cert_file`] is presented.
     pub client_cert_file: String,
     /// Path of the private key for [`Self::client_cert_file`].
     pub client_key_file: String,

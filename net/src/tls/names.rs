@@ -92,8 +92,8 @@ async fn matches_reverse_lookup(address: IpAddr, dns_names: &[String]) -> bool {
 
 fn is_listed(name: &str, dns_names: &[String]) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
-    // As in etcd, a wildcard matches any number of labels in the result of a reverse lookup, not
-    // just one.
+    // `name` comes from a reverse DNS lookup. As in etcd, a wildcard here matches any number of
+    // labels, so `*.example.com` also matches `a.b.example.com`.
     dns_names.iter().any(|known| match known.strip_prefix('*') {
         Some(parent) if parent.starts_with('.') => name.ends_with(parent),
         _ => known == name,

@@ -18,8 +18,8 @@ use super::suites;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Returns TLS settings for the self-signed certificate in `directory`, generating it for `hosts`
-/// (names or IP addresses, without ports) if it does not exist.
+/// Returns TLS settings that use the self-signed certificate in `directory`. If there is no
+/// certificate yet, generates one for `hosts`, which are names or IP addresses without ports.
 ///
 /// An existing certificate that is unusable, for example after a partial write, is replaced.
 ///

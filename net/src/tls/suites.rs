@@ -88,8 +88,8 @@ const KEY_EXCHANGES: [&dyn SupportedKxGroup; 5] = [
     kx_group::SECP384R1,
 ];
 
-/// Returns a crypto provider with the TLS 1.2 cipher suites that `info` lists, or with all suites
-/// if the list is empty.
+/// Returns a crypto provider whose TLS 1.2 cipher suites are limited to those in
+/// `info.cipher_suites`. An empty list enables all suites. The TLS 1.3 suites are always enabled.
 pub(super) fn provider(info: &TlsInfo) -> Result<Arc<CryptoProvider>, TlsError> {
     let mut provider = aws_lc_rs::default_provider();
     provider.kx_groups = KEY_EXCHANGES.to_vec();

@@ -6,7 +6,8 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::pem;
 
-/// Renewal of a certificate becomes due at most this long before the certificate expires.
+/// A certificate never counts as due for renewal while it has more than this many seconds left
+/// until it expires.
 const RENEWAL_SECONDS_MAX: i64 = 30 * 24 * 3600;
 
 /// The validity period of a certificate. For a chain, this is the period of the certificate that

@@ -55,9 +55,9 @@ impl AccessRules {
             hosts.any(|host| peer.is_for_host(host))
         };
         if !is_allowed {
-            // `NotValidForName` makes rustls send the same "bad certificate" alert as etcd. It is
-            // used only for this allowlist failure: `check_host` reports a host name mismatch with
-            // an error that names the host.
+            // `NotValidForName` makes rustls send the "bad certificate" alert, as etcd does. This
+            // error is reserved for a peer that is not on the allowlist. For an ordinary host name
+            // mismatch, `check_host` returns a different error, which includes the host name.
             return Err(CertificateError::NotValidForName.into());
         }
         let Some(revoked) = &self.revoked else {
@@ -173,7 +173,8 @@ impl ServerVerifier {
         }
     }
 
-    /// Returns a copy that verifies `host`, for hosts that [`ServerName`] cannot represent.
+    /// Returns a copy of this verifier that checks the certificate against `host` instead of the
+    /// handshake's server name. Use it when [`ServerName`] cannot represent `host`.
     pub(super) fn for_host(&self, host: &str) -> Self {
         Self {
             host: Some(host.to_owned()),

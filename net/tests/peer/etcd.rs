@@ -83,7 +83,8 @@ async fn free_address() -> SocketAddr {
     listener.local_addr().unwrap()
 }
 
-/// A fake Raft follower of the real etcd. It grants every vote and accepts every append.
+/// A fake Raft follower whose leader is a real etcd server. The follower grants every vote and
+/// accepts every append.
 struct Follower {
     member: Member,
     /// Raft index and value of each received put, in order of arrival.
@@ -163,8 +164,8 @@ impl Follower {
     }
 }
 
-/// Polls etcd's member list, and returns the cluster ID, the ID of the member at `our_url`, and the
-/// ID of the etcd process.
+/// Polls etcd until it returns its member list. Returns the cluster ID, the member ID that belongs
+/// to `our_url`, and etcd's own member ID.
 async fn learn_ids(endpoint: &Endpoint, our_url: &str) -> (ClusterId, MemberId, MemberId) {
     let client = peer_client();
     let mut attempts = interval(Duration::from_millis(20));

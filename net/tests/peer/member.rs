@@ -1,4 +1,5 @@
-//! Test fixture for a member's peer port: a transport, a service and a stub node.
+//! Test fixture for a member's peer port. It combines the real peer `Transport` and `Service` with
+//! a stub in place of the Raft node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -147,7 +148,8 @@ impl Member {
         });
     }
 
-    /// Waits until both streams to `peer` are open.
+    /// Waits until the two streams that carry Raft messages to `peer`, `msgapp` and `message`, are
+    /// open.
     pub(crate) async fn wait_for_streams(&self, peer: MemberId) {
         self.wait(peer, |status| status.streams == [true, true])
             .await;

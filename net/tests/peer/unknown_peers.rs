@@ -1,5 +1,5 @@
-//! Tests for a peer address at which the wrong member, a non-member or an unresponsive server
-//! listens.
+//! Tests for cases in which a peer's address leads to the wrong server: a different member, a
+//! server outside the cluster, or a server that does not respond.
 
 use std::time::Duration;
 

@@ -43,8 +43,8 @@ pub struct Authenticator {
 pub(crate) enum TokenLookup {
     /// The token is valid and belongs to this user.
     User(Identity),
-    /// The token is unknown, but it may come from a login that this member has not applied yet.
-    /// Holds the Raft index that is embedded in the token. The login is the Raft entry after that
+    /// The token is unknown, but it may come from a login that this member has not applied yet. The
+    /// field is the Raft index embedded in the token. The login's own Raft entry comes after that
     /// index.
     PendingLogin(Index),
     /// The token is invalid.

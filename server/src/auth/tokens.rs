@@ -1,5 +1,5 @@
 //! The in-memory table of simple tokens, with sliding expiration. A token consists of random
-//! letters and the Raft index of its login.
+//! letters and the Raft index of the `Authenticate` request that created it.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -74,8 +74,8 @@ impl SimpleTokens {
 }
 
 impl TokenTable {
-    /// Removes expired tokens. Every login calls this, so the full scan runs at most once per
-    /// [`SWEEP_INTERVAL`].
+    /// Removes expired tokens. Every login calls this method, so it scans the table at most once
+    /// per [`SWEEP_INTERVAL`] and otherwise does nothing.
     fn sweep(&mut self, now: Time) {
         if now >= self.sweep_at {
             self.logins.retain(|_, login| now < login.expires_at);

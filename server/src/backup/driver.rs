@@ -20,8 +20,8 @@ use super::snapshots::{CapturedSnapshot, SnapshotSource, upload_snapshot};
 use super::wal::WalReader;
 use crate::state::ServerState;
 
-/// The interval at which new samples of the member's Raft status are passed to the backup state
-/// machine.
+/// The interval at which the driver passes new samples of the member's Raft status to `Writer`, the
+/// backup's state machine.
 const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -104,9 +104,12 @@ impl Driver {
     }
 }
 
-/// Executes an action in its own task. If the backup target is a directory, its file operations
-/// block, so they run on the blocking thread pool. A hung mount must not stall metrics updates or
-/// the actions of other lanes (the state machine's independent action queues).
+/// Executes a backup action in its own task, and returns `lane` with the result. A lane is one of
+/// the backup writer's independent sequences of actions.
+///
+/// If the backup target is a directory, the action runs on the blocking thread pool, so that a hung
+/// mount cannot stall metrics updates or other lanes. The exception is `CopyLog`, which only reads
+/// the local WAL.
 async fn run_action(
     executor: Arc<Executor>,
     lane: Lane,

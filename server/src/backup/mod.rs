@@ -1,13 +1,14 @@
-//! Continuous backup: the leader uploads snapshots and applied Raft entries to the backup target
-//! that `--backup-dir` names.
+//! Continuous backup: the leader uploads snapshots and applied Raft entries to the backup target,
+//! which is the location given by `--backup-dir`.
 //!
 //! The main thread samples the member's Raft status. [`Writer`], a sans-IO state machine, turns
 //! those samples into actions, and [`Driver`] executes the actions. The driver gets Raft entries
 //! from the WAL thread and snapshots from the main thread.
 //!
-//! The backup runs on a background thread that request handling never waits for. A slow, full or
-//! unreachable target adds neither latency nor memory use: at most one segment (a batch of entries
-//! that is uploaded together) is buffered, and newer entries are read from the WAL later.
+//! The backup runs on a background thread, and request handling never waits for that thread. A
+//! slow, full or unreachable target therefore adds no latency. Nor does it increase memory use: at
+//! most one segment (a batch of entries that is uploaded together) is buffered, and newer entries
+//! are read from the WAL later.
 
 mod driver;
 mod observer;
@@ -53,8 +54,9 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
-    /// Starts the backup thread. `event_loop` must belong to the calling thread. Entries are
-    /// requested from the WAL thread through `wal_queue` and arrive on `copied`.
+    /// Starts the backup thread. `event_loop` must belong to the calling thread. The backup thread
+    /// requests Raft entries from the WAL thread through `wal_queue`, and receives them on
+    /// `copied`.
     pub(crate) fn start(
         config: &Config,
         options: &Backups,
@@ -103,8 +105,9 @@ impl Backup {
         })
     }
 
-    /// Uploads all applied entries. A leader does so before it transfers leadership at shutdown,
-    /// because its successor may be shutting down too.
+    /// Uploads all applied entries to the backup target. A leader that is shutting down calls this
+    /// before it transfers leadership. It cannot leave the upload to the next leader, which may be
+    /// shutting down too.
     pub(crate) async fn flush(&mut self) {
         let start = Instant::now();
         let (flushed, done) = oneshot::channel();

@@ -1,7 +1,8 @@
 //! Samples the member's Raft status on the main thread, as input for the backup state machine.
 //!
-//! The backup derives each entry's timestamp from these observations. Sampling therefore also runs
-//! on followers, and never waits for the backup thread or the target.
+//! The backup uses these samples to determine when each Raft entry was applied. To keep those
+//! timestamps accurate, sampling also runs on followers, and never waits for the backup thread or
+//! the backup storage.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,12 +15,13 @@ use tokio::time::{sleep, timeout};
 use crate::event_loop::EventLoop;
 use crate::state::ServerState;
 
-/// The minimum time between two samples of a changing Raft status. The backup derives entry
-/// timestamps from the samples, so this is the usual precision of a restore with `--time`.
+/// The minimum time between two samples of the Raft status while it is changing. The backup derives
+/// the timestamps of Raft entries from these samples. A restore with `--time` is therefore usually
+/// accurate to within this interval.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The time between the linearizable reads that confirm that this member's status is up to date.
-/// Each read costs one round of Raft heartbeats.
+/// How often the observer performs a linearizable read to confirm that this member's status is up
+/// to date. Each read costs one round of Raft heartbeats.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug)]
@@ -39,7 +41,8 @@ impl Observer {
         // An unbounded channel is safe here, because the backup thread never blocks and drains the
         // channel every 100 ms.
         let (sender, receiver) = mpsc::unbounded_channel();
-        // Take the first observation before any client is served, so that no write predates it.
+        // Take the first sample of the Raft status before any client is served, so that no client
+        // write precedes the sample.
         let _ = sender.send(observer.observe(None));
         tokio::spawn(observer.clone().follow_changes(sender.clone()));
         tokio::spawn(observer.clone().confirm(event_loop.clone(), sender));
@@ -50,16 +53,17 @@ impl Observer {
         let mut status = self.state.watch_status();
         while sender.send(self.observe(None)).is_ok() {
             sleep(CHANGE_INTERVAL).await;
-            // The timeout forces a sample even if the status is unchanged, so that a recent sample
-            // exists whenever an election happens.
+            // The timeout forces a new sample of the Raft status even if it is unchanged. A recent
+            // sample is therefore always available when an election happens.
             let _ = timeout(CONFIRM_INTERVAL, status.changed()).await;
         }
     }
 
     async fn confirm(self, event_loop: EventLoop, sender: mpsc::UnboundedSender<Observation>) {
         while !sender.is_closed() {
-            // Wait until this member has published its name and client URLs through Raft. Before
-            // that, the Raft log may contain no request that identifies this member.
+            // Skip the read until a leader is known and this member has published its name and
+            // client URLs through Raft. Before the member has published them, the Raft log might
+            // not contain any request that identifies this member.
             let is_ready = self.state.leader().is_some() && self.state.status().is_published;
             let before = self.now();
             if is_ready && event_loop.request(Request::ReadIndex).await.is_ok() {
@@ -69,8 +73,8 @@ impl Observer {
         }
     }
 
-    /// Samples the member's status. `confirmed` is the start time of a linearizable read that has
-    /// just succeeded, if any.
+    /// Samples the member's Raft status. If a linearizable read has just succeeded, `confirmed` is
+    /// the time at which that read started. Otherwise it is `None`.
     pub(super) fn observe(&self, confirmed: Option<ClockReading>) -> Observation {
         let mut observation = Observation::default();
         observation.before = confirmed.unwrap_or_else(|| self.now());

@@ -1,5 +1,5 @@
-//! Joins a running cluster. The member must already have been added, and it fetches its member ID
-//! and the cluster ID from its peers.
+//! Joins a running cluster. This member must already have been added to the cluster's membership.
+//! It fetches its member ID and the cluster ID from its peers.
 //!
 //! The member starts with an empty WAL, and the leader sends it entries or a snapshot.
 

@@ -61,8 +61,8 @@ pub(crate) struct BootstrapState<D: Disk> {
     pub(crate) recovered: Recovered,
     /// The member's WAL and checkpoint files, ready for writing.
     pub(crate) replica: Replica<D>,
-    /// The timestamp, in milliseconds, that seeds this process's request IDs. It is chosen so that
-    /// they do not repeat IDs from before a restart.
+    /// The timestamp, in milliseconds, that seeds this process's request IDs. The timestamp is
+    /// chosen so that no request ID from before a restart is used again.
     pub(crate) request_ids_start_ms: u64,
 }
 
@@ -334,8 +334,9 @@ async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata
     Ok(discovered.initial_members()?)
 }
 
-/// Whether a peer reports that the member `local` has run before, which shows in its published
-/// client URLs. Such a member may have voted, so it must not start with an empty WAL.
+/// Returns whether a peer reports that the member `local` has run before. A member that has run has
+/// client URLs in the peer's member list. Such a member might have voted, so it must not start with
+/// an empty WAL.
 async fn is_already_bootstrapped(
     transport: &TransportConfig,
     members: &[MemberRecord],

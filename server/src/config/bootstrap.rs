@@ -12,13 +12,14 @@ use super::url::{has_duplicate_url, parse_cluster, sort, texts};
 use super::{Config, ConfigError, Notice, Scheme, Url};
 
 /// The default values of `--initial-advertise-peer-urls`, `--advertise-client-urls` and
-/// `--initial-cluster`. `advertise_default_host` replaces a value only if it equals its default.
+/// `--initial-cluster`. `advertise_default_host` adapts these flags to the member's address and
+/// name, but only if they still have these values.
 const PEER_URL_DEFAULT: &str = "http://localhost:2380";
 const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
 const CLUSTER_DEFAULT: &str = "default=http://localhost:2380";
 
-/// Returns the host's source address for the default route, if there is one. Connecting a UDP
-/// socket sends no packets.
+/// Returns the IP address that this host uses for its default route, if it has one. The address is
+/// found by connecting a UDP socket, which sends no packets.
 pub fn default_host() -> Option<String> {
     [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")]
         .iter()
@@ -88,8 +89,8 @@ impl Config {
         entries.collect::<Vec<_>>().join(",")
     }
 
-    /// Parses `--initial-cluster` into the sorted peer URLs of each member, by name. The flag
-    /// matters only when this member starts without data.
+    /// Parses `--initial-cluster` into a map from each member's name to its sorted peer URLs. The
+    /// flag matters only when this member starts without data.
     ///
     /// # Errors
     /// Returns etcd's error message if `--initial-cluster` cannot be parsed.

@@ -93,9 +93,9 @@ impl SrvDiscovery {
 }
 
 impl Config {
-    /// Sets a provisional `initial_cluster`, which discovery later replaces: only this member for
-    /// v3 discovery, or an empty string for SRV discovery. With v3 discovery, also uses the
-    /// discovery token as the initial cluster token.
+    /// Sets `initial_cluster` to a placeholder, which the result of discovery later replaces. For
+    /// v3 discovery, the placeholder lists only this member, and the discovery token becomes the
+    /// initial cluster token. For SRV discovery, the placeholder is an empty string.
     pub(super) fn prepare_discovery(&mut self) {
         if let Some(discovery) = &self.discovery {
             self.initial_cluster_token.clone_from(&discovery.token);

@@ -1,5 +1,5 @@
-//! Tests that the documentation matches the flag table: `docs/reference/compatibility.md`, the
-//! systemd example and the help text.
+//! Tests that the documentation matches the flag definitions in `FLAGS`. The tests cover
+//! `docs/reference/compatibility.md`, the systemd example and the help text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -133,7 +133,8 @@ const MISSTATED_DEFAULTS: [(&str, &str, &str); 6] = [
     ("watch-progress-notify-interval", "10m", "0s"),
 ];
 
-/// Flags that etcd's help lists in an unrelated group, as (flag, etcd's group).
+/// Flags that Quorate's help lists in a different group than etcd's help does, because etcd's group
+/// is unrelated to the flag. Each pair is (flag, etcd's group).
 const REGROUPED_FLAGS: [(&str, &str); 1] = [("peer-skip-client-san-verification", "Features")];
 
 /// Parses a help text into a map from flag name to group and default value.

@@ -1,5 +1,6 @@
-//! Reads flags from environment variables by etcd's rules. Each flag has an `ETCD_` and a
-//! `QUORATE_` variable, and setting both a flag and its variable is an error.
+//! Reads flags from environment variables by etcd's rules. A variable's name starts with `ETCD_` or
+//! `QUORATE_`, but Quorate-only flags accept only `QUORATE_`. Setting both a flag and its variable
+//! is an error.
 
 use super::flags::{FLAGS, Flag, Section, find};
 use super::legacy::find_variable;
@@ -9,9 +10,9 @@ use super::settings::Settings;
 /// The two equivalent prefixes of environment variables.
 pub(super) const PREFIXES: [&str; 2] = ["ETCD_", "QUORATE_"];
 
-/// Whether the environment variable `name` sets `flag`. Quorate-only flags accept only the
-/// `QUORATE_` prefix, so that an `ETCD_` variable meant for a script cannot enable them by
-/// accident.
+/// Whether the environment variable `name` sets `flag`. A flag that exists only in Quorate requires
+/// the `QUORATE_` prefix. Otherwise, an `ETCD_` variable that was meant for a script could set such
+/// a flag by accident.
 fn is_variable_for(name: &str, flag: &Flag) -> bool {
     let prefixes = match flag.section {
         Section::Backup | Section::Policies => &PREFIXES[1..],
@@ -27,8 +28,8 @@ pub(super) fn variable_name(flag_name: &str) -> String {
     flag_name.to_ascii_uppercase().replace('-', "_")
 }
 
-/// Returns the name and value of the non-empty variable that sets a flag, if any. Fails if the two
-/// prefixes give different values.
+/// Returns the name and value of the non-empty environment variable that sets a flag, if any. Fails
+/// if the flag's `ETCD_` and `QUORATE_` variables have different values.
 pub(super) fn value_of<'a>(
     environment: &'a [(String, String)],
     flag_name: &str,
@@ -55,8 +56,8 @@ pub(super) fn value_of<'a>(
 /// An error in the environment variables.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum EnvironmentError {
-    /// The named variable belongs to a flag that is also given on the command line. As in etcd,
-    /// this is a fatal error.
+    /// An environment variable sets a flag that is also given on the command line. Holds the
+    /// variable's name. As in etcd, this is a fatal error.
     Shadowed(String),
     /// A variable has an invalid value, or the `ETCD_` and `QUORATE_` variables of one flag
     /// disagree. Holds the error message.
@@ -120,8 +121,9 @@ pub(super) fn apply(
     result
 }
 
-/// Returns the value to log for an environment variable, hiding it if the name contains `PASSWORD`.
-/// Container images pass passwords to their scripts in variables that the server also sees.
+/// Returns the value to log for an environment variable. The value is hidden if the name contains
+/// `PASSWORD`, because container images pass passwords to their scripts in such variables, and the
+/// server sees those variables too.
 fn redact<'a>(name: &str, value: &'a str) -> &'a str {
     if name.contains("PASSWORD") && !value.is_empty() {
         return "***";
@@ -135,7 +137,8 @@ mod tests {
     use crate::config::NoticeLevel;
     use crate::config::testing::{flags, variables};
 
-    /// Applies `environment` on top of the command line `line`.
+    /// Parses the command line `line`, then applies the variables in `environment` to the flags
+    /// that are still unset.
     fn applied(
         line: &str,
         environment: &[(&str, &str)],

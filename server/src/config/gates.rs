@@ -126,8 +126,8 @@ impl FeatureGates {
         for (group, stage) in [("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)] {
             let Some(on) = pairs.get(group) else { continue };
             // Apply `AllAlpha` or `AllBeta` to every gate of that stage that has not been set yet.
-            // Gates that are already set, including `AllAlpha` or `AllBeta` itself, keep their
-            // values.
+            // `GATES` also lists `AllAlpha` and `AllBeta` themselves. Like any other gate, they
+            // keep their values if they are already set.
             for gate in GATES.iter().filter(|gate| gate.stage == stage) {
                 self.set.entry(gate.name).or_insert(*on);
             }
@@ -135,7 +135,7 @@ impl FeatureGates {
         Ok(())
     }
 
-    /// Whether the gate `name` is enabled.
+    /// Whether the feature gate `name` is enabled.
     pub fn enabled(&self, name: &str) -> bool {
         let gate = GATES
             .iter()

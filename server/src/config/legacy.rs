@@ -92,8 +92,11 @@ pub(super) fn find_legacy(name: &str) -> Option<&'static LegacyFlag> {
 }
 
 /// Looks up a legacy flag by its environment variable name, without the `ETCD_` or `QUORATE_`
-/// prefix. Only `experimental-` flags match. etcd ignores unknown variables, so a deployment may
-/// use a generic name such as `ETCD_DEBUG` for something else.
+/// prefix.
+///
+/// Only flags whose name starts with `experimental-` match, because the other flags can have
+/// generic variable names such as `ETCD_DEBUG`. etcd ignores unknown variables, so a deployment
+/// might use such a name for something else.
 pub(super) fn find_variable(suffix: &str) -> Option<&'static LegacyFlag> {
     let mut experimental = LEGACY_FLAGS
         .iter()
@@ -140,8 +143,8 @@ impl LegacyFlag {
         }
     }
 
-    /// Applies `value` to this flag's replacement, unless the replacement was set explicitly, and
-    /// adds a warning to `notices`.
+    /// Sets the flag or feature gate that replaces this legacy flag to `value`, unless the user set
+    /// the replacement explicitly. Adds a warning to `notices` in either case.
     pub(super) fn apply(&self, value: Value, settings: &mut Settings, notices: &mut Vec<Notice>) {
         let (replacement, was_applied) = match (&self.successor, value) {
             (Successor::Flag(name), value) => (

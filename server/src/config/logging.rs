@@ -89,7 +89,7 @@ fn parse_outputs(outputs: Vec<String>) -> Vec<LogOutput> {
             JOURNAL => LogOutput::Journal,
             path => LogOutput::File(PathBuf::from(path)),
         };
-        // A configuration file may list the same output twice.
+        // Skip duplicates, because a configuration file can list the same output twice.
         if !parsed.contains(&destination) {
             parsed.push(destination);
         }

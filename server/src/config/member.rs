@@ -121,7 +121,7 @@ pub struct Config {
     pub watch_progress_notify_interval: Duration,
     /// The apply latency above which a warning is logged (`--warning-apply-duration`).
     pub warning_apply_duration: Duration,
-    /// The unary request latency above which a warning is logged
+    /// A warning is logged if a unary request takes longer than this
     /// (`--warning-unary-request-duration`).
     pub warning_unary_request_duration: Duration,
 
@@ -329,9 +329,9 @@ fn saturating_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// Reads a timeout for peer connections. As in etcd, a value below the default (5 s) is raised to
-/// the default, because the interval at which peers send heartbeats on an idle connection is
-/// derived from the default.
+/// Reads a timeout for peer connections. As in etcd, a value below the default of 5 s is raised to
+/// 5 s. Peers derive their heartbeat interval from the default, so a shorter timeout could expire
+/// on a connection that is merely idle.
 fn peer_timeout(settings: &Settings, flag: &str) -> Duration {
     settings.duration_or_zero(flag).max(limits::IO_TIMEOUT)
 }

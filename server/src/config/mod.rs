@@ -5,9 +5,9 @@
 //! returns an [`Outcome`]: a [`Config`] with which to start a member, a help or version text to
 //! print, or an error.
 //!
-//! This module never opens a listener or the data directory. It queries the OS for the open file
-//! limit, and for the host's address when a member listens on `0.0.0.0` and advertises the default
-//! URLs.
+//! This module never opens a listener or the data directory. It does query the OS for the limit on
+//! open files. If a member listens on `0.0.0.0` and advertises the default URLs, the module also
+//! looks up the host's address.
 
 #[cfg(not(madsim))]
 mod backups;

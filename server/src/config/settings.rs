@@ -112,8 +112,8 @@ impl Settings {
         was_unset
     }
 
-    /// Merges the feature gates in `text` with lower precedence than the gates that are already
-    /// set.
+    /// Adds the feature gate settings in `text`. If a gate is already set, its existing value takes
+    /// precedence.
     pub(super) fn prepend_gates(&mut self, text: &str) {
         let mut gates = FeatureGates::default();
         for text in [text, &self.gates().to_string()] {
@@ -135,8 +135,9 @@ impl Settings {
         self.legacy_values.iter().any(|(other, _)| *other == legacy)
     }
 
-    /// Applies the recorded flags from older etcd versions to the flags that replace them. Call
-    /// this after all current flags are set, because a current flag takes precedence.
+    /// Copies the value of each legacy flag (a flag from an older etcd version) to the current flag
+    /// that replaces it. Call this after all current flags are set, because a current flag takes
+    /// precedence over a legacy flag.
     pub(super) fn apply_legacy(&mut self, notices: &mut Vec<Notice>) {
         for (legacy, value) in std::mem::take(&mut self.legacy_values) {
             legacy.apply(value, self, notices);

@@ -112,9 +112,9 @@ fn config_file(
     Ok(environment::value_of(environment, "config-file")?.map(|(_, path)| path.to_owned()))
 }
 
-/// Returns the environment without `ETCD_VERSION` and `QUORATE_VERSION`, and adds a warning for
-/// each that had a value. Container images set `ETCD_VERSION` at build time, and it must not act as
-/// `--version`.
+/// Returns the environment without `ETCD_VERSION` and `QUORATE_VERSION`. If either variable had a
+/// value, adds a warning about it to `notices`. Container images set `ETCD_VERSION` at build time,
+/// and that variable must not be treated as the `--version` flag.
 fn without_version(
     environment: &[(String, String)],
     notices: &mut Vec<Notice>,

@@ -34,7 +34,8 @@ pub(crate) fn config(line: &str) -> Config {
     }
 }
 
-/// Returns the rejection of a command line that must fail validation.
+/// Parses a command line that is expected to be invalid, and returns the validation error. Panics
+/// on any other outcome.
 pub(crate) fn rejection(line: &str, environment: &[(&str, &str)]) -> ConfigRejection {
     match outcome(line, environment) {
         Outcome::Refused(rejection) => rejection,

@@ -2,7 +2,8 @@
 
 use super::settings::Settings;
 
-/// The OpenTelemetry collector's address, and the trace attributes and sampling rate.
+/// The distributed tracing settings: the address of the OpenTelemetry collector, the trace
+/// attributes, and the sampling rate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tracing {
     /// The collector's host and port (`--distributed-tracing-address`).

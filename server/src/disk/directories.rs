@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 const MODE: u32 = 0o700;
 
 /// Creates `path` and its missing parents. With `fsync`, each new directory entry is made durable.
-/// An existing directory is left alone, so its parent may be read-only or unreadable.
+/// A directory that already exists is not modified or synced, so its parent does not have to be
+/// writable or readable.
 pub(super) fn create_all(path: &Path, fsync: bool) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());

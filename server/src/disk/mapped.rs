@@ -13,9 +13,9 @@ use super::mappings::Mapping;
 use super::truncation;
 use crate::sys;
 
-/// A mapped file that is larger than this keeps its descriptor open, so that it can be truncated in
-/// steps after it is unlinked. WAL segments are smaller, which matters because there may be
-/// hundreds of them.
+/// The size above which a mapped file keeps its descriptor open, so that the file can be truncated
+/// in steps after it is unlinked. WAL segments are below this size. There may be hundreds of them,
+/// and each would otherwise hold a descriptor.
 const SMALL_BYTES: u64 = if cfg!(test) { 8192 } else { 128 << 20 };
 
 /// A read-only memory map of a file at any path, such as a backup or a stopped member's checkpoint.
@@ -23,9 +23,9 @@ const SMALL_BYTES: u64 = if cfg!(test) { 8192 } else { 128 << 20 };
 pub struct Mapped {
     /// `None` for an empty file, which cannot be mapped.
     map: Option<Arc<Mapping>>,
-    /// Dropping the last clone of this handle truncates the file if it has been unlinked. It is
-    /// declared after `map` so that the file is unmapped first, because a mapped file is never
-    /// truncated.
+    /// A shared handle to the file. If the file has been unlinked, dropping the last clone of the
+    /// handle truncates the file. A file that is still mapped is never truncated, so this field is
+    /// declared after `map`, which is then dropped first.
     _file: Option<Arc<GradualClose>>,
 }
 
@@ -56,8 +56,9 @@ impl Mapped {
         Ok(Self { map, _file: None })
     }
 
-    /// Maps a file that may be unlinked while it is mapped. Dropping the last clone then frees the
-    /// disk space, incrementally if the file is large.
+    /// Maps a file that might be unlinked while it is mapped. If the file has been unlinked,
+    /// dropping the last clone of the returned `Mapped` frees its disk space. A large file is freed
+    /// in steps.
     pub(super) fn with_gradual_close(file: File) -> io::Result<Self> {
         let mapped = Self::new(&file)?;
         let is_large = mapped.as_ref().len() as u64 > SMALL_BYTES;
@@ -88,7 +89,8 @@ impl Mapped {
         Content::new(self.bytes(), release).with_prefetch(move |part| self.prefetch(part))
     }
 
-    /// Prefetches exactly `part`. A page fault would instead trigger read-ahead of 512 KiB or more.
+    /// Asks the kernel to load only `part` of the mapped file into the page cache. Without this
+    /// hint, a page fault in `part` would trigger read-ahead of 512 KiB or more.
     fn prefetch(&self, part: &[u8]) {
         if let Some(map) = &self.map
             && let Some(offset) = part.first().and_then(|first| map.element_offset(first))
@@ -143,8 +145,8 @@ mod tests {
         let length = 10 * SMALL_BYTES;
         let (file, bytes) = random_file(length as usize);
         let (file, path) = file.into_parts();
-        // Observe the file's length through an `O_PATH` descriptor. Any other kind of descriptor
-        // counts as a user of the file, and would prevent the truncation.
+        // Observe the file's length through an `O_PATH` descriptor. The file is not truncated while
+        // any other kind of descriptor is open, because the file then counts as in use.
         let mut options = File::options();
         let probe = options.read(true).custom_flags(libc::O_PATH).open(&path);
         let probe = probe.unwrap();

@@ -1,8 +1,9 @@
-//! Tracks which files this process has mapped, so that it never truncates one of them.
+//! Tracks which files this process has memory-mapped, so that it never truncates one of them.
+//! Touching a mapped page beyond the end of its file raises `SIGBUS`.
 //!
-//! Touching a mapped page beyond the end of its file raises `SIGBUS`. A Linux file lease cannot
-//! reliably detect mappings: on overlayfs, a mapping refers to the underlying file, which the lease
-//! does not cover. Every mapping of a data file must therefore be a [`Mapping`].
+//! The kernel cannot reliably tell whether a file is mapped. A Linux file lease (`F_SETLEASE`)
+//! misses mappings on overlayfs, where a mapping refers to the underlying file and the lease does
+//! not cover that file. Every mapping of a data file must therefore be created as a [`Mapping`].
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -57,8 +58,8 @@ impl AsRef<[u8]> for Mapping {
     }
 }
 
-/// Permission either to map a file or to truncate it. A file cannot be claimed for both purposes at
-/// once.
+/// A claim on a file, either for memory-mapping it or for truncating it. The two kinds of claim
+/// exclude each other, so this process never truncates a file that it has mapped.
 #[derive(Debug)]
 pub(super) struct Claim(FileId);
 

@@ -86,7 +86,7 @@ impl MmapDisk {
         })
     }
 
-    /// Disables fsync for files and directories, so a power loss can lose any of them.
+    /// Disables fsync for files and directories. A power loss can then lose any file or directory.
     pub fn without_syncs(self) -> Self {
         Self {
             fsync_enabled: false,
@@ -278,8 +278,8 @@ pub struct MmapFile {
     path: String,
     /// The file's length in bytes, cached to avoid system calls.
     length: u64,
-    /// The offset from which the file contains only zeros. This is reliable because no file is
-    /// written through two handles.
+    /// The file contains only zeros from this offset to its end. The offset cannot become stale,
+    /// because no file is written through two handles.
     zeros_from: u64,
     write_mode: WriteMode,
     /// Whether `sync` calls fsync. Copied from the [`MmapDisk`].
@@ -361,7 +361,8 @@ impl MmapFile {
     /// If the file is a WAL segment, takes the same lock on it that etcd does. Closing the file
     /// releases the lock.
     fn lock(&self) -> Result<(), DiskError> {
-        // A new segment is created under a temporary name, and keeps its lock when it is renamed.
+        // Also lock `0.tmp` and `1.tmp`. A new segment is created under one of these temporary
+        // names, and keeps its lock when it is renamed.
         if ![".wal", "/0.tmp", "/1.tmp"]
             .iter()
             .any(|end| self.path.ends_with(end))
@@ -378,8 +379,9 @@ impl MmapFile {
     }
 }
 
-/// Opens a file in order to lock it. NFSv4 grants an exclusive lock only on a writable descriptor.
-/// Other file systems do not require one, so a file without write permission is opened read-only.
+/// Opens a file in order to lock it. Tries read-write access first, because NFSv4 grants an
+/// exclusive lock only on a writable descriptor. Without write permission, falls back to read-only
+/// access, which is enough on other file systems.
 fn open_to_lock(path: &Path) -> io::Result<File> {
     match OpenOptions::new().read(true).write(true).open(path) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => File::open(path),

@@ -11,7 +11,8 @@ use std::os::unix::net::UnixStream;
 use crate::log::lines;
 use crate::sys;
 
-/// Starts the reporting thread, and installs the `SIGBUS` handler for the whole process.
+/// Installs the `SIGBUS` handler for the whole process, and starts the thread that logs which
+/// mapped file caused the signal.
 pub(crate) fn install_handler() -> io::Result<()> {
     let (sender, receiver) = UnixStream::pair()?;
     let thread = std::thread::Builder::new().name("sigbus".to_owned());

@@ -8,17 +8,20 @@ use std::time::Duration;
 
 use tracing::warn;
 
-/// The free space that checkpoints and received snapshots must leave, for directory entries and for
-/// WAL appends on copy-on-write file systems.
+/// The disk space that must remain free when a checkpoint or a received snapshot is written. This
+/// reserve is for directory entries, and for WAL appends on copy-on-write file systems.
 ///
-/// The reserve is smaller than a WAL segment. A larger one could reject a checkpoint that just
-/// fits, and old segments can only be purged after a checkpoint. If the WAL lacks space for a new
-/// segment, it retries after [`wait`].
+/// The reserve is smaller than a WAL segment. A larger reserve could block a checkpoint that barely
+/// fits on the disk, and without that checkpoint no old segments can be purged. If the WAL lacks
+/// space for a new segment, it calls [`wait`] and retries.
 pub(super) const CHECKPOINT_RESERVE_BYTES: u64 = 8 << 20;
 
-/// How often the WAL retries allocating a segment on a full disk, for ten seconds in total. A
-/// checkpoint that is taking the space ends within that time: less than one segment is free, so it
-/// can write at most that much before it completes or fails.
+/// The number of times that the WAL retries allocating a segment on a full disk. The retries take
+/// ten seconds in total.
+///
+/// That is long enough if the space is taken by a checkpoint in progress. Less than one segment's
+/// worth of space is free, so the checkpoint can write at most that much more before it completes
+/// or fails.
 const RETRIES_MAX: u32 = 100;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 

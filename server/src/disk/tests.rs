@@ -303,7 +303,8 @@ fn content_that_is_read_once_takes_little_memory() {
     assert!((1_000_000..20_000_000).contains(&peak), "{peak} bytes");
 }
 
-/// Returns the resident bytes of this process's maps of `path`.
+/// Returns how many bytes of the file at `path` are resident (RSS) in this process, summed over all
+/// memory maps of the file.
 fn resident_bytes(path: &Path) -> u64 {
     let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
     let mut lines = maps.lines();
@@ -319,8 +320,8 @@ fn resident_bytes(path: &Path) -> u64 {
     bytes
 }
 
-/// A restore observer that lets the restore finish if it holds `true`, and aborts it at the last
-/// step otherwise.
+/// A restore observer with a fixed decision. `true` lets the restore finish, and `false` aborts the
+/// restore at its last step.
 struct FixedVerdict(bool);
 
 impl RestoreObserver for FixedVerdict {
@@ -359,7 +360,8 @@ fn aborted_restore_leaves_no_wal() {
     }
 }
 
-/// Resident bytes of this process's maps of files below `directory`.
+/// Returns how many bytes of the files under `directory` are resident in this process's memory
+/// mappings.
 fn mapped_bytes(directory: &Path) -> u64 {
     let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
     let directory = directory.to_str().unwrap();

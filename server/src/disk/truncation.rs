@@ -12,7 +12,8 @@ use tracing::debug;
 
 use super::mappings::Claim;
 
-/// The bytes freed per step. A device discards this much in about 2 ms.
+/// The number of bytes that each truncation step removes from the file. A storage device needs
+/// about 2 ms to discard (TRIM) this much data.
 const STEP_BYTES: u64 = if cfg!(test) { 4096 } else { 16 << 20 };
 
 /// The facts that determine whether and how a file is truncated.
@@ -20,12 +21,15 @@ const STEP_BYTES: u64 = if cfg!(test) { 4096 } else { 16 << 20 };
 struct FileState {
     length: u64,
     links: u64,
-    /// Whether it is certain that no process has another descriptor or mapping of the file.
+    /// True if this is known to be the only descriptor of the file in any process, and the file has
+    /// no other mapping. False if that is unknown.
     is_only_user: bool,
 }
 
 impl FileState {
-    /// Returns the lengths to truncate the file to, in order. Closing the file frees the rest.
+    /// Returns the successive lengths to which the file is truncated, so that its space is freed in
+    /// small steps. The last part is freed when the file is closed. There are no steps if the file
+    /// still has a name, or if it may be open or mapped elsewhere.
     fn truncation_steps(self) -> impl Iterator<Item = u64> {
         let steps = match self.links == 0 && self.is_only_user {
             true => self.length.saturating_sub(1) / STEP_BYTES,
@@ -37,9 +41,9 @@ impl FileState {
 
 /// Truncates and closes an unlinked file on a new thread.
 pub(super) fn close_gradually(file: File) {
-    // Unlock first. Another process may be waiting for this lock, and can only notice that the file
-    // was replaced once it has the lock. Errors are ignored, because closing the file also unlocks
-    // it.
+    // Unlock the file first. Another process might be waiting for the lock, and cannot notice that
+    // the file was replaced until it acquires the lock. Ignore errors, because closing the file
+    // also releases the lock.
     let _ = file.unlock();
     let builder = thread::Builder::new().name("closing".to_owned());
     // If the thread cannot start, the file is closed and freed all at once.
@@ -51,8 +55,8 @@ pub(super) fn close_gradually(file: File) {
     }
 }
 
-/// Truncates the file in steps, pausing after each step for as long as it took. Does nothing if the
-/// file still has a link, another descriptor or a mapping.
+/// Truncates a deleted file in steps. After each step, sleeps for as long as the step took. Does
+/// nothing if the file still has a hard link, another open descriptor or a memory mapping.
 pub(super) fn truncate_gradually(file: &File) {
     let Ok(metadata) = file.metadata() else {
         return;
@@ -74,9 +78,9 @@ pub(super) fn truncate_gradually(file: &File) {
     }
 }
 
-/// Returns whether a Linux file lease (`F_SETLEASE`) detects every user of `file`. On a stacked or
-/// network file system, such as overlayfs, FUSE or NFS, other processes can use the underlying file
-/// unnoticed.
+/// Returns whether a Linux file lease (`F_SETLEASE`) reliably shows that another process is using
+/// `file`. That is not so on a stacked or network file system, such as overlayfs, FUSE or NFS,
+/// where a process can open the underlying file without breaking the lease.
 #[cfg(target_os = "linux")]
 pub(super) fn has_reliable_leases(file: &File) -> bool {
     const EXT4: u32 = 0xef53;
@@ -93,8 +97,9 @@ pub(super) fn has_reliable_leases(_: &File) -> bool {
     false
 }
 
-/// Returns whether it is certain that no process has another descriptor or mapping of `file`. The
-/// kernel grants a write lease only in that case.
+/// Returns `true` only if it is certain that `file` is the only descriptor or mapping of its file,
+/// in any process. It tests this by requesting a write lease (`F_SETLEASE`), which the kernel
+/// grants only in that case.
 #[cfg(target_os = "linux")]
 fn is_only_user(file: &File) -> bool {
     has_reliable_leases(file) && crate::sys::probe_write_lease(file).is_ok()
@@ -111,8 +116,9 @@ mod tests {
 
     const LENGTH: u64 = 10 * STEP_BYTES;
 
-    /// Creates a file, passes its path to `keep`, then unlinks it and tries to truncate it. Returns
-    /// the final length and the result of `keep`.
+    /// Creates a file and passes its path to `keep`, which can take another reference to the file.
+    /// Then unlinks the file and tries to truncate it. Returns the file's final length and the
+    /// result of `keep`.
     fn length_after<T>(keep: impl FnOnce(&std::path::Path) -> T) -> (u64, T) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");

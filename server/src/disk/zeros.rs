@@ -1,11 +1,14 @@
 //! Preallocation: zero-fills the end of a file that the WAL will later overwrite.
 //!
-//! The zeros are written, not just allocated. Writing to an allocated but unwritten block changes
-//! metadata, so the following sync would cost a journal commit. Zero-filling also detects a full
-//! disk when the file is created.
+//! This module writes actual zeros instead of only allocating blocks, which has two benefits:
 //!
-//! Neither benefit applies on a copy-on-write file system such as btrfs. There the file is extended
-//! with a hole instead, because btrfs never compresses a file that has been preallocated.
+//! - WAL syncs are cheaper. Writing to an allocated but unwritten block changes file system
+//!   metadata, so the following sync would cost a journal commit.
+//! - A full disk is detected when the file is created.
+//!
+//! Neither benefit applies on a copy-on-write file system such as btrfs. Preallocation also keeps
+//! btrfs from ever compressing the file. On such a file system, the file is therefore extended with
+//! a hole (a sparse region) instead.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -17,7 +20,8 @@ use crate::vitals::Activity;
 /// The buffer for zero-filling. Its length is the size of each write.
 const ZEROS: &[u8] = &[0; 256 * 1024];
 
-/// The unit that the kernel must read from disk before it can apply a partial write.
+/// The size of a file system block. If a write covers only part of a block, the kernel must first
+/// read the whole block from disk.
 const BLOCK_BYTES: u64 = 4096;
 
 /// Whether the file system overwrites a file's blocks in place or copies them on write.
@@ -67,11 +71,12 @@ impl WriteMode {
 }
 
 /// Writes `bytes` at `offset`. `zeros` is a range of the file that is known to contain only zeros.
-/// If the rest of the last block lies within that range, the write is padded with zeros to the end
-/// of the block.
+/// If the write ends inside a block, and the rest of that block lies within `zeros`, the write is
+/// padded with zeros to the end of the block.
 ///
-/// Padding avoids a read-modify-write. Under memory pressure the block may have left the page
-/// cache, and every WAL append would wait while the kernel reads it back.
+/// Padding avoids a read-modify-write of the block. Under memory pressure, the kernel may evict the
+/// block from the page cache. Without padding, every WAL append would then wait for the kernel to
+/// read the block back.
 pub(super) fn write(file: &File, offset: u64, bytes: &[u8], zeros: Range<u64>) -> io::Result<()> {
     let padding = padding_bytes(offset + bytes.len() as u64, zeros);
     let mut written = 0;
@@ -103,7 +108,8 @@ fn allocate(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
         return Ok(());
     }
     match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), offset, bytes)) {
-        // Not every file system supports `fallocate`. Writing the zeros also reserves the blocks.
+        // Not every file system supports `fallocate`. That is harmless, because the caller then
+        // fills the range with zeros, which also reserves the blocks.
         Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
         Err(error) => Err(error.into()),
     }

@@ -1,19 +1,21 @@
-//! Proposal batching: holds new proposals briefly while many others are in flight.
+//! Proposal batching: briefly delays new proposals while many others are in flight.
 //!
 //! A replication round costs every member a write, an fsync, two messages and several wakeups,
-//! whether it carries one entry or a hundred. The consensus and WAL threads have priority over the
-//! IO threads. Without batching, they would start a round for every few proposals under load, and
-//! take CPU time from the threads that decode the next ones.
+//! whether it carries one entry or a hundred. Without batching, the consensus and WAL threads would
+//! start a round for every few proposals under load. These two threads have a higher priority than
+//! the IO threads, so they would take away the CPU time that the IO threads need to decode the next
+//! requests.
 
 use std::time::Duration;
 
 use quorate_core::boundary::{Input, Request};
 use quorate_core::types::Time;
 
-/// Proposals are held only while at least this many are in flight.
+/// New proposals are held back for batching only while at least this many earlier proposals are in
+/// flight.
 const IN_FLIGHT_MIN: usize = 32;
 
-/// The longest time for which a proposal is held.
+/// The maximum time that a proposal is delayed to form a larger batch.
 const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// Holds proposals back from the Raft node until they form a large enough batch.
@@ -36,11 +38,15 @@ impl ProposalBatcher {
         self.due
     }
 
-    /// Either moves the proposals out of `inputs` to hold them, or prepends all held proposals to
+    /// Either holds back the proposals in `inputs`, or releases all held proposals to the front of
     /// `inputs`. `in_flight` is the number of earlier proposals that are still pending.
     ///
-    /// Held proposals are released when their number reaches half of `in_flight`, when the load
-    /// drops, at their deadline, or when `inputs` contains a request that must not overtake them.
+    /// The held proposals are released if any of these is true:
+    ///
+    /// - Their number has reached half of `in_flight`.
+    /// - `in_flight` is below `IN_FLIGHT_MIN`.
+    /// - Their deadline has been reached.
+    /// - `inputs` contains a request that must not overtake them.
     pub(super) fn hold_or_release(&mut self, now: Time, in_flight: usize, inputs: &mut Vec<Input>) {
         let is_busy = in_flight >= IN_FLIGHT_MIN;
         if is_busy && now < self.due && !inputs.iter().any(must_follow_proposals) {
@@ -70,8 +76,9 @@ fn is_proposal(input: &Input) -> bool {
     matches!(as_request(input), Some(Request::Propose(_)))
 }
 
-/// Returns whether `input` must stay behind the held proposals. That is the case for a leadership
-/// transfer or a membership change, for example.
+/// Returns whether `input` must not overtake the proposals that are being delayed for batching. For
+/// example, a leadership transfer or a membership change must reach the Raft node after those
+/// proposals.
 fn must_follow_proposals(input: &Input) -> bool {
     use Request::{LeaseRenew, Propose, ReadIndex};
     as_request(input).is_some_and(|it| !matches!(it, Propose(_) | ReadIndex | LeaseRenew(_)))
@@ -110,7 +117,8 @@ mod tests {
         inputs.into_iter().map(ticket).collect()
     }
 
-    /// Returns a batcher that has held one proposal, with request ID 0, since time 0.
+    /// Returns a batcher that is holding back one proposal. The proposal has request ID 0, and
+    /// arrived at time 0.
     fn batcher_with_held_proposal() -> ProposalBatcher {
         let mut batcher = ProposalBatcher::new();
         assert!(hold_or_release(&mut batcher, Time(0), MANY, proposals(0..1)).is_empty());

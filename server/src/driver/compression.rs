@@ -12,12 +12,13 @@ use quorate_core::wal;
 use crate::host::{SharedDisk, Worker};
 use crate::priority::ThreadPriority;
 
-/// The interval between scans for WAL and checkpoint files from which values can be served instead
-/// of from memory. The thread also sleeps this long when it finds no work.
+/// The interval between scans for WAL and checkpoint files. Values can be served from those files
+/// instead of being held in memory. The compression thread also sleeps this long when it finds no
+/// work.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The state of the compression thread. It is driven only by its deadline, so its queue stays
-/// empty.
+/// The state of the compression thread. The thread runs on a timer and receives no work items, so
+/// the input queue that every `Worker` has stays empty.
 #[derive(Debug)]
 pub(crate) struct CompressionWorker<D> {
     compressor: Compressor,
@@ -30,8 +31,9 @@ impl<D: SharedDisk> CompressionWorker<D> {
     pub(crate) fn new(view: &View, disk: D, wal: wal::Options) -> Self {
         let mut compressor = view.compressor();
         let mut offloader = Offloader::new(view, disk, wal);
-        // Simulated members hold little data, so lower the thresholds. Some values are then
-        // compressed, and others are served from files.
+        // Simulated members hold little data, so lower the size and age thresholds for compressing
+        // values and for reading them from files. About half of the values are then compressed, and
+        // the others are read from files.
         if cfg!(madsim) {
             (compressor, offloader) = (compressor.eager_skipping_half(), offloader.eager());
         }

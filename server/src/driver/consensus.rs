@@ -6,9 +6,10 @@
 //!                                                               └► replies, to event loops
 //! ```
 //!
-//! Each destination receives one batch and at most one wakeup. The thread never touches a file or a
-//! socket, and blocks only on its input queue (see `host`). While it sleeps, an event loop may pass
-//! its own requests to the node directly, on the event loop's thread (see `inline`).
+//! For each batch of inputs, every destination receives its outputs together and is woken at most
+//! once. The consensus thread does no file or socket IO, and blocks only on its input queue (see
+//! the `host` module). While the consensus thread sleeps, an event loop can call the node directly
+//! to process that loop's own requests (see the `inline` module).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -102,8 +103,8 @@ impl Worker for Consensus {
         if is_timer_due || !inputs.is_empty() {
             self.step(now, is_timer_due, inputs);
         }
-        // Check the held proposals again. Processing the inputs above may have completed enough
-        // in-flight proposals for the batcher to release them.
+        // Check again whether any proposals that were held back for batching can be released. The
+        // inputs above may have completed enough in-flight proposals to allow that.
         self.batch_proposals(now, inputs);
         if !inputs.is_empty() {
             self.step(now, false, inputs);
@@ -146,8 +147,9 @@ impl Consensus {
     }
 
     fn batch_proposals(&mut self, now: Time, inputs: &mut Vec<Input>) {
-        // Disable batching in a single-member cluster by reporting no proposals in flight. It has
-        // no replication rounds to save, and the WAL's group commit already batches its writes.
+        // Disable batching in a single-member cluster by telling the batcher that no proposals are
+        // in flight. Batching saves replication rounds, which such a cluster does not have, and the
+        // WAL's group commit already batches the disk writes.
         let in_flight = match self.published.members.len() {
             1 => 0,
             _ => self.published.proposals_pending,
@@ -310,9 +312,9 @@ fn log_versions(before: &Status, after: &Status) {
         };
         info!(from, to, "{message}");
     }
-    // Log the end of a downgrade only if its target is this server's version, because it ends when
-    // all members run the target version. If the target is older, this server can only see the
-    // downgrade end by cancellation.
+    // A downgrade completes when all members run the target version. This server can therefore see
+    // a downgrade complete only if the target is its own version. A downgrade to an older version
+    // that ends while this server runs must have been canceled, so it is not logged.
     let target = |status: &Status| {
         let downgrade = status.downgrade.as_ref().filter(|it| it.enabled)?;
         major_minor(&downgrade.target_version)

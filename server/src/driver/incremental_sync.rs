@@ -12,8 +12,8 @@ use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 
 use crate::metrics::Metrics;
 
-/// The bytes written between two syncs. A typical device flushes this much in a few milliseconds at
-/// most.
+/// The number of bytes to write between two syncs. A typical device needs at most a few
+/// milliseconds to flush this much.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// Wraps a disk so that its files are synced after every [`STEP_BYTES`] written.
@@ -22,8 +22,8 @@ pub(crate) struct IncrementalSyncDisk<D> {
     disk: D,
     /// Records the duration of each sync, if set.
     metrics: Option<Arc<Metrics>>,
-    /// Once this flag is set, a write to any of this disk's files fails at the point where it would
-    /// trigger the next sync.
+    /// Cancels writes to all of this disk's files. Once the flag is set, the next write that would
+    /// trigger a sync fails instead.
     pub(crate) cancel: CancelFlag,
 }
 
@@ -61,9 +61,9 @@ impl<D> IncrementalSyncDisk<D> {
         }
     }
 
-    /// Wraps a disk for checkpoints. Each sync is recorded in etcd's backend commit duration
-    /// metric, because a bbolt commit is the closest equivalent: a small write followed by an
-    /// fsync.
+    /// Wraps a disk for writing checkpoints, and records the duration of each sync in etcd's metric
+    /// for backend commit duration. Such a sync is the closest equivalent of a bbolt commit: both
+    /// are a small write followed by an fsync.
     pub(crate) fn with_metrics(disk: D, metrics: Arc<Metrics>) -> Self {
         let metrics = Some(metrics);
         Self {
@@ -91,8 +91,8 @@ impl<F> IncrementalSyncFile<F> {
 }
 
 impl<F: DiskFile> IncrementalSyncFile<F> {
-    /// Counts written bytes. Once [`STEP_BYTES`] are unsynced, syncs the file, or fails if the work
-    /// was canceled.
+    /// Adds `bytes` to the count of unsynced bytes, and syncs the file once that count reaches
+    /// [`STEP_BYTES`]. If the member is shutting down, returns an error instead of syncing.
     fn on_written(&mut self, bytes: u64) -> Result<(), DiskError> {
         self.unsynced_bytes += bytes;
         if self.unsynced_bytes >= STEP_BYTES {

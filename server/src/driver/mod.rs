@@ -1,5 +1,5 @@
-//! Drives the core's sans-IO Raft node: the consensus thread that owns it, and the WAL, checkpoint,
-//! snapshot and compression threads that work for it.
+//! The threads that run the sans-IO Raft node and perform its I/O. The consensus thread owns the
+//! node, and hands work to the WAL, checkpoint, snapshot and compression threads.
 
 mod batching;
 pub(crate) mod checkpointer;

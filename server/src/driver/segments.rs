@@ -85,12 +85,13 @@ mod threaded {
         Remove(Purge<F>),
     }
 
-    /// The thread's pending jobs. Preallocation has priority over purging, because the WAL may soon
-    /// need the new segment.
+    /// The pending jobs of the thread that preallocates and purges WAL segments. Preallocation has
+    /// priority over purging, because the WAL may soon need the new segment.
     pub(super) struct SegmentJobs<F> {
         receiver: Receiver<SegmentJob<F>>,
         purges: VecDeque<Purge<F>>,
-        /// The delay before the next deletion, equal to the duration of the previous one.
+        /// The delay before the next segment is deleted. It equals the time that the previous
+        /// deletion took, which leaves disk bandwidth for WAL writes.
         pause: Duration,
     }
 
@@ -103,8 +104,9 @@ mod threaded {
             }
         }
 
-        /// Purges old segments until a preallocation is requested, and returns that request.
-        /// Returns `None` once the channel is closed and all purges are done.
+        /// Deletes old WAL segments until a request to preallocate a new segment arrives, and
+        /// returns that request. Returns `None` once the job channel is closed and all queued
+        /// segments are deleted.
         pub(super) fn next_request(
             &mut self,
             mut remove: impl FnMut(&mut Purge<F>),
@@ -116,8 +118,8 @@ mod threaded {
                         self.purges.pop_front();
                         continue;
                     }
-                    // Wait for a new job for `pause` before each deletion, so that deletions leave
-                    // disk bandwidth for WAL writes.
+                    // Sleep for `self.pause` before each deletion, to leave disk bandwidth for WAL
+                    // writes. If a new job arrives during the pause, handle that job first.
                     Some(purge) => self.receiver.recv_timeout(self.pause).inspect_err(|_| {
                         let started = Instant::now();
                         remove(purge);
@@ -166,7 +168,8 @@ mod threaded {
             }
         }
 
-        /// Finishes the pending removals, and removes the preallocated segment.
+        /// Waits until the queued removals of WAL segments are done, and then removes the unused
+        /// preallocated segment.
         pub(crate) fn close(mut self) {
             self.cancel.set();
             drop(self.jobs);
@@ -176,10 +179,11 @@ mod threaded {
             remove_spare(&mut self.disk, self.spare.as_deref());
         }
 
-        /// Requests a preallocated segment.
+        /// Asks the background thread to preallocate a WAL segment.
         pub(crate) fn preallocate(&mut self, request: SegmentRequest) {
             self.spare = Some(request.path.clone());
-            // If the thread is not running, the WAL creates the segment synchronously.
+            // Ignore a send error, which means that the background thread is not running. The WAL
+            // then creates the segment synchronously.
             let _ = self.jobs.send(SegmentJob::Preallocate(request));
         }
 

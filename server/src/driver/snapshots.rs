@@ -29,8 +29,8 @@ use crate::host::{SharedDisk, Worker};
 use crate::metrics::Metrics;
 use crate::queue::Queue;
 
-/// The channel on which the snapshot thread reports whether it has written a chunk or finished a
-/// transfer.
+/// The channel on which the snapshot thread reports the result of one step: writing a chunk, or
+/// finishing a transfer.
 type Ack = oneshot::Sender<Result<(), String>>;
 
 /// One step of an incoming snapshot transfer. `id` identifies the transfer.
@@ -195,7 +195,8 @@ impl<D: SharedDisk> Worker for SnapshotWriter<D> {
 
     fn on_close(self) {
         for transfer in self.transfers.into_values().flatten() {
-            // If this fails, the next start removes the file.
+            // If deleting the partial snapshot file fails, the member deletes it at its next
+            // startup.
             let _ = transfer.writer.abandon();
         }
     }

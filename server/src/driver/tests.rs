@@ -31,8 +31,8 @@ const METADATA: Metadata = Metadata {
     cluster: ClusterId(0x88),
 };
 
-/// Returns a follower in a three-member cluster that knows its leader. The peers have no addresses,
-/// so its proposals stay in flight.
+/// Returns a follower in a three-member cluster. The follower knows the leader but has no addresses
+/// for its peers, so its proposals stay in flight.
 fn follower(state: &Arc<ServerState>) -> Consensus {
     let Outcome::Run(mut config) = parse(&[], &[]) else {
         panic!("the default configuration is valid")

@@ -1,12 +1,12 @@
 //! Maps a ticket (a request ID) to the thread that issued it.
 //!
-//! The IDs are divided into interleaved sequences, called slots, and each thread draws from its
-//! own.
+//! Request IDs are divided into interleaved sequences, called slots. Each thread takes its IDs from
+//! its own slot.
 
 use quorate_core::types::Ticket;
 
-/// Returns the index of the request ID generator that issued `ticket`. `slots` is the number of
-/// generators, and must be a power of two.
+/// Returns the index of the generator that issued the request ID `ticket`. `slots` is the number of
+/// request ID generators, and must be a power of two.
 pub fn slot_of(ticket: Ticket, slots: usize) -> usize {
     debug_assert!(
         slots.is_power_of_two(),

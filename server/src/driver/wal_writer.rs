@@ -32,8 +32,8 @@ pub(crate) struct WalWriter<D: SharedDisk> {
     inbox: Arc<Queue<Input>>,
     state: Arc<ServerState>,
     segments: SegmentWorker<D>,
-    /// Sends the automatic backup the Raft entries that it has requested from the WAL. The backup
-    /// makes one request at a time.
+    /// The channel that delivers Raft entries to the automatic backup, after the backup has asked
+    /// for them to be read from the WAL. The backup makes one such request at a time.
     copies: UnboundedSender<Copied>,
     /// The results of the current batch of writes, which are sent to the consensus thread together.
     completions: Vec<Input>,
@@ -148,9 +148,9 @@ impl<D: SharedDisk> WalWriter<D> {
         }
     }
 
-    /// Requests preallocation of the next segment if the WAL needs one. This is deferred while
-    /// there is no leader: only votes are written then, and WAL replay and the election need the
-    /// CPU and the disk.
+    /// Requests preallocation of the next segment if the WAL needs one. Does nothing while the
+    /// cluster has no leader. The WAL receives only votes during that time, and preallocation would
+    /// take CPU time and disk bandwidth from WAL replay and the election.
     fn request_next_segment(&mut self) {
         if self.state.leader().is_some()
             && let Some(request) = self.replica.needs_segment()

@@ -1,16 +1,18 @@
 //! A per-thread event loop that batches both the requests to the Raft node and the socket writes.
 //!
-//! Connections do not send anything themselves. They queue their requests, and append their output
-//! to a buffer, which makes the socket *dirty*. One task per event loop then performs a *tick*:
+//! Connections do not send anything themselves. They queue their requests and append their output
+//! to a buffer. A socket with buffered output is called *dirty*. One task per event loop does the
+//! sending, in rounds called *ticks*. In each tick, the task:
 //!
-//! 1. It takes the node's replies from the event loop's mailbox and wakes their futures.
-//! 2. It sends all queued requests to the node as one batch.
-//! 3. It writes each dirty socket once.
+//! 1. Takes the node's replies from the event loop's mailbox and wakes their futures.
+//! 2. Sends all queued requests to the node as one batch.
+//! 3. Writes to each dirty socket once.
 //!
-//! Each event loop runs on a single-threaded runtime. The tick task is woken by the first request,
-//! dirty socket or reply, and runs after the connections that were ready at that time. An
-//! [`EventLoop`] is a handle that connections and services hold, and it works only on the event
-//! loop's own thread.
+//! Each event loop runs on a single-threaded runtime. The first request, dirty socket or reply
+//! wakes the task. Connections that are ready at that time run before the task does.
+//!
+//! Connections and services access the loop through an [`EventLoop`] handle, which works only on
+//! the loop's own thread.
 
 mod requests;
 pub(crate) mod scheduler;
@@ -87,9 +89,9 @@ struct LoopState {
     clock: Clock,
     peers: Option<Arc<Transport>>,
     dirty: RefCell<Vec<Arc<Socket>>>,
-    /// The sockets that a connection wrote to while its scheduling quantum was split into time
-    /// slices. They are flushed when the quantum ends, so that flushing them does not delay
-    /// responses to other connections.
+    /// The sockets whose flush is postponed until the running connection has used its scheduling
+    /// quantum. A socket is added here if it is written to while that quantum is split into time
+    /// slices. Flushing between the slices would delay the responses to other connections.
     deferred_sockets: RefCell<Vec<Arc<Socket>>>,
     /// Whether [`EventLoop::tick_forever`] has already been woken, so that further requests and
     /// socket writes need not wake it again.
@@ -192,14 +194,15 @@ impl EventLoop {
         }
     }
 
-    /// Returns whether this event loop has reached its limit on requests that are waiting for a
-    /// reply.
+    /// Returns whether the number or size of this event loop's pending requests has reached its
+    /// limit. A request is pending until it gets a reply.
     pub(crate) fn is_overloaded(&self) -> bool {
         self.local().requests.borrow().is_full()
     }
 
-    /// Calls `work` with this event loop's watch streams. If that moves their next timer earlier,
-    /// wakes [`EventLoop::tick_forever`] so that it does not oversleep.
+    /// Calls `work` with this event loop's watch streams. If a watch timer is then due before the
+    /// event loop's planned wakeup, wakes [`EventLoop::tick_forever`] so that the timer does not
+    /// fire late.
     pub(crate) fn watches<R>(&self, work: impl FnOnce(&mut Watches) -> R) -> R {
         let local = self.local();
         let mut watches = local.watches.borrow_mut();
@@ -307,8 +310,9 @@ impl LoopState {
         }
     }
 
-    /// Schedules the requests and socket writes that were held back while a connection ran in time
-    /// slices. Called when that connection's scheduling quantum ends.
+    /// Called when a bulk (heavily loaded) connection finishes a scheduling quantum that was split
+    /// into time slices. Requests and socket writes are held back during such a quantum, and this
+    /// method schedules them to be sent.
     fn release_deferred(&self) {
         self.dirty
             .borrow_mut()
@@ -322,8 +326,8 @@ impl LoopState {
         self.scheduled.get() || self.mailbox.has_delivery()
     }
 
-    /// Returns the mailbox that [`EventLoop::tick_forever`] waits on, and the time at which it must
-    /// stop waiting to serve the timers of the watch streams.
+    /// Returns the mailbox that [`EventLoop::tick_forever`] waits on, and the deadline for that
+    /// wait. The deadline is the time at which the next watch stream timer is due.
     fn next_tick(&self) -> (&Mailbox, Option<std::time::Instant>) {
         let deadline = self.watches.borrow().deadline();
         self.sleep_deadline.set(deadline);

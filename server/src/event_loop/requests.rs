@@ -34,7 +34,8 @@ pub(super) struct OpenRequests {
 
 #[derive(Debug)]
 struct OpenRequest {
-    /// The size of the proposal, which counts toward `bytes_max`. Zero for other requests.
+    /// The size of the proposal, which counts toward the limit on the total size of pending
+    /// proposals (`bytes_max`). Zero if the request is not a proposal.
     bytes: usize,
     state: RequestState,
 }
@@ -143,7 +144,8 @@ impl OpenRequests {
         }
     }
 
-    /// Stores the results in `replies`, and adds the wakers of their futures to `wakers`.
+    /// Drains `replies` and stores each result in the open request that it belongs to. Adds the
+    /// wakers of the futures that wait for those results to `wakers`.
     pub(super) fn complete(&mut self, replies: &mut Vec<Reply>, wakers: &mut Vec<Waker>) {
         for Reply { ticket, result } in replies.drain(..) {
             let Some(open) = self.open.get_mut(&ticket.0) else {

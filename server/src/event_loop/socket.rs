@@ -27,15 +27,16 @@ use crate::metrics::{Counter, ThreadMetrics};
 /// The backpressure threshold: `poll_write` returns `Pending` while this many bytes are buffered.
 const WRITE_BUFFER_BYTES_MAX: usize = 256 * 1024;
 
-/// The maximum size of one read. The data is processed in full before the scheduler can switch
-/// connections.
+/// The maximum size of one socket read. The event loop processes all data from a read before it can
+/// switch to another connection.
 const READ_BYTES_MAX: usize = 16 * 1024;
 
-/// The maximum size of one read while the scheduler runs the connection in short time slices, so
-/// that it does not delay others. This is enough for about a dozen small RPCs.
+/// The maximum size of one read while the scheduler limits the connection to short time slices.
+/// Small reads keep this connection from delaying other connections. The size is enough for about a
+/// dozen small RPCs.
 const SLICE_BYTES_MAX: usize = 1024;
 
-/// A write buffer with a larger capacity is freed once it is empty.
+/// An empty write buffer is freed if its capacity exceeds this many bytes.
 const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// A connection's socket and write buffer. The connection fills the buffer, and the event loop or
@@ -68,8 +69,8 @@ struct Outgoing {
 }
 
 impl Socket {
-    /// Writes the buffer to the socket, and spawns a task for whatever the socket does not accept.
-    /// The event loop calls this after all ready connections have run.
+    /// Writes the buffer to the socket. If the socket does not accept all of it, spawns a task that
+    /// writes the rest. The event loop calls this method after it has polled all ready connections.
     pub(super) fn flush(self: &Arc<Self>) {
         let mut outgoing = self.lock();
         self.drain(&mut outgoing);
@@ -198,15 +199,16 @@ impl LastRead {
 pub(crate) struct CoalescingStream {
     event_loop: EventLoop,
     socket: Arc<Socket>,
-    /// Bytes that were read from the socket but not yet consumed. They were either read to detect
-    /// the HTTP version, or exceeded the amount that [`Self::read_limit`] lets one read return.
+    /// Bytes that were read from the socket but not yet returned to the reader. Such bytes are left
+    /// over after detecting the HTTP version, or when the socket returned more than
+    /// [`Self::read_limit`] allows for one read.
     read_ahead: Bytes,
     /// Whether the traffic counts toward the gRPC client byte metrics.
     is_grpc: bool,
     /// Whether the socket carries TLS.
     is_tls: bool,
-    /// If set, a closed socket is not reported to the HTTP/2 library until the connection's HTTP/2
-    /// streams have been dropped. With `None`, it is reported immediately.
+    /// If set, delays telling the HTTP/2 library that the socket has closed, until the connection's
+    /// HTTP/2 streams have been dropped. With `None`, the library is told immediately.
     teardown: Option<Teardown>,
     last_read: LastRead,
 }
@@ -246,14 +248,16 @@ impl CoalescingStream {
         self.last_read.clone()
     }
 
-    /// Hides a closed socket from the HTTP/2 library until the returned [`Teardown`] is finished.
-    /// The caller can then drop the open HTTP/2 streams a few at a time.
+    /// Defers the notification of a disconnect. If the socket closes, the HTTP/2 library does not
+    /// see the closure until the caller marks the returned [`Teardown`] as finished. This gives the
+    /// caller time to drop the open HTTP/2 streams a few at a time.
     pub(crate) fn enable_teardown(&mut self) -> Teardown {
         self.teardown.insert(Teardown::default()).clone()
     }
 
-    /// Records that the socket has closed. Returns whether that must stay hidden from the HTTP/2
-    /// library because streams remain to be dropped, and if so wakes the task that drops them.
+    /// Records that the socket has closed. Returns `true` if open HTTP/2 streams must be dropped
+    /// before the HTTP/2 library learns that the socket is closed. In that case, also wakes the
+    /// task that drops the streams.
     fn must_defer_close(&self, context: &Context<'_>) -> bool {
         let must_wait = self
             .teardown
@@ -314,8 +318,9 @@ impl CoalescingStream {
         }
     }
 
-    /// Returns how many of `length` available bytes one read may return. The number is capped while
-    /// the scheduler runs this connection in short time slices.
+    /// Returns how many of the `length` available bytes one read may return. The number is capped
+    /// while the scheduler splits this connection's work into short time slices, so that other
+    /// connections can run in between.
     fn read_limit(&self, length: usize) -> usize {
         match self.event_loop.local().scheduler.is_slice() {
             true => length.min(SLICE_BYTES_MAX),
@@ -337,8 +342,9 @@ impl CoalescingStream {
         let mut outgoing = self.socket.lock();
         if let Some(kind) = outgoing.failed {
             if self.must_defer_close(context) {
-                // The client is gone, but reporting an error would make h2 fail all streams at
-                // once. Discard the data until the streams have been dropped.
+                // The client has disconnected. Returning the error now would make h2 fail all of
+                // the connection's streams at once, instead of a few at a time. Report success and
+                // discard the data until all streams have been dropped.
                 return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
             }
             return Poll::Ready(Err(kind.into()));
@@ -431,8 +437,9 @@ impl AsyncWrite for CoalescingStream {
         true
     }
 
-    /// Does not flush, because the event loop writes the buffer later. Only reports an earlier
-    /// write error.
+    /// Does not flush, because the event loop writes the buffer later. Only returns the error of an
+    /// earlier failed write. That error is withheld while HTTP/2 streams remain to be dropped (see
+    /// `must_defer_close`).
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.socket.lock().failed {
             Some(kind) if !self.must_defer_close(context) => Poll::Ready(Err(kind.into())),
@@ -473,11 +480,11 @@ impl AsyncWrite for CoalescingStream {
 }
 
 /// Sets `TCP_USER_TIMEOUT`, so that the kernel closes the connection if the client accepts no data
-/// for `timeout`. `None` disables the timeout. HTTP/2 keepalive pings are not sufficient: after a
-/// ping times out, the connection still waits for its buffered data to be written before it closes.
+/// for `timeout`. `None` disables the timeout. HTTP/2 keepalive pings cannot replace this option,
+/// because a connection whose ping has timed out does not close until its buffered data is written.
 ///
-/// The timeout also applies to TCP keepalive probes (see `io::listener`) and would delay their
-/// detection of a dead client, so it is set only while data is pending.
+/// The option is set only while data is waiting to be sent. It also applies to TCP keepalive probes
+/// (see `io::listener`), so on an idle connection it would delay the detection of a dead client.
 #[cfg(not(madsim))]
 fn set_user_timeout(stream: &Stream, timeout: Option<Duration>) {
     // This fails on Unix sockets, which do not need it because the client is on the same machine.

@@ -11,14 +11,16 @@ const OPEN: u8 = 0;
 const DISCONNECTED: u8 = 1;
 const DRAINED: u8 = 2;
 
-/// Tracks whether the client has disconnected, and whether its HTTP/2 streams have been dropped
-/// since. The socket wrapper and the owner of the streams share this state, on the same thread.
+/// Tracks two steps of closing a connection: first the client disconnects, and then the server
+/// drops the client's HTTP/2 streams. The socket wrapper and the owner of the streams share this
+/// state. Both run on the same thread.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Teardown(Arc<AtomicU8>);
 
 impl Teardown {
-    /// Records that the client has disconnected. Returns whether all streams have been dropped, so
-    /// that the socket may report its closure.
+    /// Records that the client has disconnected. Returns whether all HTTP/2 streams of the
+    /// connection have been dropped. Until then, the socket must hide the disconnect from `h2`,
+    /// which would fail all streams at once.
     pub(crate) fn on_disconnect(&self) -> bool {
         if self.0.load(Ordering::Relaxed) == OPEN {
             self.0.store(DISCONNECTED, Ordering::Relaxed);

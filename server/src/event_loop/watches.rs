@@ -133,8 +133,9 @@ impl Watches {
         }
     }
 
-    /// Updates the gauge of how many revisions the slowest watch trails the store. This visits
-    /// every watch, so it runs on a timer.
+    /// Updates the lag gauge: the number of revisions by which the slowest watch is behind the
+    /// store. Computing the lag visits every watch, so this runs on a timer instead of after every
+    /// change.
     pub(crate) fn update_lag(&self) {
         self.gauges.lag.store(self.hub.lag(), Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! gzip content encoding for large HTTP responses. Metrics collectors request it on every scrape.
+//! Compresses large HTTP responses with gzip. Metrics collectors request gzip on every scrape.
 
 use std::io::Write as _;
 
@@ -20,7 +20,8 @@ pub(super) async fn set_body(
         *response.body_mut() = Full::from(text);
         return response;
     }
-    // Compression takes several milliseconds, which would stall the IO thread's other connections.
+    // Compress on a separate thread. Compression takes several milliseconds, and would otherwise
+    // stall the IO thread's other connections.
     let compressed = tokio::task::spawn_blocking(move || gzip(text.as_bytes()));
     let compressed = compressed
         .await

@@ -46,8 +46,8 @@ pub trait Member {
     /// Returns the current values of the member's gauges.
     fn gauges(&self) -> Gauges;
 
-    /// Waits until a read would see everything committed before this call (ReadIndex). An error is
-    /// the message to show to the client.
+    /// Waits until a local read would see everything committed before this call (ReadIndex). On
+    /// failure, returns the error message to show to the client.
     fn linearizable_read(&self) -> impl Future<Output = Result<(), String>>;
 }
 
@@ -148,7 +148,7 @@ impl HttpEndpoints {
             Some(gateway) => gateway.handle(services, request, body_bytes_max).await,
             None => error(StatusCode::NOT_FOUND, "404 page not found").map(Body::new),
         };
-        // An accepted WebSocket handshake has no CORS headers.
+        // Do not add CORS headers to the response that accepts a WebSocket handshake.
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             self.add_cors(&request_headers, response.headers_mut());
         }
@@ -161,7 +161,7 @@ impl HttpEndpoints {
     }
 
     /// Returns a 421 response if the request's host is not whitelisted, or `None` if the request
-    /// may proceed.
+    /// may proceed. Requests on a TLS client listener are exempt from the check.
     fn check_host<B>(&self, listener: ListenerKind, request: &Request<B>) -> Option<HttpResponse> {
         let host = host_name(request);
         if listener == ListenerKind::SecureClient || allows(&self.shared.host_whitelist, host) {
@@ -227,9 +227,10 @@ impl HttpEndpoints {
         }
         let render = charge_to_current_client(move || metrics.render(&gauges));
         let permit = Arc::clone(&self.shared.render_permit).acquire_owned();
-        // Only one request may render at a time. Wait for the semaphore in a separate task, so that
-        // rendering starts as soon as the permit is granted. If this future held the permit
-        // instead, a connection that is polled late would block all other `/metrics` requests.
+        // Only one request at a time is allowed to render the metrics. Wait for the permit in a
+        // separate task, so that rendering starts as soon as the permit is granted. If this future
+        // waited for the permit itself, it would hold the permit until its connection is next
+        // polled, and block all other `/metrics` requests in the meantime.
         let mut rendering = JoinSet::new();
         rendering.spawn(async move {
             let permit = permit.await;
@@ -270,8 +271,9 @@ impl HttpEndpoints {
     }
 }
 
-/// Returns the 400 response for a gateway request whose client certificate has a common name. The
-/// gateway does not forward that name, so it cannot authenticate the user.
+/// Returns the 400 response that rejects a JSON gateway request because its client certificate has
+/// a common name (CN). The gateway does not forward the CN to the gRPC service, so the CN cannot be
+/// used to authenticate the user.
 pub(crate) fn reject_common_name() -> Response<Full<Bytes>> {
     error(
         StatusCode::BAD_REQUEST,
@@ -319,7 +321,7 @@ fn host_name<B>(request: &Request<B>) -> &str {
     }
 }
 
-/// Returns whether the allowlist permits `wanted`. An empty list or `*` permits everything.
+/// Returns whether the allowlist `list` permits `value`. An empty list or `*` permits everything.
 fn allows(list: &[String], value: &str) -> bool {
     let matches = |allowed: &String| allowed == WILDCARD || allowed == value;
     list.is_empty() || list.iter().any(matches)

@@ -9,7 +9,8 @@ use quorate_core::types::MemberId;
 use super::*;
 use crate::config::testing::{arguments, config};
 
-/// A `Member` with preset gauges and read result, which counts its linearizable reads.
+/// A fake `Member` that returns preset gauges and a preset result for linearizable reads. It counts
+/// how many of these reads it serves.
 struct FakeMember {
     gauges: Gauges,
     read: Result<(), String>,

@@ -97,8 +97,9 @@ pub(super) async fn serve(
     }
 }
 
-/// Reads until the protocol is known, starting from `read_ahead`. Returns all bytes read, and
-/// whether they are HTTP/2.
+/// Reads from `stream` until the protocol is known. `read_ahead` holds the bytes that were already
+/// read from the connection. Returns all bytes read so far, including `read_ahead`, and whether the
+/// protocol is HTTP/2.
 async fn sniff(
     stream: &mut (impl AsyncRead + Unpin),
     read_ahead: &[u8],
@@ -145,8 +146,9 @@ async fn serve_http1(
                 async move {
                     let _guard = guard;
                     let response = endpoints::serve(kind, identity, services, request).await;
-                    // Report the request to the scheduler only after serving it. A connection whose
-                    // request body never arrives must not be classified as having made an RPC.
+                    // Report the request to the scheduler only after serving it. Otherwise, a
+                    // client could send only the headers and never the body, and the scheduler
+                    // would still treat its connection as one that has made an RPC.
                     scheduler::count_call(services.event_loop());
                     Ok::<_, Infallible>(response)
                 }

@@ -55,8 +55,10 @@ impl http_body::Body for RequestBody {
     }
 }
 
-/// Runs `handler` and sends its response. Taking a closure instead of a future avoids storing the
-/// future twice.
+/// Runs `handler` and sends its response.
+///
+/// `handler` is a closure because a future passed as an argument would take up space twice in this
+/// function's state: once as the argument and once as the pinned local variable.
 pub(super) async fn run<F: Future<Output = Reply>>(
     mut respond: SendResponse<Bytes>,
     mut deadline: Deadline,
@@ -78,7 +80,8 @@ pub(super) async fn run<F: Future<Output = Reply>>(
     let _ = match reply {
         None => return,
         Some(Reply::Message(framed)) => send_message(&mut respond, framed),
-        // Box this large future so that it does not increase the size of every unary stream.
+        // Box this large future. Otherwise it would enlarge the enclosing future, which every unary
+        // call uses.
         Some(Reply::Http(response)) => Box::pin(send_body(respond, response, deadline)).await,
     };
 }
@@ -152,8 +155,9 @@ async fn next_frame(
     frame
 }
 
-/// Waits until flow control allows sending one byte. Reserving more would withhold connection
-/// capacity from other streams.
+/// Waits until HTTP/2 flow control allows `stream` to send at least one byte. Only one byte is
+/// reserved, because a larger reservation would withhold the connection's flow control window from
+/// other streams.
 async fn wait_for_capacity(
     stream: &mut SendStream<Bytes>,
     deadline: &mut Deadline,

@@ -31,8 +31,8 @@ const QUEUE_MAX: usize = 256;
 /// The maximum number of concurrent handshakes.
 const HANDSHAKES_MAX: usize = 1024;
 
-/// How long a client of a mixed TLS and plaintext port may take to send its first byte. Other
-/// client ports have the same timeout.
+/// The timeout for a client's first byte on a port that accepts both TLS and plaintext. The first
+/// byte shows which of the two the client uses. The other client ports apply the same timeout.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The first byte of a TLS handshake record. No HTTP method starts with this byte.
@@ -82,8 +82,8 @@ impl Handshakes {
             .await;
     }
 
-    /// Like [`Self::begin`], but also holds `permit`, which counts the connection against its
-    /// listener's limit, until the socket is closed.
+    /// Like [`Self::begin`], but also holds `permit` until the socket is closed. The permit counts
+    /// the connection against the listener's connection limit.
     pub(crate) async fn begin_with_permit(
         &self,
         stream: Detached,
@@ -172,8 +172,8 @@ async fn establish(
     Ok(())
 }
 
-/// Returns the certificate's common name, if it is not empty and the listener uses it as the user
-/// name.
+/// Returns the certificate's common name (CN) for use as the user name. Returns `None` if the CN is
+/// missing or empty, or if the listener does not take user names from certificates.
 fn certificate_user(
     certificate: Option<&PeerCertificate>,
     tls_config: &ListenerTls,

@@ -110,8 +110,8 @@ async fn keepalive(mut pings: PingPong, last_read: LastRead, limits: &Limits) {
         }
         match timeout(ping_timeout, pings.ping(Ping::opaque())).await {
             Ok(Ok(_)) => {}
-            // The connection has failed. Never return, because the code that polls the connection
-            // reports the error.
+            // The connection has failed. Wait forever, because returning would signal a ping
+            // timeout. The code that polls the connection reports the actual error.
             Ok(Err(_)) => return pending().await,
             Err(_) => return,
         }

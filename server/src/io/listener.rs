@@ -18,8 +18,8 @@ pub async fn bind(host_port: &str) -> io::Result<Bound> {
     Ok(listener.into())
 }
 
-/// Binds `host:port` as [`quorate_net::rt::listen`] does. With `reuse_port`, other sockets that set
-/// it too may share the port.
+/// Binds `host:port` as [`quorate_net::rt::listen`] does. If `reuse_port` is set, the port can be
+/// shared with other sockets that also set `SO_REUSEPORT`.
 #[cfg(not(madsim))]
 pub fn bind(host_port: &str, reuse_port: bool) -> io::Result<Bound> {
     let mut options = quorate_net::rt::ListenOptions::default();

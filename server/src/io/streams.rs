@@ -35,9 +35,9 @@ impl Streams {
         }
     }
 
-    /// Polls the streams and the connection until they block or the connection's scheduling quantum
-    /// expires. `accept` polls the connection, and yields either a new stream or the connection's
-    /// final result.
+    /// Polls the HTTP/2 connection and its streams until they all block, or until the connection
+    /// has used up its scheduling quantum and must yield to other connections. `accept` polls the
+    /// connection, and returns either a new stream or the connection's final result.
     pub(super) fn poll<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -46,8 +46,8 @@ impl Streams {
         if self.teardown.is_draining() && self.drop_abandoned(context) {
             self.teardown.finish();
         }
-        // Before reading new requests, run the streams that were still ready when the connection
-        // last had to yield.
+        // The connection's task may have yielded while some streams were still ready to run. Run
+        // those streams before reading new requests.
         self.run_ready(context);
         loop {
             match accept(context) {
@@ -68,8 +68,9 @@ impl Streams {
         }
     }
 
-    /// Drops the streams of a disconnected client until the connection's scheduling quantum
-    /// expires. Returns whether all are dropped.
+    /// Drops the streams of a disconnected client. Stops early if the connection uses up its
+    /// scheduling quantum (the time for which it may run before it must yield). Returns whether all
+    /// streams have been dropped.
     fn drop_abandoned(&mut self, context: &mut Context<'_>) -> bool {
         let streams = &mut self.streams;
         let abandoned = self
@@ -93,15 +94,17 @@ impl Streams {
         has_finished
     }
 
-    /// Polls the ready streams until one finishes. Returns whether one did.
+    /// Polls the ready streams until one of them finishes or the connection's scheduling quantum or
+    /// time slice expires. Returns whether a stream finished.
     fn run_until_one_finishes(&mut self, context: &mut Context<'_>) -> bool {
         !self.streams.is_empty()
             && !scheduler::poll_expired(&self.event_loop, context)
             && self.streams.poll_next_unpin(context).is_ready()
     }
 
-    /// Drops the streams that were open when the connection ended. There may be thousands, so this
-    /// yields to other connections after each scheduling quantum.
+    /// Drops the HTTP/2 streams that were still open when the connection ended. There can be
+    /// thousands, so this function yields to other connections whenever it has used up its time
+    /// slice.
     pub(super) async fn drop_incrementally(self) {
         let event_loop = self.event_loop;
         let mut streams = self.abandoned.into_iter().flatten().chain(self.streams);

@@ -140,7 +140,8 @@ fn add_checks_and_compaction(out: &mut Fields, config: &Config) {
     let initial_check = config.gates.enabled("InitialCorruptCheck");
     let corrupt_check = duration_text(config.corrupt_check_interval);
     let compact_check = duration_text(config.compact_hash_check_interval);
-    // etcd formats a revision count as a duration in nanoseconds.
+    // With revision-based retention, etcd logs the number of revisions as if it were a duration in
+    // nanoseconds. Use the same format.
     let retention = match config.retention {
         Retention::All => "0s".to_owned(),
         Retention::Time(period) => duration_text(period),

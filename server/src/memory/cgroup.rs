@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use super::policy::Sample;
 
-/// cgroup v1 shows "unlimited" as a number just below 2^63.
+/// A memory limit of at least this many bytes counts as no limit. cgroup v1 reports "unlimited" as
+/// a number just below 2^63.
 const UNLIMITED_BYTES: u64 = 1 << 62;
 
 /// The mounted cgroup hierarchies that may have the memory controller.
@@ -137,8 +138,9 @@ mod tests {
     const V1: &str = "cgroup cgroup rw,cpu,memory";
     const V2: &str = "cgroup2 cgroup2 rw";
 
-    /// Builds a cgroup tree from `files`. Returns each limit that a process using 100 bytes finds
-    /// there, together with the bytes that others use under that limit.
+    /// Builds a cgroup tree from `files`, and samples it for a process that uses 100 bytes. Returns
+    /// one pair for each cgroup that limits the process: (the limit, the bytes that count against
+    /// the limit in addition to those 100).
     fn limits_in(
         kind: &str,
         root: &str,

@@ -10,12 +10,13 @@ use super::cgroup::{Cgroups, field};
 use super::policy::Sample;
 use crate::allocator;
 
-/// An allowance for heap memory that counts against rlimits but is not resident, because it lies in
-/// partly used allocator pages. About 65 MiB were measured with two IO threads.
+/// An allowance for the untouched parts of partly used allocator pages. That memory is not
+/// resident, but it counts against rlimits. It measured about 65 MiB with two IO threads.
 const UNTOUCHED_HEAP_BYTES: u64 = 96 << 20;
 
-/// The address space that a restart needs per byte of data. Recovery maps the WAL once and the
-/// checkpoint file three times, and that file is larger than the data.
+/// The bytes of virtual address space that a restart needs for each byte of stored data. Recovery
+/// memory-maps the WAL once and the checkpoint file three times, and the checkpoint file is larger
+/// than the data that it holds.
 const MAPPED_PER_DATA_BYTE: u64 = 5;
 
 /// Samples memory usage against the process's cgroup limits and rlimits.
@@ -30,8 +31,9 @@ impl Limits {
         Self { cgroups }
     }
 
-    /// Returns the usage under the memory limit that has the least space left, or `None` if there
-    /// is no limit. `database_bytes` is the size that counts toward the storage quota.
+    /// Returns the memory usage measured against the tightest limit, which is the limit with the
+    /// least space left. Returns `None` if there is no limit. `database_bytes` is the size that
+    /// counts toward the storage quota.
     pub(super) fn sample(&self, database_bytes: u64, keys: u64) -> Option<Sample> {
         let status = read("/proc/self/status");
         let bytes = |name| field(&status, name).map(|kibibytes| kibibytes << 10);
@@ -44,8 +46,9 @@ impl Limits {
             ("RLIMIT_AS", Resource::As, "VmSize:", heap + maps),
         ] {
             if let Some(limit_bytes) = getrlimit(resource).current {
-                // The kernel's counter includes everything that the allocator has reserved, even
-                // memory that is free again. Subtract that to get the usage outside the heap.
+                // Estimate the memory use outside the heap by subtracting the allocator's reserved
+                // memory from the kernel's counter. The counter includes all of the reserved
+                // memory, even the part that has been freed.
                 let reserved = allocator::reserved_bytes().unwrap_or(heap);
                 let overhead_bytes =
                     bytes(counter)?.saturating_sub(reserved) + UNTOUCHED_HEAP_BYTES;

@@ -1,11 +1,12 @@
 //! Memory limits and memory locking.
 //!
-//! `monitor` rejects writes before a cgroup limit or an rlimit is reached. This file implements
-//! `--memory-mlock`, which keeps the member's memory from being swapped out.
+//! The `monitor` submodule rejects writes before a cgroup limit or an rlimit is reached. This file
+//! implements `--memory-mlock`, which keeps the member's memory from being swapped out.
 //!
-//! Pages are locked on first touch, so reserved but unused stacks and heaps cost nothing. The data
-//! can grow, and an allocation beyond `RLIMIT_MEMLOCK` would abort the process, so any finite limit
-//! is rejected at startup.
+//! Pages are locked when they are first accessed, so reserved but unused stacks and heaps use no
+//! RAM. The data can grow, and an allocation beyond `RLIMIT_MEMLOCK` would abort the process. With
+//! `--memory-mlock`, startup therefore fails if that limit is finite, unless the process has the
+//! `CAP_IPC_LOCK` capability.
 
 mod cgroup;
 mod limits;
@@ -19,10 +20,11 @@ const MEMLOCK_LIMIT: &str = "Max locked memory";
 /// The bit number of the capability that lifts the limit on locked memory.
 const CAP_IPC_LOCK: u32 = 14;
 
-/// Locks all current and future memory of the process.
+/// Locks all current and future memory of the process into RAM (`mlockall`).
 ///
 /// # Errors
-/// Returns a message for the operator if locking is limited or fails.
+/// Returns a message for the operator if the process may lock only a limited amount of memory,
+/// or if locking fails.
 #[cfg(target_os = "linux")]
 pub(crate) fn lock() -> Result<(), String> {
     use rustix::mm::{MlockAllFlags, mlockall};

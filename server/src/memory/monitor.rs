@@ -1,8 +1,10 @@
 //! Rejects writes before the member reaches a memory limit.
 //!
-//! A thread samples usage and sets a flag that the write path reads. A task raises the NOSPACE
-//! alarm, which also stops writes that arrive through other members, and clears it when memory has
-//! been freed. Sampling never waits for consensus.
+//! A thread samples memory usage. When memory is low, the thread sets a flag that makes this member
+//! reject writes. Sampling never waits for consensus.
+//!
+//! A separate task raises the NOSPACE alarm, which also stops writes that arrive through other
+//! members. The task clears the alarm once memory has been freed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,14 +30,16 @@ use crate::state::ServerState;
 /// It is needed because the alarm survives a restart, but does not record why it was raised.
 const MARKER: &str = "member/memory-alarm";
 
-/// How soon the NOSPACE alarm is proposed again if the proposal failed, or if an operator disarmed
-/// the alarm while memory is still low.
+/// The delay before the member proposes the NOSPACE alarm again. It does so if the previous
+/// proposal failed, or if an operator disarmed the alarm while free memory is still low.
 const ALARM_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often free memory is returned to the kernel while writes are rejected.
+/// How often the allocator is told to return its free memory to the kernel, while the member is
+/// rejecting writes for lack of memory.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Warns if a memory limit will stop writes before the quota does.
+/// Warns if the process would reach a memory limit, and start rejecting writes, before the store
+/// reaches its storage quota.
 pub(crate) fn warn_if_quota_cannot_fit(quota_bytes: i64) {
     let sample = Limits::new().sample(0, 0);
     if let Some(sample) = sample.filter(|sample| !sample.fits_quota(quota_bytes)) {
@@ -139,8 +143,9 @@ async fn maintain_alarm(event_loop: EventLoop, marker: PathBuf, changed: Arc<Not
             is_active: state.status().alarms.contains(&own_alarm),
             is_for_memory,
         };
-        // Do nothing until this member has caught up after a restart (`is_published`). Before that,
-        // it may not see a NOSPACE alarm that was raised for the storage quota.
+        // Do not change the alarm until this member has caught up with the Raft log after a
+        // restart, which `is_published` indicates. Until then, the member's state might lack a
+        // NOSPACE alarm that was raised for the storage quota.
         let action = alarm.action().filter(|_| state.status().is_published);
         is_for_memory = match action {
             None => is_for_memory,

@@ -7,12 +7,14 @@ use std::time::Duration;
 /// checkpoint's buffers.
 const HEADROOM_BYTES_MIN: u64 = 48 << 20;
 
-/// The memory reserved per key for its tombstone. About 40 bytes were measured for short keys, and
-/// the headroom covers longer ones.
+/// The memory reserved per key, for the tombstone that deleting the key would add. The tombstone of
+/// a short key was measured at about 40 bytes. The general reserve of free memory (the headroom)
+/// covers longer keys.
 const TOMBSTONE_BYTES: u64 = 64;
 
-/// The fastest memory growth that is assumed. The sampling interval is short enough that growth at
-/// this rate is noticed by the time writes must be rejected.
+/// The highest expected rate of memory growth. The interval between memory samples is computed from
+/// this rate, so that the next sample is due before usage can pass the threshold for rejecting
+/// writes.
 const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -23,8 +25,8 @@ pub(super) struct Sample {
     /// The kind of limit, such as `cgroup` or `RLIMIT_AS`, for log lines.
     pub(super) source: &'static str,
     pub(super) limit_bytes: u64,
-    /// The part of the limit that is taken by something other than the member's data: other
-    /// processes and tmpfs files in a cgroup, thread stacks under an rlimit.
+    /// The bytes that count toward the limit but are not the member's data. For a cgroup limit,
+    /// these are other processes and tmpfs files. For an rlimit, they are thread stacks.
     pub(super) overhead_bytes: u64,
     pub(super) used_bytes: u64,
 }
@@ -36,8 +38,9 @@ impl Sample {
         self.capacity_bytes() - self.headroom_bytes()
     }
 
-    /// The usage at which writes are always rejected. Between the threshold and this ceiling,
-    /// writes are allowed only if the data has shrunk since they were last rejected.
+    /// The memory usage at which writes are always rejected. Between `threshold_bytes` and this
+    /// ceiling, writes are allowed only if the stored data has shrunk since the member last
+    /// rejected writes.
     fn ceiling_bytes(&self) -> u64 {
         self.threshold_bytes() + self.headroom_bytes() / 4
     }
@@ -51,15 +54,16 @@ impl Sample {
         (capacity / 4).max(HEADROOM_BYTES_MIN).min(capacity / 2)
     }
 
-    /// Reserves the memory to delete `keys` keys. A delete adds a tombstone per key, and only a
-    /// later compaction frees anything.
+    /// Sets aside enough memory to delete `keys` keys. Deleting needs memory, because it adds a
+    /// tombstone for each key, and no memory is freed until a later compaction.
     pub(super) fn reserving_tombstones(mut self, keys: u64) -> Self {
         self.overhead_bytes += keys * TOMBSTONE_BYTES;
         self
     }
 
-    /// Returns the sample whose usage is closest to the point where writes are rejected, or
-    /// furthest beyond it.
+    /// Compares the samples, each of which describes the usage under one memory limit. Returns the
+    /// sample with the fewest bytes left before writes are rejected. That number is negative if the
+    /// usage is already above the threshold.
     pub(super) fn tightest(samples: impl IntoIterator<Item = Self>) -> Option<Self> {
         let slack = |it: &Self| i128::from(it.threshold_bytes()) - i128::from(it.used_bytes);
         samples.into_iter().min_by_key(slack)
@@ -78,15 +82,16 @@ impl Sample {
 #[derive(Debug, Default)]
 pub(super) struct Policy {
     is_full: bool,
-    /// The size of the data when writes were last rejected. `None` once memory usage has fallen
-    /// well below the threshold.
+    /// The size of the stored data at the time when writes were last rejected for lack of memory.
+    /// It is reset to `None` once memory usage falls well below the level at which writes are
+    /// rejected.
     full_data_bytes: Option<u64>,
 }
 
 impl Policy {
-    /// Updates whether writes are rejected, and returns the time until the next sample is due.
-    /// `sample` is `None` if there is no memory limit. `data_bytes` is the size that counts toward
-    /// the storage quota.
+    /// Decides from a memory usage `sample` whether writes must be rejected, and returns the time
+    /// until the next sample is due. `sample` is `None` if there is no memory limit. `data_bytes`
+    /// is the size of the data, as counted toward the storage quota.
     pub(super) fn observe(&mut self, sample: Option<Sample>, data_bytes: u64) -> Duration {
         let Some(sample) = sample else {
             *self = Self::default();
@@ -95,9 +100,11 @@ impl Policy {
         let was_full = self.is_full;
         let with_hysteresis = |bytes: u64| if was_full { bytes - bytes / 16 } else { bytes };
         let threshold = sample.threshold_bytes();
-        // Allow writes up to the higher ceiling if the data has shrunk, because memory usage can
-        // stay high after a compaction. Freed memory is fragmented, and the newest tombstones
-        // remain until a later revision is compacted, which requires another write.
+        // If the data has shrunk since writes were last rejected, allow writes up to
+        // `ceiling_bytes`, which is above the normal threshold. This is needed because memory usage
+        // can stay high after a compaction, for two reasons. First, the freed memory is fragmented.
+        // Second, the newest tombstones remain until a later revision is compacted, and only
+        // another write can create that revision.
         let has_shrunk = self
             .full_data_bytes
             .is_some_and(|full| data_bytes < with_hysteresis(full));
@@ -127,8 +134,8 @@ pub(super) struct Alarm {
     pub(super) is_memory_full: bool,
     pub(super) is_over_quota: bool,
     pub(super) is_active: bool,
-    /// Whether the alarm was raised for lack of memory. An alarm raised for the quota is left for
-    /// the operator to disarm.
+    /// Whether the NOSPACE alarm was raised because memory was full. Only such an alarm is cleared
+    /// automatically. If the storage quota caused the alarm, the operator must disarm it.
     pub(super) is_for_memory: bool,
 }
 
@@ -148,8 +155,8 @@ impl Alarm {
             (true, _) => (!self.is_active).then_some(Action::Raise),
             (false, false) => None,
             (false, true) if self.is_over_quota => Some(Action::LeaveToOperator),
-            // Clear the alarm even if it does not look active, because the proposal that raises it
-            // may be in flight.
+            // Clear the alarm even if `is_active` is false, because the Raft proposal that raises
+            // the alarm might still be in flight.
             (false, true) => Some(Action::Clear),
         }
     }

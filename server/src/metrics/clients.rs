@@ -1,13 +1,14 @@
 //! Finds the clients that use the most IO thread time, with the Space-Saving heavy-hitters
 //! algorithm (Metwally et al.).
 //!
-//! Each IO thread has a sketch: a table of at most [`CLIENTS_MAX`] clients. Each client in it has a
-//! cost, which is reported, and a weight, which decides evictions. Time spent on a client adds to
-//! both. When the table is full, a new client evicts the client with the lowest weight, and
-//! inherits that weight but not the cost.
+//! Each IO thread has a table of at most [`CLIENTS_MAX`] clients (the algorithm's *sketch*). The
+//! table holds two values per client: a *cost*, which the metrics report, and a *weight*, which
+//! decides evictions. Time spent on a client is added to both values. When the table is full, a new
+//! client evicts the client with the lowest weight. The new client inherits the evicted client's
+//! weight, but not its cost.
 //!
-//! A client that accounts for more than 1/[`CLIENTS_MAX`] of the total time is always in the
-//! sketch. Its reported cost covers only the time since it was inserted, so it is never
+//! A client that accounts for more than 1/[`CLIENTS_MAX`] of the total time is always in the table.
+//! A client's cost covers only the time since the client entered the table, so the cost is never
 //! overestimated.
 
 use std::collections::BTreeMap;
@@ -77,8 +78,9 @@ struct Sketch(Vec<Entry>);
 struct Entry {
     client: Arc<Client>,
     cost: Cost,
-    /// This client's time, plus the weight of the entry that it evicted. When the table is full,
-    /// the entry with the lowest weight is evicted next.
+    /// The eviction weight: the IO thread time spent on this client, plus the weight inherited from
+    /// the entry that this client replaced. When the table is full, a new client evicts the entry
+    /// with the lowest weight.
     weight: Duration,
 }
 

@@ -191,8 +191,8 @@ impl SnapshotMetrics {
     }
 }
 
-/// Tracks an incoming snapshot transfer, and records a failure if it is dropped early, for example
-/// when the connection breaks.
+/// Tracks an incoming snapshot transfer. If the guard is dropped before `end` is called, for
+/// example because the connection broke, the transfer is recorded as failed.
 pub(crate) struct SnapshotReceiveGuard<'a>(Option<(&'a SnapshotMetrics, Instant)>);
 
 impl SnapshotReceiveGuard<'_> {
@@ -310,8 +310,9 @@ impl Metrics {
         }
     }
 
-    /// Replaces the new, empty health indicators with `vitals`, which has been recording since the
-    /// start of the process.
+    /// Uses `vitals` as the member's health indicators, instead of the empty ones that the
+    /// constructor created. `vitals` already holds the measurements taken since the process
+    /// started.
     #[must_use]
     pub fn with_vitals(self, vitals: Arc<Vitals>) -> Self {
         Self { vitals, ..self }

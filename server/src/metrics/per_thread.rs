@@ -46,8 +46,8 @@ pub const REQUEST_TYPES: [&str; 32] = [
     "Unknown",
 ];
 
-/// The maximum number of distinct `client_api_version` label values per thread, which is limited
-/// because clients choose them. Further versions are counted as "unknown".
+/// The maximum number of distinct `client_api_version` label values per thread. Clients choose
+/// these values, so there must be a limit. Versions beyond the limit are counted as "unknown".
 const CLIENT_VERSIONS_MAX: usize = 64;
 /// Longer client version strings are counted as "unknown".
 const CLIENT_VERSION_BYTES_MAX: usize = 64;
@@ -116,8 +116,8 @@ impl ThreadMetrics {
         &self.methods[index]
     }
 
-    /// Returns the metrics for a path such as `/etcdserverpb.KV/Put`, or `None` if the method has
-    /// none.
+    /// Returns the metrics of the gRPC method at `path`, such as `/etcdserverpb.KV/Put`. Returns
+    /// `None` if no metrics are kept for that method.
     pub fn method_at(&self, path: &str) -> Option<&MethodMetrics> {
         method_index(path).map(|index| self.method(index))
     }
@@ -247,8 +247,8 @@ impl ThreadShards {
         }))
     }
 
-    /// Returns the most expensive clients and the length of the measurement window. `now` is the
-    /// time since startup.
+    /// Returns the clients that used the most IO thread time, and the length of the period over
+    /// which that time was measured. `now` is the time since startup.
     pub(super) fn top_clients(&self, now: Duration) -> (Vec<(Arc<Client>, Cost)>, Duration) {
         let costs = self.assigned().iter().map(|thread| &*thread.costs);
         clients::top_clients(costs, now)

@@ -189,7 +189,8 @@ impl WorkMetrics {
         }
     }
 
-    /// Counts a rejected learner promotion under `reason`.
+    /// Counts a rejected learner promotion under the label `reason`. Once there are `REASONS_MAX`
+    /// distinct labels, a new reason is counted as `other`.
     pub fn promotion_refused(&self, reason: &str) {
         let mut refused = lock(&self.promotions_refused);
         let reason = if refused.contains_key(reason) || refused.len() < REASONS_MAX {
@@ -205,7 +206,8 @@ impl WorkMetrics {
         lock(&self.promotions_refused).clone()
     }
 
-    /// Returns the apply latencies for an index into [`OPERATIONS`].
+    /// Returns the histogram of apply latencies for one type of operation. `operation` is an index
+    /// into [`OPERATIONS`].
     pub(super) fn apply_duration(&self, operation: usize, succeeded: bool) -> HistogramSnapshot {
         self.applied[operation][usize::from(succeeded)].snapshot()
     }

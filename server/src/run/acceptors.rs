@@ -1,5 +1,5 @@
-//! Accepts client connections and passes them to the IO threads, through the handshake thread for
-//! TLS.
+//! Accepts client connections and passes them to the IO threads. A TLS connection first goes to the
+//! handshake thread.
 
 use quorate_net::rt::{self, ConnectionLimit, JoinSet, Listener};
 use tracing::warn;

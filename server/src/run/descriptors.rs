@@ -6,15 +6,15 @@
 
 use quorate_net::peer::limits::CONNECTIONS_MAX;
 
-/// The minimum number of file descriptors that are kept from the listeners, for files and outgoing
-/// connections. etcd reserves the same number.
+/// The minimum number of file descriptors that are reserved for files and outgoing connections.
+/// Listeners cannot use these descriptors. etcd reserves the same number.
 const RESERVE_MIN: usize = 150;
 
 /// The maximum number of reserved descriptors, enough for the WAL segments of a 100 GB database.
 const RESERVE_MAX: usize = 2048;
 
-/// The maximum number of metrics connections, which exceeds any plausible number of scrapers and
-/// health probes.
+/// The maximum number of connections to the metrics listeners. The limit is higher than any
+/// plausible number of scrapers and health probes.
 const METRICS_MAX: usize = 1024;
 
 /// The maximum number of connections for each class of listener.

@@ -95,11 +95,12 @@ fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(),
     })
 }
 
-/// Returns whether the `default` WAL directory holds a restored WAL that is newer than the one in
-/// the `dedicated` directory (`--wal-dir`). That happens after a restore that omitted the flag.
+/// Returns whether the `default` WAL directory holds a restored WAL that is newer than the WAL in
+/// the `dedicated` directory (`--wal-dir`). That happens after a restore that was run without
+/// `--wal-dir`.
 ///
-/// A restored segment is recognized by its size: it stays smaller than a regular segment until a
-/// member opens it.
+/// A restored WAL segment is recognized by its size. Until a member opens it, it is smaller than a
+/// regular segment.
 #[cfg(not(madsim))]
 fn is_freshly_restored(default: &Path, dedicated: &Path) -> bool {
     let newest = |directory: &Path| {

@@ -26,8 +26,8 @@ pub(super) struct Listeners {
 pub(super) struct ClientListener {
     pub(super) bound: Bound,
     pub(super) traffic: Traffic,
-    /// The URL that the socket was bound for. A second URL with the same address may share the
-    /// socket.
+    /// The listen URL that caused the socket to be bound. If another listen URL has the same
+    /// address and the same kind of traffic, it reuses this socket.
     pub(super) url: Url,
     /// Whether the socket accepts plaintext connections.
     pub(super) is_plain: bool,
@@ -60,8 +60,9 @@ impl Listeners {
             peers.push((bind(config, url).await?, url.scheme.is_tls()));
         }
         let budget = Budget::of_process();
-        // Each accept loop holds one connection permit while it waits. Allow at least as many
-        // connections as there are listeners, or some listener could never accept.
+        // Each accept loop holds one connection permit while it waits for a connection. The limit
+        // must therefore be at least the number of listeners. Otherwise, some listener could never
+        // accept a connection.
         let limit = |kind, share: usize| ConnectionLimit::new(kind, share.max(clients.len()));
         Ok(Self {
             peer_connections_max: budget.peers / peers.len().max(1),
@@ -73,8 +74,9 @@ impl Listeners {
     }
 }
 
-/// Binds a listener for `url`. If one already exists for the same address and traffic, it is
-/// reused, so one port can serve both plaintext and TLS.
+/// Binds a listener for `url` and adds it to `clients`. If `clients` already has a listener with
+/// the same address and the same protocols (`traffic`), that listener is reused, so one port can
+/// serve both plaintext and TLS.
 async fn add_client(
     config: &Config,
     clients: &mut Vec<ClientListener>,

@@ -26,7 +26,7 @@ use crate::io::handshakes::{HANDSHAKE_RECORD, ListenerTls};
 use crate::priority::ThreadPriority;
 use crate::vitals::Vitals;
 
-/// The time limit for the connection of one health probe.
+/// The maximum time that the startup server spends serving one connection, such as a health probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The handle of the startup server's thread.
@@ -139,8 +139,9 @@ async fn serve_connection(
     Ok(())
 }
 
-/// Serves a single request without keep-alive. The next health probe then opens a new connection,
-/// which reaches the regular server as soon as that is running.
+/// Serves a single request without keep-alive, so that the next health probe has to open a new
+/// connection. Once startup is complete, new connections reach the regular server instead of this
+/// temporary one.
 async fn serve_http(stream: impl AsyncRead + AsyncWrite + Unpin, vitals: &Vitals) {
     let service = service_fn(|request: Request<Incoming>| async move {
         Ok::<_, Infallible>(starting::handle(vitals, request.uri().path()))
@@ -221,7 +222,8 @@ mod tests {
         let listeners = [listener];
         let limit = ConnectionLimit::new("metrics", 8);
         let server = StartupServer::open(&listeners, &limit, None, &vitals).unwrap();
-        // These requests block the test's runtime, as recovery blocks the main thread.
+        // These synchronous requests block the test's async runtime, just as recovery blocks the
+        // main thread of a starting member. The startup server must respond anyway.
         assert!(get(address, "/livez").starts_with("HTTP/1.1 200 "));
         assert!(get(address, "/readyz").starts_with("HTTP/1.1 503 "));
         server.unwrap().close().await;

@@ -33,8 +33,8 @@ pub(super) fn admit(
     Ok(())
 }
 
-/// Returns whether the client set the `hasleader` metadata, which requests an error instead of
-/// waiting for a leader.
+/// Returns whether the client set the `hasleader` metadata. Such a client wants an error, rather
+/// than a wait, when the member has no leader.
 pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
     metadata::find(headers, "hasleader").is_some_and(|value| value == "true")
 }
@@ -71,7 +71,8 @@ fn too_large_message(original: &HeaderValue) -> Option<String> {
     ))
 }
 
-/// Translates tonic's error for a message that is too large after decompression.
+/// Translates tonic's error for a message that is too large after decompression into the text that
+/// grpc-go uses.
 fn too_large_decompressed_message(original: &HeaderValue) -> Option<String> {
     let text = original.to_str().ok()?.replace("%20", " ");
     let text = text.strip_prefix("Error decompressing: size limit, of ")?;

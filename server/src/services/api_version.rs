@@ -19,7 +19,8 @@ use tonic::body::Body;
 use crate::rpc::{MethodType, Rpc};
 use crate::state;
 
-/// Determines whether the responses of one call include etcd 3.8's header fields.
+/// Determines whether the responses to one RPC include the header fields that etcd 3.8 added, such
+/// as the leader ID.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClientProfile {
     supports_v3_8: bool,
@@ -43,9 +44,9 @@ impl ClientProfile {
         state::with_client_version(self.supports_v3_8, poll)
     }
 
-    /// If the call is a streaming RPC and the client supports etcd 3.8's header fields, wraps the
-    /// response body so that every streamed message includes them. Otherwise returns `response`
-    /// unchanged.
+    /// Wraps the response body so that every streamed message includes the response header fields
+    /// that etcd 3.8 added. Returns `response` unchanged if the call is not a streaming RPC, or if
+    /// the client does not support those fields.
     pub(super) fn wrap_stream(self, response: Response<Body>) -> Response<Body> {
         if self.supports_v3_8 && self.is_stream {
             response.map(|body| Body::new(ExtendedHeaderBody(body)))
@@ -55,7 +56,9 @@ impl ClientProfile {
     }
 }
 
-/// A response body that enables etcd 3.8's header fields while it is polled.
+/// A streaming response body whose messages include the `ResponseHeader` fields that etcd 3.8
+/// added. Each poll sets a thread-local flag that tells the code that builds the headers to include
+/// those fields.
 struct ExtendedHeaderBody(Body);
 
 impl HttpBody for ExtendedHeaderBody {

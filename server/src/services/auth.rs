@@ -27,16 +27,16 @@ async fn replicate<M, R: FromApplied>(
 }
 
 impl Api {
-    /// Prepares for a grant by revoking the role's old permission on the same range, if the grant
-    /// would leave that permission in place.
+    /// Runs before a `RoleGrantPermission` request. If the role has an old permission on the same
+    /// range that the grant would fail to update, revokes that permission.
     ///
-    /// etcd's grant updates only the role's first permission with the given start key. If the
-    /// permission for this range comes later, the grant adds a duplicate, and the role keeps its
-    /// old access.
+    /// A role can have several permissions with the same start key, and etcd's grant updates only
+    /// the first of them. If the permission for the requested range is not the first, the grant
+    /// adds a duplicate, and the role keeps its old access.
     ///
-    /// The revocation is a separate Raft entry, because all members, including etcd members, must
-    /// apply the grant identically. Between the two entries, the role has neither the old nor the
-    /// new permission.
+    /// The grant itself cannot be changed, because all members, including etcd members, must apply
+    /// it identically. The revocation is therefore a separate Raft entry. Between the two entries,
+    /// the role has neither the old nor the new permission.
     async fn revoke_shadowed_permission(
         &self,
         request: &Request<pb::AuthRoleGrantPermissionRequest>,
@@ -64,9 +64,9 @@ impl Api {
 
 #[async_trait]
 impl auth_server::Auth for Api {
-    /// Verifies the password locally and proposes the login. The password never leaves this member:
-    /// the Raft entry holds only the user name and the token's random prefix. Retries if the auth
-    /// revision changes in the meantime.
+    /// Verifies the password locally, and then proposes the login through Raft. The password never
+    /// leaves this member: the Raft entry holds only the user name and the token's random prefix.
+    /// If the auth revision changes before the entry is applied, both steps are repeated.
     async fn authenticate(
         &self,
         request: Request<pb::AuthenticateRequest>,

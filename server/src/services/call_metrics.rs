@@ -138,8 +138,8 @@ struct TrackedBody {
     guard: StreamEndGuard,
 }
 
-/// Records the end of a streaming call on drop, which is the only signal when a client abandons the
-/// stream.
+/// A guard that records the end of a streaming call when it is dropped. If a client abandons the
+/// stream, the drop is the only sign that the call has ended.
 struct StreamEndGuard {
     metrics: Arc<Metrics>,
     /// The method's index in the per-method metrics, or `None` if the method has no metrics.

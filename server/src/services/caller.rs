@@ -28,8 +28,8 @@ const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 /// An optional prefix of an auth token, which is stripped before the token is validated.
 const BEARER: &str = "Bearer ";
 
-/// The metadata key that marks a call from a JSON gateway. The client certificate of such a call
-/// does not identify the caller.
+/// The metadata key that marks a call as forwarded by a JSON gateway. For such a call, the
+/// connection's client certificate is not used to identify the user.
 const GATEWAY_KEY: &str = "grpcgateway-accept";
 
 /// A request extension that holds the common name of the client's certificate, which is used as the
@@ -71,7 +71,8 @@ impl Caller {
         }
     }
 
-    /// Creates the caller of a request that another member forwarded with `token`.
+    /// Creates a `Caller` for a request that another member forwarded. `token` is the auth token
+    /// that came with the request.
     pub(super) fn with_token(event_loop: &EventLoop, token: Option<HeaderValue>) -> Self {
         Self {
             token,
@@ -186,9 +187,11 @@ impl Caller {
         })
     }
 
-    /// Checks that the caller may read, or write if `writes` is set, the keys attached to lease
-    /// `id`, or to any lease if `id` is `None`. The check runs in the Raft state machine, which
-    /// tracks the keys of each lease.
+    /// Checks that the caller may access the keys attached to lease `id`. If `id` is `None`, checks
+    /// the keys of all leases. The caller needs write permission if `writes` is set, and read
+    /// permission otherwise.
+    ///
+    /// The check runs in the Raft state machine, which tracks the keys of each lease.
     pub(super) async fn permit_lease(
         &self,
         id: Option<LeaseId>,
@@ -209,7 +212,8 @@ impl Caller {
 }
 
 impl ReadPermit {
-    /// Fails if the auth revision has changed since the read was authorized.
+    /// Fails if the auth revision has changed since the read was authorized. Always succeeds if
+    /// auth was disabled at that time, which the permit records as revision 0.
     pub(super) fn revalidate(self, state: &ServerState) -> Result<(), Status> {
         let is_same = || state.guard.rules.rules().revision() == self.revision;
         if self.revision == 0 || is_same() {
@@ -227,9 +231,10 @@ fn certificate_name(headers: &HeaderMap, extensions: &Extensions) -> Option<Arc<
 }
 
 /// Waits until this member has applied the login that created `token`, then looks the token up
-/// again. This is needed when the token was issued by a member that has applied more of the Raft
-/// log. `index` is the Raft index embedded in the token, which is one less than the index of the
-/// login.
+/// again. The wait is needed if the member that issued the token is ahead of this member in
+/// applying the Raft log.
+///
+/// `index` is the Raft index embedded in the token. The login's Raft entry is at `index + 1`.
 async fn look_up_after_apply(
     state: &ServerState,
     token: &str,

@@ -23,9 +23,9 @@ pub(super) async fn downgrade(
     event_loop: &EventLoop,
     request: pb::DowngradeRequest,
 ) -> Result<pb::DowngradeResponse, Status> {
-    // Read the cluster version before handling the request, to respond with the old version as etcd
-    // does. etcd takes a few seconds to change the version, whereas Quorate may change it
-    // immediately.
+    // etcd responds with the old cluster version, because it takes a few seconds to change the
+    // version. Quorate can change the version immediately, so read it before handling the request
+    // in order to give the same response.
     let version = short_cluster_version(event_loop.state());
     match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate) => drop(validate(event_loop, &request.version).await?),

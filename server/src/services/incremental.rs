@@ -28,8 +28,9 @@ use super::leader_watch::ResponseStream;
 use crate::event_loop::EventLoop;
 use crate::event_loop::scheduler;
 
-/// The approximate size of one encoded chunk of a response. It is small enough that encoding it
-/// does not keep the IO thread's other connections waiting for more than one scheduling quantum.
+/// The approximate size of one encoded chunk of a response. The IO thread's other connections wait
+/// while a chunk is encoded, so a chunk is small enough to be encoded within one scheduling
+/// quantum.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Extra capacity in a chunk's buffer for its last key-value pair, which can extend past
 /// [`CHUNK_BYTES`]. If the pair needs more, the buffer is reallocated.
@@ -38,8 +39,8 @@ const LAST_ROW_BYTES: usize = 32 * 1024;
 /// The protobuf tag of the `range_response` field in `RangeStreamResponse`.
 const TAG_RANGE_RESPONSE: u8 = 0x0a;
 
-/// A range response that only references its key-value pairs in the store. The values are read when
-/// the response is encoded.
+/// A range response that holds references to key-value pairs in the store, instead of copies. The
+/// values are read when the response is encoded.
 #[derive(Debug)]
 pub(super) struct LazyRangeResponse {
     /// The response header. In a `RangeStream`, only the last message has one.
@@ -66,8 +67,8 @@ pub(super) enum ResponseKind {
     RangeStream,
 }
 
-/// Encodes one gRPC message in chunks. `head` and `tail` are the pre-encoded bytes before and after
-/// the rows.
+/// Encodes one gRPC message with a range result in chunks. `rows` holds the key-value pairs. `head`
+/// and `tail` are the already encoded bytes that come before and after those pairs.
 #[derive(Debug)]
 pub(super) struct MessageEncoder {
     head: Vec<u8>,
@@ -138,13 +139,14 @@ impl Drop for MessageEncoder {
     }
 }
 
-/// A response extension that holds the messages to send in place of the empty message that a
-/// service returned to tonic. The messages can be taken only once.
+/// A response extension that carries the real messages of a response. The service gives tonic only
+/// an empty placeholder message, and `take_body` later builds the response body from this
+/// extension. The messages can be taken only once.
 #[derive(Clone)]
 struct BodyMarker(Arc<Mutex<Option<ResponseStream<MessageEncoder>>>>);
 
-/// Returns a response whose body will be replaced by `messages`, encoded incrementally.
-/// `placeholder` is never sent.
+/// Returns a response that holds `placeholder` and carries `messages` in an extension. `take_body`
+/// later builds the real body, which encodes `messages` incrementally. `placeholder` is never sent.
 pub(super) fn respond<M>(
     placeholder: M,
     messages: impl Stream<Item = Result<MessageEncoder, Status>> + Send + 'static,
@@ -155,8 +157,8 @@ pub(super) fn respond<M>(
     response
 }
 
-/// Returns the incremental body of a response created by [`respond`], or `None` for any other
-/// response.
+/// Returns the incrementally encoded body to send for `response`. Returns `None` if `response` was
+/// not created by [`respond`].
 pub(super) fn take_body(event_loop: &EventLoop, response: &mut Response<Body>) -> Option<Body> {
     let BodyMarker(marker) = response.extensions_mut().remove()?;
     let messages = marker.lock().expect("never poisoned").take()?;
@@ -194,9 +196,11 @@ impl http_body::Body for IncrementalBody {
                 }
                 match message.next_chunk() {
                     Ok(Some(chunk)) => {
-                        // A full chunk means that more may follow, and the client may stall before
-                        // reading them. Register the unsent rows with the store, which then keeps
-                        // them from holding replaced checkpoint files on disk.
+                        // After a full chunk, more chunks may follow, and the client may stall
+                        // before it reads them. The unsent rows can refer to a mapped checkpoint
+                        // file, which would then occupy disk space even after it is replaced.
+                        // Register the rows with the store, so that it can move their values out of
+                        // such files.
                         if chunk.len() >= CHUNK_BYTES {
                             message.rows.track(&this.event_loop.state().view);
                         }

@@ -25,13 +25,13 @@ use crate::rpc::Rpc;
 use crate::spans::{StreamedRange, TraceContext};
 use crate::state::ServerState;
 
-/// The maximum number of keys in a range that is read on the IO thread when its values may need
-/// decompression. Larger ranges are read on the blocking thread pool.
+/// If values might need decompression, a range is read on the IO thread only if it has at most this
+/// many keys. Larger ranges are read on the blocking thread pool.
 const INLINE_DECOMPRESS_KEYS_MAX: i64 = 32;
 
-/// The maximum number of keys for which a range response is built as a complete protobuf message,
-/// which is cheaper for small responses. Larger responses are encoded in chunks, directly from the
-/// store, while they are sent.
+/// A range response with at most this many keys is built in memory as a complete protobuf message,
+/// which is cheaper for small responses. A larger response is encoded in chunks, directly from the
+/// store, while it is being sent.
 const MATERIALIZED_KEYS_MAX: i64 = 4;
 
 #[async_trait]
@@ -114,8 +114,8 @@ impl kv_server::Kv for Api {
     }
 }
 
-/// Handles `Range`. `is_compressed` is whether the response will be compressed, which rules out
-/// incremental encoding.
+/// Handles `Range`. Set `is_compressed` if the response will be compressed. A compressed response
+/// must be encoded whole, and not one chunk at a time.
 pub(super) async fn range(
     caller: Caller,
     range: pb::RangeRequest,
@@ -170,8 +170,8 @@ pub(super) async fn range_as(
 
 /// The result of a range read.
 enum RangeResult {
-    /// A complete response. A large read also returns the permit that limits this event loop to one
-    /// large response at a time. The permit is held until the response is encoded.
+    /// A fully built response. For a large read, the second field is the event loop's only permit
+    /// for encoding a large response. The permit is held until this response is encoded.
     Materialized(pb::RangeResponse, Option<QueuePermit>),
     /// References to the key-value pairs in the store, which are encoded in chunks while the
     /// response is sent.
@@ -237,7 +237,8 @@ pub(super) async fn txn_as(
     let permit = caller
         .permit(|rules, identity| permit_read_txn(rules, identity, &txn))
         .await?;
-    // Always read off the IO thread, because a transaction can contain many ranges of any size.
+    // Never run this read on the IO thread, because a transaction can contain many ranges of any
+    // size.
     let view = state.view.clone();
     let mut response = run_blocking(move || view.read_txn(&txn)).await?;
     permit.revalidate(state)?;
@@ -261,8 +262,8 @@ fn sum_of_ranges(response: &pb::TxnResponse, measure: fn(&pb::RangeResponse) -> 
     values.sum()
 }
 
-/// Proposes a compaction on this member's own behalf. A revision that is already compacted counts
-/// as success.
+/// Proposes a compaction that the member itself initiates, rather than a client. Also succeeds if
+/// `revision` is already compacted.
 pub(crate) async fn compact_internal(event_loop: &EventLoop, revision: i64) -> Result<(), Status> {
     let compaction = pb::CompactionRequest {
         revision,
@@ -298,9 +299,9 @@ fn try_read_inline(
 
 /// Reads a large range on the blocking thread pool.
 ///
-/// Such a read may decompress many values, so it first acquires the permit that limits an event
-/// loop to one large response at a time. A [`RangeResult::Materialized`] holds that permit until
-/// the response is encoded.
+/// Such a read may decompress many values, so it first waits for a permit. Each event loop has one
+/// such permit, and therefore builds only one large response at a time. A
+/// [`RangeResult::Materialized`] keeps the permit until the response is encoded.
 async fn read_on_blocking_pool(
     caller: &Caller,
     range: pb::RangeRequest,
@@ -320,7 +321,8 @@ fn lazy_result(rows: Listing) -> RangeResult {
     RangeResult::Lazy(LazyRangeResponse { header, rows })
 }
 
-/// Returns an upper bound on the number of keys that the range request reads.
+/// Returns an upper bound on the number of key-value pairs that the range request reads. A
+/// `count_only` request reads no values, so it counts as one.
 fn keys_max(range: &pb::RangeRequest, state: &ServerState) -> Result<i64, Status> {
     if range.range_end.is_empty() || range.count_only {
         return Ok(1);
@@ -337,8 +339,8 @@ fn keys_max(range: &pb::RangeRequest, state: &ServerState) -> Result<i64, Status
     Ok(counted.count)
 }
 
-/// Returns whether the client accepts a compressed response. Compression requires encoding the
-/// whole message at once.
+/// Returns whether the client accepts a compressed response. Such a response cannot be encoded
+/// incrementally, because compression needs the whole message at once.
 fn is_compressed<T>(request: &Request<T>) -> bool {
     let metadata = request.metadata();
     metadata.contains_key(compression::ACCEPT_ENCODING)

@@ -23,30 +23,32 @@ use crate::event_loop::scheduler::{self, QueuePermit};
 
 /// The maximum size of an uncompressed response that is encoded on the IO thread.
 const INLINE_BYTES_MAX: usize = 256 * 1024;
-/// The maximum number of key-value pairs in a response whose encoded size is computed. A response
-/// with more is assumed to be large, because computing its size would itself be slow.
+/// The encoded size of a response is computed only if it has at most this many key-value pairs. A
+/// response with more pairs is assumed to be large, because computing its size would itself be
+/// slow.
 const MEASURED_ROWS_MAX: usize = 4096;
 
-/// The maximum size of a response that is compressed on the IO thread. The limit is lower because
-/// compression costs many times more than encoding.
+/// The maximum size of a response that is compressed on the IO thread. This limit is lower than
+/// `INLINE_BYTES_MAX`, because compression costs many times more than encoding.
 const COMPRESSED_INLINE_BYTES_MAX: usize = 16 * 1024;
 
-/// A response extension that marks a response as possibly too large to encode on the IO thread.
+/// A marker for a response that may be too large to encode on the IO thread. The marker is stored
+/// in the response's HTTP extensions.
 #[derive(Clone, Debug)]
 struct SizeMarker {
-    /// Whether the response exceeds [`INLINE_BYTES_MAX`]. If not, it is encoded off the IO thread
-    /// only when it must also be compressed.
+    /// Whether the response exceeds [`INLINE_BYTES_MAX`]. A smaller response is still encoded on
+    /// the IO thread, unless it must also be compressed.
     is_large: bool,
-    /// The permit that limits an event loop to one large response at a time, if it was already
-    /// acquired to read the range.
+    /// The event loop's permit for large responses, which ensures that it handles only one at a
+    /// time. `Some` if the request already acquired the permit in order to read the range.
     encode_permit: Option<Arc<QueuePermit>>,
 }
 
 /// Wraps `message`, which has `rows` key-value pairs, in a response. Attaches a [`SizeMarker`] if
-/// the response may be too large to encode on the IO thread.
+/// the response might be too large to encode on the IO thread.
 ///
-/// `encode_permit` is the permit that limits an event loop to one large response at a time, if it
-/// was already acquired to read the range.
+/// Each event loop has one permit for large responses, so that it handles only one at a time.
+/// `encode_permit` is `Some` if the caller already acquired that permit in order to read the range.
 pub(super) fn respond<M: Message>(
     message: M,
     rows: usize,
@@ -69,22 +71,27 @@ pub(super) fn respond<M: Message>(
     response
 }
 
-/// Removes the size marker from a response. Returns `Some` if the response must be encoded off the
-/// IO thread.
+/// Removes the `SizeMarker` extension, which `respond` attaches to responses that may be expensive
+/// to encode. Returns `Some` if the response is marked and is either large or to be compressed.
+/// Such a response must not be encoded on the IO thread.
 pub(super) fn take_marker(response: &mut Response<Body>) -> Option<LargeResponse> {
     let marker = response.extensions_mut().remove::<SizeMarker>()?;
     let is_large = marker.is_large || response.headers().contains_key("grpc-encoding");
     is_large.then_some(LargeResponse(marker.encode_permit))
 }
 
-/// Indicates that a response must be encoded off the IO thread. Holds the permit that limits an
-/// event loop to one large response at a time, if it was already acquired to read the range.
+/// Indicates that a response must be encoded off the IO thread.
+///
+/// An event loop handles only one large response at a time, which it enforces with a permit. The
+/// field holds that permit if the request already acquired it in order to read its key range.
 #[derive(Debug)]
 pub(super) struct LargeResponse(Option<Arc<QueuePermit>>);
 
 /// Encodes the response body on the blocking thread pool, and returns the response with the encoded
-/// body. Each event loop encodes only one large response at a time, so this first waits for the
-/// permit to do so, unless the response already holds it.
+/// body.
+///
+/// A permit limits each event loop to encoding one large response at a time. If `encode_permit` is
+/// `None`, this function first waits for that permit.
 pub(super) async fn encode(
     event_loop: EventLoop,
     response: Response<Body>,

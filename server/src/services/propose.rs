@@ -17,8 +17,8 @@ use crate::state::ServerState;
 
 /// A gRPC response that is built from the result of an applied proposal.
 pub(super) trait FromApplied: Sized {
-    /// Extracts the response and completes its header. Returns `None` if `applied` is the result of
-    /// another type of request.
+    /// Extracts the gRPC response from `applied`, and fills in the rest of the response header.
+    /// Returns `None` if `applied` is the result of a different type of request.
     fn from_applied(applied: Response, state: &ServerState) -> Option<Self>;
 }
 

@@ -1,9 +1,9 @@
 //! Checks the storage quota before a request is proposed. As in etcd, a request that exceeds the
-//! quota is rejected and raises the NOSPACE alarm.
+//! quota is rejected and raises the NOSPACE alarm. A request that passes is checked again when it
+//! is applied.
 //!
-//! Requests already in flight are checked again when they are applied. A member near its memory
-//! limit also rejects requests that add data, with the same error. In that case, `memory::monitor`
-//! raises the NOSPACE alarm instead of this module.
+//! A member that is near its memory limit also rejects requests that add data, with the same error.
+//! This module raises no alarm in that case: `memory::monitor` raises NOSPACE.
 
 use quorate_core::error::RequestError;
 use quorate_core::request::fits_quota;
@@ -16,8 +16,8 @@ use super::propose::propose;
 use super::status;
 use crate::event_loop::EventLoop;
 
-/// Rejects a request that adds `cost_bytes` if it would exceed the quota or the member is near its
-/// memory limit.
+/// Rejects a request if adding its `cost_bytes` would exceed the storage quota. If the member is
+/// near its memory limit, also rejects any request with a nonzero cost.
 pub(super) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status> {
     // Almost every request fits, so this path takes no lock and only reads a shared counter.
     let state = caller.state();

@@ -1,9 +1,11 @@
 //! `RangeStream`: returns a range as a stream of chunks, all read at the same revision.
 //!
-//! Merging the chunks field by field gives the `Range` response: every chunk holds keys, and only
-//! the last has the header, `more` and `count`. The first chunk is small; the key count then
-//! doubles or halves to bring the chunk size close to the maximum request size. A range that is not
-//! sorted by key cannot be resumed, so it is sent as one chunk.
+//! Merging the chunks field by field gives the `Range` response. Every chunk holds keys, and only
+//! the last has the header, `more` and `count`. The first chunk is small. The number of keys per
+//! chunk then doubles or halves, to bring the chunk size close to the maximum request size.
+//!
+//! Each chunk continues after the last key of the previous chunk. That works only for results that
+//! are sorted by key, so any other result is sent as one chunk.
 
 use std::sync::Arc;
 
@@ -19,14 +21,15 @@ use super::{OrStatus as _, kv};
 use crate::spans::OperationSpan;
 use crate::state::ServerState;
 
-/// The number of keys in the first chunk.
+/// The number of keys in the first response message of a `RangeStream` call.
 const FIRST_CHUNK_KEYS: i64 = 10;
 
 /// The position of a `RangeStream` call within its range.
 #[derive(Debug)]
 struct RangeCursor {
-    /// The request for the part of the range that has not been sent yet. After the first chunk, it
-    /// is fixed to the revision at which that chunk was read.
+    /// The request for the part of the range that has not been sent yet. Once the first chunk has
+    /// been read, this request specifies that chunk's revision, so that all chunks come from the
+    /// same revision.
     remaining: pb::RangeRequest,
     /// The number of keys that the request's `limit` still allows, or `None` if there is no limit.
     remaining_limit: Option<i64>,
@@ -75,7 +78,8 @@ pub(super) fn chunks(
     ))
 }
 
-/// Converts lazy chunks to complete protobuf messages, on the blocking thread pool.
+/// Converts each chunk, which only references its key-value pairs in the store, to a complete
+/// protobuf message. The conversion runs on the blocking thread pool.
 pub(super) fn materialize(
     chunks: ResponseStream<LazyRangeResponse>,
 ) -> ResponseStream<pb::RangeStreamResponse> {

@@ -35,8 +35,8 @@ use crate::state::transfers::{Slot, SnapshotStream, Transfer};
 /// The size of the blob in each response message, as in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
 
-/// The name of the temporary file that buffers a snapshot for a slow client. It is created next to
-/// the `db` file, so it is cleaned up together with stale checkpoint files.
+/// The name of the temporary file that buffers a snapshot for a slow client. The file is in the
+/// same directory as the `db` file, so the cleanup of stale checkpoint files also removes it.
 const SPILL_FILE_NAME: &str = "db.tmp.backup";
 
 /// Splits a snapshot into `SnapshotResponse` messages.
@@ -51,8 +51,8 @@ struct BlobStream {
     spilled: Option<File>,
     remaining: u64,
     version: String,
-    /// The response header at the snapshot's revision. Set only for clients that support etcd 3.8's
-    /// fields.
+    /// The response header, which carries the snapshot's revision. Set only if the client supports
+    /// the response fields that etcd 3.8 added.
     header: Option<pb::ResponseHeader>,
     ended: bool,
     /// The time at which the snapshot was requested.

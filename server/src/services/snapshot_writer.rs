@@ -25,16 +25,19 @@ use tokio::sync::mpsc;
 
 use crate::metrics::Metrics;
 
-/// The total time that the writer waits for a slow client before spilling to disk. Zero under
-/// madsim, where threads cannot block on each other.
+/// The total time that the writer waits for a slow client. After that, it writes the rest of the
+/// snapshot to a temporary file. The timeout is zero in the madsim simulator, where threads cannot
+/// block on each other.
 pub(super) const SPILL_TIMEOUT: Duration = Duration::from_secs(if cfg!(madsim) { 0 } else { 10 });
 
 /// The maximum number of queued chunks, each about 1 MiB, before the writer waits for the client.
 const QUEUED_CHUNKS_MAX: usize = 4;
 
-/// The disk space that must remain free after a write to the spill file, which buffers a snapshot
-/// for a slow client. It is the size of two WAL segments. A spill file keeps its space for as long
-/// as the client takes to read it, and WAL writes cannot wait that long.
+/// The disk space reserved for the WAL: the size of two WAL segments. A write to a spill file must
+/// leave this much space free.
+///
+/// A spill file buffers a snapshot for a slow client, and occupies disk space until the client has
+/// read it. WAL writes cannot wait that long for free space.
 #[cfg(not(madsim))]
 const SPILL_RESERVE_BYTES: u64 = 128 << 20;
 
@@ -46,8 +49,8 @@ pub(crate) enum SnapshotChunk {
     Length(u64),
     /// The next bytes of the snapshot.
     Data(Bytes),
-    /// All remaining bytes, in a temporary file to which they were written because the receiver was
-    /// too slow. The file's cursor is at its start.
+    /// The rest of the snapshot, in a temporary file. The writer spills to this file when the
+    /// receiver is too slow. The file's cursor is at the start of the file.
     Spilled(File),
     /// The SHA-256 digest of the snapshot.
     Digest([u8; 32]),
@@ -129,11 +132,11 @@ pub(crate) struct SnapshotReceiver {
     backpressure: Arc<Backpressure>,
 }
 
-/// Creates a writer that generates a snapshot of the state captured in `job`, and the receiver of
-/// its output.
+/// Creates a writer that generates a snapshot of the state captured in `job`. Returns the writer
+/// and a receiver for the snapshot's bytes.
 ///
-/// Once the writer has waited for the receiver for `wait_budget` in total, it writes the remainder
-/// to a temporary file at `spill`. That path must not be in use.
+/// The writer waits for a slow receiver for at most `wait_budget` in total. It then writes the rest
+/// of the snapshot to a temporary file at `spill`. That path must not be in use.
 pub(super) fn snapshot_channel(
     job: SharedJob,
     spill: PathBuf,
@@ -164,8 +167,8 @@ impl SnapshotWriter {
     /// Generates the whole snapshot, blocking the thread. Stops early if the receiver is dropped.
     pub(super) fn run(mut self) {
         let result = self.write();
-        // The job pins the store's contents, which blocks compaction. Release it before the client
-        // learns that the snapshot is complete.
+        // The job prevents compaction from removing the revisions that the snapshot reads. Drop the
+        // job before the client learns that the snapshot is complete.
         drop(self.job);
         // Sending fails only if the receiver was dropped, which needs no handling.
         let send = |chunk| drop(self.chunks.send(chunk));
@@ -297,7 +300,8 @@ mod tests {
 
     const NEVER: Duration = Duration::from_secs(3600);
 
-    /// Returns a store whose snapshot is larger than the chunk queue.
+    /// Returns a store whose snapshot consists of more chunks than the writer can queue for the
+    /// receiver (`QUEUED_CHUNKS_MAX`).
     fn store() -> Store {
         let mut store = Store::new();
         for number in 0..12_000_u32 {

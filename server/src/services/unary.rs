@@ -37,17 +37,18 @@ pub(crate) trait RequestBody:
 
 impl<B: HttpBody<Data = Bytes, Error = Status> + Send + Unpin + 'static> RequestBody for B {}
 
-/// The result of a fast-path call.
+/// The result of a `Range`, `Put` or `Txn` call on the fast path, which bypasses tonic's generated
+/// server code.
 #[derive(Debug)]
 pub(crate) enum Reply {
     /// A successful response: one encoded message, including its gRPC frame header.
     Message(Bytes),
-    /// A full HTTP response. It is used for errors, large responses and calls that fell back to
-    /// tonic's generated stubs.
+    /// A full HTTP response. It is used for errors, for large responses, and for calls that were
+    /// passed on to the server code that tonic generates.
     Http(Response<Body>),
 }
 
-/// Handles `Range` on the fast path.
+/// Handles a `Range` call on the fast path, which bypasses tonic's generated stubs.
 pub(crate) fn range(
     services: Arc<Services>,
     request: Box<Request<impl RequestBody>>,
@@ -56,7 +57,7 @@ pub(crate) fn range(
     serve_unary(services, Rpc::Range, request, serve)
 }
 
-/// Handles `Put` on the fast path.
+/// Handles `Put` on the fast path, which bypasses tonic's generated stubs.
 pub(crate) fn put(
     services: Arc<Services>,
     request: Box<Request<impl RequestBody>>,
@@ -64,7 +65,7 @@ pub(crate) fn put(
     serve_unary(services, Rpc::Put, request, kv::put)
 }
 
-/// Handles `Txn` on the fast path.
+/// Handles `Txn` on the fast path, which bypasses tonic's generated stubs.
 pub(crate) fn txn(
     services: Arc<Services>,
     request: Box<Request<impl RequestBody>>,
@@ -112,8 +113,9 @@ where
         drop(request);
         let mut serving = pin!(serve(caller, message));
         let served = poll_fn(|context| profile.scope(|| serving.as_mut().poll(context))).await;
-        // Encode the response here only if it has no extensions. An extension marks a response that
-        // must be encoded on another thread or in chunks, which `ResponseFuture` does below.
+        // Encode the response here only if its `extensions()` map is empty. A handler adds an
+        // extension to mark a response that must be encoded on another thread or in chunks.
+        // `ResponseFuture` below handles those responses.
         if let Ok(reply) = &served
             && reply.extensions().is_empty()
             && let Ok(framed) = encode(reply.get_ref())
@@ -133,8 +135,8 @@ where
     Reply::Http(response)
 }
 
-/// The frames that the fast path had already read from a request body when it fell back to tonic's
-/// generated stubs.
+/// Frames that have already been read from a request body. If the fast path for unary RPCs cannot
+/// handle the body, it passes these frames on to tonic's generated stubs.
 struct ConsumedFrames {
     frames: Vec<Result<Frame<Bytes>, Status>>,
     has_ended: bool,
@@ -152,8 +154,8 @@ impl ConsumedFrames {
     }
 }
 
-/// Reads and decodes a body that consists of exactly one uncompressed message of at most
-/// `bytes_max` bytes. For any other body, returns the frames consumed so far.
+/// Reads and decodes a request body. The body must consist of exactly one uncompressed message of
+/// at most `bytes_max` bytes. Otherwise, returns `Err` with the frames that have already been read.
 async fn read_message<Q: Fields>(
     body: &mut impl RequestBody,
     bytes_max: usize,

@@ -116,9 +116,13 @@ async fn authorize_create(
 }
 
 impl WatchSession {
-    /// Passes the client's requests to the event loop's watch registry. Stops when no request is
-    /// ready, when a create request is waiting for authorization, or when this stream's queued
-    /// responses must be sent before it accepts more requests.
+    /// Passes the client's requests to the event loop's watch registry, until one of the following
+    /// happens:
+    ///
+    /// - No further request is ready.
+    /// - A create request is waiting for authorization.
+    /// - The stream has too many queued responses, which must be sent before it accepts more
+    ///   requests.
     fn poll_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         loop {
             if let Some(pending_auth) = &mut self.pending_auth {

@@ -32,7 +32,7 @@ impl TraceContext {
     }
 }
 
-/// The span of one operation within a call. The span ends when it is dropped.
+/// The OpenTelemetry span of one operation within an RPC. The span ends when it is dropped.
 #[derive(Debug)]
 pub struct OperationSpan(Span);
 

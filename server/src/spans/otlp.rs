@@ -152,7 +152,7 @@ pub struct CallSpan {
 }
 
 impl CallSpan {
-    /// Ends the span with the call's gRPC status code.
+    /// Sets the call's gRPC status code and drops `self`, which ends the span.
     pub fn end(mut self: Box<Self>, code: i32) {
         self.code = Code::from(code);
     }

@@ -10,7 +10,8 @@ pub struct Limits {
     /// `--max-txn-ops`: the maximum length of each of a transaction's compare, success and failure
     /// lists.
     pub txn_operations_max: usize,
-    /// `--max-concurrent-streams` of one HTTP/2 connection.
+    /// `--max-concurrent-streams`: the maximum number of concurrent streams on one HTTP/2
+    /// connection.
     pub concurrent_streams_max: u32,
     /// The maximum number of requests that one event loop may have waiting for the consensus
     /// thread. Further requests fail with "too many requests".
@@ -46,9 +47,10 @@ impl Limits {
     /// The allowance for gRPC overhead that etcd adds to `--max-request-bytes`.
     const RECEIVE_OVERHEAD: usize = 512 * 1024;
 
-    /// The stream limit per connection if `--max-concurrent-streams` is unlimited, which is the
-    /// default. It is advertised to clients, which queue further RPCs. etcd has no such limit, so
-    /// one connection can exhaust its memory with streams that never send a request.
+    /// The stream limit per connection that applies when `--max-concurrent-streams` has its default
+    /// value, unlimited. The limit is advertised to clients, and a client that reaches it queues
+    /// further RPCs. etcd has no such limit, so one connection can exhaust etcd's memory by opening
+    /// streams that never send a request.
     const STREAMS_MAX: u32 = 16_384;
 
     /// Returns the maximum number of open streams per HTTP/2 connection.
@@ -59,14 +61,14 @@ impl Limits {
         }
     }
 
-    /// Returns how long a client may accept none of its pending data before it is disconnected.
-    /// `None` means no limit.
+    /// Returns the write timeout. A client is disconnected if data is waiting to be sent to it and
+    /// it reads nothing for this long. `None` means no limit.
     pub(crate) fn write_timeout(&self) -> Option<Duration> {
         let (interval, timeout) = self.keepalive_interval.zip(self.keepalive_timeout)?;
         Some(interval + timeout)
     }
 
-    /// The largest gRPC message that is decoded.
+    /// Returns the maximum size of an incoming gRPC message that the server decodes, in bytes.
     pub fn receive_bytes_max(&self) -> usize {
         self.request_bytes_max + Self::RECEIVE_OVERHEAD
     }

@@ -50,8 +50,8 @@ pub struct ServerState {
     pub pages: HttpEndpoints,
     /// The path of the checkpoint file.
     pub database: PathBuf,
-    /// Allows only one backup at a time to generate its snapshot, because the store must retain all
-    /// revisions that a snapshot reads until it has been generated.
+    /// Allows only one backup at a time to generate its snapshot. The limit exists because the
+    /// store must retain every revision that a snapshot reads until that snapshot is complete.
     pub(crate) backup_permit: Arc<Semaphore>,
     pub(crate) snapshot_transfers: Transfers<SnapshotStream>,
     /// Whether a peer has reported that this member was removed, which can happen before the local

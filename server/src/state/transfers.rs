@@ -1,9 +1,9 @@
 //! Admission control for Snapshot RPCs.
 //!
-//! If a client reads slowly, its snapshot is spilled to a file as large as the database, so only a
-//! few of these RPCs may run at a time. Each running RPC occupies a *slot*. Further RPCs wait for a
-//! free slot, or take over the slot of a client that has stopped reading. A client is never
-//! canceled while it makes progress, or while no other client needs its slot.
+//! If a client reads slowly, the server spills its snapshot to a file as large as the database.
+//! Only a few Snapshot RPCs are therefore allowed to run at a time, and each occupies a *slot*. A
+//! further RPC waits for a free slot, or takes over the slot of a client that has stopped reading.
+//! An RPC is canceled only if its client makes no progress and another client needs its slot.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -31,16 +31,17 @@ pub(crate) type SnapshotStream = BoxStream<'static, Result<pb::SnapshotResponse,
 /// The Snapshot RPCs in progress, each with its state `T`.
 pub(crate) struct Transfers<T>(Mutex<Vec<Weak<Slot<T>>>>);
 
-/// One of the limited positions for a running transfer. The transfer holds the lock while it
-/// produces a message, so it can be evicted only while it waits for its client to read.
+/// Holds one running snapshot transfer. The number of slots is limited, so a stalled transfer can
+/// be evicted to free its slot. A transfer holds its slot's lock while it produces a message.
+/// Eviction is therefore possible only while the transfer waits for its client to read.
 pub(crate) type Slot<T> = tokio::sync::Mutex<Transfer<T>>;
 
 #[derive(Debug)]
 pub(crate) struct Transfer<T> {
-    /// `None` before the transfer starts, and after it was canceled because its client stopped
-    /// reading.
+    /// The state of the transfer. `None` if the transfer has not started, or if it was canceled
+    /// because the client stopped reading.
     pub(crate) state: Option<T>,
-    /// When the client last took a message.
+    /// The last time that the client read a message of this transfer.
     last_progress: Instant,
 }
 

@@ -72,8 +72,8 @@ impl Usage {
 }
 
 impl CpuWaits {
-    /// Starts tracking the calling thread under `name`. Does nothing if the kernel provides no
-    /// statistics.
+    /// Starts measuring how long the calling thread waits for a CPU, and reports the result under
+    /// `name`. Does nothing under madsim, or if the kernel provides no scheduler statistics.
     pub fn watch(&self, name: &'static str) {
         if cfg!(madsim) {
             return;

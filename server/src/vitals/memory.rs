@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The memory monitor's latest sample. All fields are zero while no limit is known.
+/// The latest sample of memory usage. All fields are zero or false while no memory limit is known.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     used_bytes: AtomicU64,

@@ -22,7 +22,7 @@ pub use self::syncs::SyncLatency;
 pub(crate) use self::watchdog::Watchdog;
 pub use crate::compat::vitals::*;
 
-/// The length of the one-minute sliding windows, which get one sample per second.
+/// The number of samples in a one-minute sliding window. One sample is taken per second.
 const SAMPLES_PER_MINUTE: usize = 60;
 
 /// The health indicators of one member.

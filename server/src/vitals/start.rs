@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::clock::stopwatch;
 
-/// A member whose recovery makes no disk progress for this long is considered dead.
+/// If startup makes no disk progress for this long, the member is considered stuck and `/livez`
+/// fails.
 pub const STARTUP_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A phase of startup. The variants are in chronological order.
@@ -18,8 +19,8 @@ pub enum Phase {
     Log,
     /// Loading the checkpoint.
     Checkpoint,
-    /// Contacting other members, to join or bootstrap a cluster or for the initial corruption
-    /// check.
+    /// Contacting other members, either to join or bootstrap a cluster, or to run the initial
+    /// corruption check.
     Others,
     /// Applying the rest of the WAL, and waiting until the cluster has a leader that knows this
     /// member.
@@ -86,8 +87,8 @@ struct Phases {
     started: Vec<(Phase, Duration)>,
     /// The time at which startup finished.
     ended: Option<Duration>,
-    /// The value of the disk progress counter at the last check. `last_activity_at` is the time at
-    /// which that counter was last seen to change.
+    /// The value that the disk activity counter had at the last call to `stuck_for`.
+    /// `last_activity_at` is the time of the last call that saw the counter change.
     last_activity_count: u64,
     last_activity_at: Duration,
 }
@@ -115,8 +116,8 @@ impl StartupProgress {
         Some((phase, now.saturating_sub(started)))
     }
 
-    /// Returns how long the disk has made no progress in the current phase. Returns zero while
-    /// waiting for other members, and after startup.
+    /// Returns the time since the disk last made progress, counting only the current startup phase.
+    /// Returns zero in a phase that waits for other members, and after startup.
     pub fn stuck_for(&self, now: Duration) -> Duration {
         let count = self.activity.count();
         let mut phases = self.phases();

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use super::SAMPLES_PER_MINUTE;
 
-/// The latency of WAL syncs, as reported by the WAL thread. All `now` arguments must share one
-/// epoch.
+/// The latency of WAL syncs, as reported by the WAL thread. The methods take the current time as a
+/// `Duration`, and all callers must measure it from the same starting point.
 #[derive(Debug, Default)]
 pub struct SyncLatency {
-    /// The start time of the sync in flight, in nanoseconds. One is added, so that zero can mean
+    /// The start time in nanoseconds of the sync in flight, plus 1. The offset reserves 0 to mean
     /// that no sync is in flight.
     started: AtomicU64,
     /// The longest sync since the last sample, in nanoseconds.
@@ -41,7 +41,8 @@ impl SyncLatency {
         }
     }
 
-    /// Returns the longest sync of the last minute, including the one in flight.
+    /// Returns the duration of the slowest WAL sync in the last minute, including a sync that is
+    /// still in progress.
     pub fn longest(&self, now: Duration) -> Duration {
         let window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
         let latest = Duration::from_nanos(self.longest.load(Ordering::Relaxed));
@@ -49,7 +50,8 @@ impl SyncLatency {
         window.max(latest).max(self.in_flight(now))
     }
 
-    /// Adds a sample to the one-minute window. The watchdog calls this once per second.
+    /// Adds the duration of the longest sync since the previous call to the one-minute window. The
+    /// watchdog calls this once per second.
     #[cfg_attr(madsim, expect(dead_code, reason = "there is no watchdog"))]
     pub(super) fn sample(&self) {
         let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);

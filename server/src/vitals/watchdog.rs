@@ -35,7 +35,8 @@ const CERTIFICATE_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// How often the certificate files are read again.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The watchdog's state, which rate-limits its warnings.
+/// The state of the thread that checks the member's health every second. The thresholds and times
+/// in it limit how often the thread logs warnings.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     vitals: Arc<Vitals>,
@@ -171,8 +172,9 @@ impl Watchdog {
             begins: validity.begins,
             ends: validity.ends,
         });
-        // The client side and the peer side may each have two certificates, one for accepting
-        // connections and one for dialing. Report the one that expires first.
+        // A member can have two certificates for client traffic and two for peer traffic: one to
+        // accept connections and one to dial. For each kind of traffic, report only the certificate
+        // that expires first.
         let mut presented: Vec<_> = presented.collect();
         presented.sort_by_key(|certificate| (certificate.side, certificate.ends));
         presented.dedup_by_key(|certificate| certificate.side);
@@ -289,7 +291,8 @@ mod tests {
         let days = |days: u64| at(days * 24 * 3600);
         let messages = lines(|| {
             watchdog.check(at(0), begin + days(300));
-            // Subtract an hour, so that a second of jitter cannot change the number of days.
+            // Check one hour before day 350, so that a second of timing jitter cannot change the
+            // number of days that the log line reports.
             watchdog.check(days(50), begin + days(350) - at(3600));
             watchdog.check(days(50) + at(100), begin + days(350));
             watchdog.check(days(66), begin + days(366));

@@ -49,9 +49,9 @@ const VARIABLES: &str = "
     ETCD_TRUSTED_CA_FILE=
     ETCD_CLIENT_CERT_AUTH=";
 
-/// Log messages that Bitnami's script waits for after a restart. `CONNECTED` means that the member
-/// has rejoined its cluster. The script takes the four messages after it to mean that the member
-/// does not belong to the cluster.
+/// The log messages that Bitnami's script waits for after a restart. The script interprets
+/// `CONNECTED` as "the member has rejoined its cluster". It interprets each of the next four
+/// constants as "the member does not belong to the cluster".
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
 const MEMBER_ID_MISMATCH: &str = "ignored streaming request; ID mismatch";

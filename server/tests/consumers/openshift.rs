@@ -86,8 +86,8 @@ async fn pod_serves_on_all_addresses_and_the_proxy_forwards_its_metrics() {
     let mut member = container(&ca);
     member.set_flags(FLAGS);
     member.set_variables(VARIABLES);
-    // `VARIABLES` has the state `existing`, but OpenShift bootstraps its first member with `new`
-    // during cluster installation.
+    // `VARIABLES` sets the initial cluster state to `existing`. Override it, because OpenShift
+    // starts its first member with `new` during cluster installation.
     member.set_variable("ETCD_INITIAL_CLUSTER_STATE", "new");
     member.launch();
     member.wait_for_log(READY);

@@ -34,7 +34,8 @@ fn configure(pod: &mut Node, number: usize, cluster: &str) {
     pod.set_variables(&variables.replace("=CLUSTER", &format!("={cluster}")));
 }
 
-/// Runs the operator's health check: a read of a key that need not exist, then a `Status` RPC.
+/// Runs etcd-operator's health check: reads the key `health`, which need not exist, then calls the
+/// `Status` RPC.
 async fn check_health(pod: &Node) {
     let etcd = pod.client();
     assert!(!has_key(&etcd, "health").await);

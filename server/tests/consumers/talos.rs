@@ -87,9 +87,9 @@ async fn machine_joins_as_a_learner_without_root_privileges() {
     let peer_url = second.localize("https://IP:2380");
     let id = add_learner(&etcd, &peer_url).await;
     // When Talos retries a failed join, it repeats `MemberAdd` and expects the error "Peer URLs
-    // already exists". A member ID is derived from the peer URLs and the time in seconds, so a
-    // repeat within the same second fails with a duplicate ID instead, as in etcd. Retry until that
-    // second has passed.
+    // already exists". As in etcd, a member ID is derived from the peer URLs and the current time
+    // in seconds. A second `MemberAdd` within the same second therefore gets the same ID, and fails
+    // with a duplicate ID error instead. Retry until that second has passed.
     let duplicate_id = "etcdserver: member ID already exist";
     let again = retry::wait_for("the error changes", async || {
         let added = etcd.member_add(vec![peer_url.clone()], true).await;

@@ -15,7 +15,8 @@ fn differences(ours: &str, etcd: &str) -> Vec<String> {
             if !line.starts_with(' ') {
                 row = line;
             }
-            // Compare an indented line only with the lines under the same row heading.
+            // An indented line is a response, and `row` is the heading of its request. Look for the
+            // line only under the same heading in the other table.
             let row_index = right.iter().position(|other| *other == row);
             let right_lines = row_index.map_or(&[][..], |row_index| &right[row_index + 1..]);
             let right_lines = right_lines.iter().take_while(|line| line.starts_with(' '));

@@ -248,9 +248,11 @@ async fn certificate_common_name_authenticates_a_user() {
     let rejected = put(&member, &tls_for("nameless"), "k").await.unwrap_err();
     assert_eq!(rejected.message(), "etcdserver: user name is empty");
 
-    // A token takes precedence over the certificate: with root's token, alice's connection may
-    // write `x`. The requests after that come, or claim to come, through the JSON gateway, where a
-    // certificate never authenticates a user.
+    // A token takes precedence over the certificate: with root's token, alice's connection is
+    // allowed to write `x`.
+    //
+    // A certificate never authenticates a user on the JSON gateway. The last two puts test that:
+    // one only claims to come from the gateway, and the other is sent through it.
     let alice = channel(&member, &tls_for("alice")).await.unwrap();
     let login = requests::authenticate("root", &requests::password("root"));
     let token = AuthClient::new(alice.clone()).authenticate(login).await;

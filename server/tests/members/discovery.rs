@@ -97,8 +97,9 @@ async fn discovery_works_over_mutual_tls() {
         put(&member, "key").await;
     }
 
-    // In the first case below, the member does not trust the discovery service's certificate. In
-    // the second, it has no client certificate. Both times it keeps retrying.
+    // The loop below tests two TLS failures. With `client_cert`, the member does not trust the
+    // discovery service's certificate. With `trusting`, the member has no client certificate. In
+    // both cases, the member keeps retrying.
     set_cluster_size(&service, "t", "1").await;
     let trusting = [&verified[..], &["--discovery-insecure-transport=false"]].concat();
     for flags in [&client_cert[..], &trusting] {

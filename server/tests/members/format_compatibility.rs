@@ -112,7 +112,8 @@ async fn data_directory_of_the_first_release_loads_completely() {
         let ada = authenticate("ada", "lovelace");
         auth.authenticate(ada).await.unwrap();
 
-        // Restart, so that the second iteration checks the files as rewritten by this release.
+        // Restart, so that the loop's second iteration checks the data files after the current
+        // release has rewritten them.
         member.terminate();
         member.start();
     }

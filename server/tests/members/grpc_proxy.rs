@@ -239,9 +239,10 @@ async fn watch_resumes_after_a_member_restart() {
     let mut watcher = Watcher::new(proxy.channel(), "k", 0).await;
     let before = write(proxy.channel(), "k", "1").await;
     assert_eq!(watcher.event().await, ("k".to_owned(), before));
-    // Start a watcher at a past revision on `quiet`, a key without events. Until that key changes,
-    // the proxy treats the watcher as catching up and gives it a dedicated stream to the member.
-    // That stream must also resume after the restart.
+    // Start a watcher at a past revision on `quiet`, a key that has no events. Until the watcher
+    // receives an event, the proxy assumes that it is still catching up, and gives it a dedicated
+    // upstream stream instead of a shared one. That stream must also resume after the member
+    // restarts.
     write(proxy.channel(), "other", "1").await;
     let mut late = Watcher::new(proxy.channel(), "quiet", before).await;
     member.kill();

@@ -8,8 +8,8 @@ use crate::downgrade::wait_for_storage_version;
 #[tokio::test]
 async fn the_hash_survives_a_restart() {
     let hash = async |member: &Member| {
-        // The hash covers the cluster version, which is set shortly after the first start. Wait for
-        // it.
+        // The hash covers the cluster version, which is set shortly after the first start. The
+        // storage version is derived from the cluster version, so wait for the storage version.
         wait_for_storage_version(member, "3.7.0").await;
         let response = member.maintenance().hash(pb::HashRequest {}).await;
         response.unwrap().into_inner().hash

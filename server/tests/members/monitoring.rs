@@ -78,7 +78,7 @@ async fn etcd_mixin_finds_its_metrics_and_raises_no_alerts() {
             }
         }
 
-        // None of etcd's standard alerts may fire. Check only those whose conditions do not depend
+        // Check that etcd's standard alerts would not fire. Skip the alerts whose conditions depend
         // on the load of the test machine.
         let total = |name| scrape.series(name).map(|(_, value)| value).sum::<f64>();
         assert!(total("etcd_server_has_leader") >= 1.0);

@@ -24,7 +24,8 @@ fn with_mutual_tls(member: Member, ca: &CertificateAuthority, name: &str) -> Mem
         .with_args(&["--peer-client-cert-auth"])
 }
 
-/// Configures mutual peer TLS on one member per certificate in `names`.
+/// Configures a cluster whose peers use mutual TLS. The cluster has one member for each certificate
+/// name in `names`.
 fn mutual_tls_cluster(ca: &CertificateAuthority, names: &[&str]) -> Cluster {
     let mut names = names.iter();
     tls_cluster(names.len()).map(|member| with_mutual_tls(member, ca, names.next().unwrap()))

@@ -1,5 +1,6 @@
-//! Tests that a client that stops reading a large response does not make the member keep deleted
-//! files memory-mapped, which would hold on to their disk space.
+//! Tests of clients that stop reading in the middle of a large response. Such a client must not
+//! make the member keep deleted files memory-mapped, because a mapped file still occupies disk
+//! space.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
@@ -35,7 +36,7 @@ pub(crate) async fn wait_for_maps(
     wait_until(description, async || condition(&maps())).await;
 }
 
-/// Requests all values, and returns the response body unread.
+/// Sends a range request for all the test's keys, and returns the response body without reading it.
 async fn start_range(member: &Member) -> Body {
     let range = pb::RangeRequest {
         key: vec![0].into(),

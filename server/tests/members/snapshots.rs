@@ -1,5 +1,5 @@
-//! Tests of snapshot transfer, both to a follower that needs purged WAL entries and to a backup
-//! client.
+//! Tests of sending a snapshot to a follower and to a backup client. The follower needs the
+//! snapshot because the entries that it lacks have been purged from the leader's WAL.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::requests::physical_compaction;
@@ -68,8 +68,8 @@ async fn abandoned_snapshot_stream_releases_its_resources() {
         "most of the snapshot is still unsent"
     );
     drop(stream);
-    // A physical compaction would block if the member still held the revisions of the abandoned
-    // snapshot for sending.
+    // A snapshot that is being sent delays compaction. This physical compaction would therefore
+    // block if the member had not released the abandoned snapshot.
     kv.compact(physical_compaction(20)).await.unwrap();
     let stream = maintenance.snapshot(pb::SnapshotRequest {}).await;
     let mut stream = stream.unwrap().into_inner();

@@ -1,10 +1,13 @@
 //! Converts the client history for the black-box linearizability checker (`quorate_sim::history`),
 //! which does not see the Raft log.
 //!
-//! That checker supports only comparisons of a key's `mod_revision`, and has no model of leases.
-//! Keys with leases are therefore omitted. A transaction with any other comparison is recorded as
-//! the branch that it executed, or as both branches with unknown outcomes if the client got no
-//! response. This only weakens the check, and the log-based checker still verifies the comparison.
+//! That checker has no model of leases, so keys with leases are omitted.
+//!
+//! The only transaction comparison that it supports is on a key's `mod_revision`. A transaction
+//! with any other comparison is converted into just the operations of the branch that it executed.
+//! If the client got no response, both branches are included, with unknown outcomes. This
+//! conversion can hide a violation, but cannot cause a false one. The checker that reads the Raft
+//! log still verifies the comparison.
 
 use quorate_core::boundary::Response;
 use quorate_proto::etcdserverpb as pb;
@@ -14,10 +17,12 @@ use quorate_sim::history::{History, Operation};
 
 use crate::history::{Call, CallResponse, Outcome, Request};
 
-/// Prefix of the keys that the key-value clients share. Puts to other keys are omitted.
+/// The prefix of the keys that the key-value clients share. Puts to other keys are left out of the
+/// history that is checked for linearizability.
 const CHECKED_PREFIX: &[u8] = b"k";
 
-/// Converts `calls` to the black-box checker's history format.
+/// Converts `calls` to the history format of the black-box linearizability checker, which sees only
+/// the clients' requests and responses.
 pub fn history(calls: &[Call]) -> History {
     History(calls.iter().flat_map(operations).collect())
 }
@@ -79,9 +84,10 @@ fn write_operation(
         Some(CallResponse::Put(put)) => Response::Put(put.clone()),
         Some(CallResponse::Delete(delete)) => Response::DeleteRange(delete.clone()),
         Some(CallResponse::Txn(txn)) => Response::Txn(pb::TxnResponse {
-            // `simplify_txn` may have turned the failure branch into a transaction without
-            // comparisons. The checker expects such a transaction to succeed, whatever the original
-            // response said.
+            // If the original comparisons failed, `simplify_txn` might have replaced the request
+            // with its failure branch, as a transaction without comparisons. The checker expects
+            // such a transaction to succeed, so override the `succeeded` flag of the original
+            // response.
             succeeded: txn.succeeded || operation.compares.is_empty(),
             ..txn.clone()
         }),
@@ -90,10 +96,11 @@ fn write_operation(
     with_response(operation, call.returned, &response)
 }
 
-/// Converts `txn` to a form that the black-box checker supports. If the checker supports all the
-/// comparisons, `txn` is returned unchanged. Otherwise the result is the branch that was executed,
-/// as an unconditional transaction, or `None` if there is no response to show which branch that
-/// was.
+/// Converts `txn` to a form that the black-box checker supports.
+///
+/// If the checker supports all the comparisons, returns `txn` unchanged. Otherwise, returns the
+/// executed branch as an unconditional transaction. Only the response shows which branch was
+/// executed, so without a response that case returns `None`.
 fn simplify_txn(
     txn: &pb::TxnRequest,
     call_response: Option<&CallResponse>,

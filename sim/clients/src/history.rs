@@ -46,8 +46,8 @@ pub enum Request {
 }
 
 impl Request {
-    /// Returns this request as the payload of a Raft entry. Returns `None` for reads, keep-alives
-    /// and lock requests, which the server does not propose as they are.
+    /// Returns this request as the payload of a Raft entry. Returns `None` for reads, keep-alives,
+    /// locks and unlocks, because no Raft entry carries those requests directly.
     pub fn proposal(&self) -> Option<pb::InternalRaftRequest> {
         let mut proposal = pb::InternalRaftRequest::default();
         match self.clone() {

@@ -63,11 +63,11 @@ pub async fn run_kv_client(
     }
 }
 
-/// Runs a key-value client whose every request the black-box checker can verify, for tests that
-/// cannot read the Raft log. Reads are linearizable, transactions compare a `mod_revision`, and
-/// nothing is compacted.
+/// Runs a key-value client for tests that cannot read the Raft log. The client sends only requests
+/// that the black-box linearizability checker can verify: reads are linearizable, transactions
+/// compare a `mod_revision`, and nothing is compacted.
 ///
-/// The client sends each request to the next of `urls`, until `stop` is set or the workload is
+/// The client cycles through `urls`, one URL per request, until `stop` is set or the workload is
 /// stopped. `think` is the approximate mean delay between requests.
 pub async fn run_black_box_client(
     recorder: Arc<HistoryRecorder>,

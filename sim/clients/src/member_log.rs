@@ -15,9 +15,9 @@ pub struct MemberLog {
     entries: BTreeMap<u64, Entry>,
     /// The highest commit index that the member has written to its hard state.
     commit_index: u64,
-    /// Entries past the commit index that were discarded when the member installed a snapshot. The
-    /// member never learned whether they were committed, so [`committed_log`] uses them only for an
-    /// index at which no member has another entry.
+    /// Entries past the commit index that the member discarded when it installed a snapshot. The
+    /// member never learned whether they were committed. [`committed_log`] therefore falls back to
+    /// such an entry only if no member's `entries` contains that index.
     replaced: BTreeMap<u64, Entry>,
 }
 

@@ -28,8 +28,8 @@ struct FaultState {
     target: Option<usize>,
 }
 
-/// The cluster state on which the start or end condition of a fault can depend. Members are
-/// identified by a zero-based index.
+/// The cluster state that a fault's start and end conditions can read. Members are identified by a
+/// zero-based index.
 pub trait ClusterView {
     /// Returns the cluster-wide value of `field`, or `None` if it cannot be observed.
     fn of_cluster(&self, field: Field) -> Option<i64>;
@@ -144,9 +144,11 @@ impl FaultSchedule {
         }
     }
 
-    /// Returns whether the deadline of `trigger` has passed or its condition holds. `elapsed` is
-    /// measured from the start of the run if the trigger starts a fault, and from the start of the
-    /// fault if the trigger ends it.
+    /// Returns whether `trigger` has fired, which means that its deadline has passed or its
+    /// condition holds.
+    ///
+    /// For a trigger that starts a fault, `elapsed` is the time since the run started. For a
+    /// trigger that ends a fault, `elapsed` is the time since that fault started.
     fn has_fired(
         &self,
         trigger: &Trigger,

@@ -88,8 +88,8 @@ async fn choose_start_revision(
 }
 
 /// Records the responses of a watch, and recreates the watch when the server cancels it. To
-/// simulate a slow consumer, the client sleeps before reading a response with probability
-/// `slow_ppm` (parts per million).
+/// simulate a slow consumer, the client sometimes sleeps before it reads a response. `slow_ppm` is
+/// the probability of such a sleep, in parts per million.
 async fn run_watch(
     recorder: &HistoryRecorder,
     client: &Client,

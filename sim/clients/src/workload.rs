@@ -18,8 +18,8 @@ pub struct ClientWorkload {
     pub tenants: u64,
     /// The settings of each client that competes for the shared lock.
     pub holders: Vec<SessionWork>,
-    /// One element per watch client, which says at which revision its watch starts. `None` leaves
-    /// that to a random choice.
+    /// Where each watch client starts its watch, with one element per client. `None` means that the
+    /// start is chosen at random.
     pub watchers: Vec<Option<WatchStart>>,
     /// The number of distinct keys that the key-value clients use.
     pub keys: u64,

@@ -10,7 +10,8 @@ use crate::find::Mutant;
 /// The path of the allowlist, relative to the workspace root.
 const FILE: &str = "sim/mutants/accepted.toml";
 
-/// Maps the name of each accepted mutant to the reason why it survives.
+/// The allowlist of mutants (injected code changes) that the simulator cannot detect. Maps each
+/// mutant's name to the reason why it goes undetected.
 #[derive(Debug)]
 pub(crate) struct Accepted(BTreeMap<String, String>);
 
@@ -28,8 +29,9 @@ struct ReasonGroup {
 }
 
 impl Accepted {
-    /// Reads the allowlist. Fails if it names a mutant that is not in `all`, the list of all
-    /// possible mutants, which means that the source has changed since that name was added.
+    /// Reads the allowlist of mutants that the simulator cannot detect. `all` lists every possible
+    /// mutant. Fails if the allowlist names a mutant that is not in `all`, which means that the
+    /// source code has changed since the name was added.
     pub(crate) fn read(root: &Path, all: &[Mutant]) -> Result<Self, String> {
         let text = std::fs::read_to_string(root.join(FILE)).map_err(|e| format!("{FILE}: {e}"))?;
         Self::parse(&text, all).map_err(|error| format!("{FILE}: {error}"))

@@ -13,32 +13,37 @@ use crate::find::hash;
 use crate::io::{error_on, write};
 use crate::simulator::{ProcessExit, Simulator};
 
-/// Runs with fewer events are tried first. For that ordering, the event count of a scenario run is
-/// divided by this factor, which favors scenarios over random runs.
+/// The factor by which scenario runs are favored over random runs when testing a mutant. Runs are
+/// tried in order of increasing event count, and a scenario run's count is first divided by this
+/// factor.
 const SCENARIO_WEIGHT: u64 = 6;
 
-/// All baseline runs, in the order in which they are tried against a mutant: first the shortest run
-/// of each scenario, then the others by increasing length.
+/// The results of all simulator runs with no mutant enabled. A mutant is tested against the runs in
+/// this order: first the shortest run of each scenario, then the remaining runs by increasing
+/// length.
 #[derive(Debug, Default)]
 pub(crate) struct Baseline {
     runs: Vec<Run>,
 }
 
-/// The result of one run with no mutant enabled.
+/// The result of one simulator run on the original code, with all mutants (small source changes)
+/// disabled.
 #[derive(Debug, Deserialize)]
 struct Run {
     /// The seed, followed by the scenario file if there is one.
     #[serde(rename = "run")]
     name: String,
     events: u64,
-    /// The mutants whose code this run executes, but that would give the same result as the
-    /// original code every time.
+    /// The mutants that would not change this run. The run executes the code that they mutate, but
+    /// each time the mutant would give the same result as the original code.
     same: BTreeSet<u32>,
     /// The mutants that would behave differently from the original code in this run.
     different: BTreeSet<u32>,
 }
 
-/// Returns the names of all runs: `seeds` random runs, and `scenario_seeds` runs of each scenario.
+/// Returns the names of all simulator runs: `seeds` runs with a random configuration, and
+/// `scenario_seeds` runs of each scenario file. A name is the seed, followed by the scenario's path
+/// if there is one.
 pub(crate) fn runs(root: &Path, seeds: u64, scenario_seeds: u64) -> Result<Vec<String>, String> {
     let directory = root.join("scenarios");
     let entries = fs::read_dir(&directory).map_err(error_on(&directory))?;
@@ -118,14 +123,16 @@ impl Baseline {
     }
 
     fn ordered(mut runs: Vec<Run>) -> Self {
-        // Prefer scenarios, because they cover more behavior than a random run of the same length.
+        // Sort shorter runs first, but discount the length of scenario runs, whose names contain a
+        // space. A scenario covers more behavior than a random run of the same length.
         let weight = |run: &Run| match run.name.contains(' ') {
             true => run.events / SCENARIO_WEIGHT,
             false => run.events,
         };
         runs.sort_by(|a, b| (weight(a), &a.name).cmp(&(weight(b), &b.name)));
-        // Move the shortest run of each scenario to the front. Each mutant is tested for a limited
-        // number of events, so a scenario with only long runs would otherwise never be tried.
+        // Move the shortest run of each scenario to the front. Testing of a mutant stops after a
+        // fixed number of simulated events, so a scenario whose runs are all long would otherwise
+        // never be reached.
         let mut seen = BTreeSet::new();
         let is_first = |run: &Run| {
             let scenario = run.name.split_once(' ');
@@ -142,9 +149,12 @@ impl Baseline {
         runs.any(|run| run.same.contains(&mutant) || run.different.contains(&mutant))
     }
 
-    /// Returns the names of the first runs that `mutant` affects, as many as fit into a total of
-    /// `events_max` events. Also returns the number of affected runs, including those that do not
-    /// fit.
+    /// Finds the simulator runs that `mutant` (a mutation of the source code) affects. Returns a
+    /// pair:
+    ///
+    /// - The names of those runs in order, stopping before their total event count exceeds
+    ///   `events_max`.
+    /// - The number of all affected runs, including those beyond that limit.
     pub(crate) fn affected_runs(&self, mutant: u32, events_max: u64) -> (Vec<&str>, usize) {
         let affected = self.runs.iter().filter(|it| it.different.contains(&mutant));
         let mut events = 0;

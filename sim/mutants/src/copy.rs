@@ -1,5 +1,5 @@
-//! Builds the simulator from a copy of the source that contains every mutant behind a run-time
-//! switch.
+//! Builds the simulator for mutation testing. The build uses a copy of the source code that
+//! contains all mutants (deliberate small code changes), each of which can be enabled at run time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,9 +17,11 @@ use crate::io::{error_on, files_in, read, write};
 const CRATES: &[&str] = &["proto", "core", "sim"];
 /// The file that maps mutant names to their numbers in the most recent build.
 const NUMBERS_FILE: &str = "numbers.json";
-/// The file that lists mutants with compile errors, as a JSON map from mutant name to a boolean.
-/// `true` means that the mutant itself does not compile. `false` means that the error may lie in
-/// its optional `Mutant::differs` expression, so the mutant is built without that expression.
+/// The file that lists mutants with compile errors, as a JSON map from mutant name to a boolean:
+///
+/// - `true`: the mutated code does not compile.
+/// - `false`: the error may be in `Mutant::differs`, an optional expression that detects when the
+///   mutant changes behavior. The mutant is built without that expression.
 const REJECTED_FILE: &str = "refused.json";
 /// The maximum number of compile attempts. Each failed attempt drops the mutants that caused
 /// errors.
@@ -32,7 +34,8 @@ pub(crate) struct SourceCopy {
 }
 
 impl SourceCopy {
-    /// Creates the directory for the copy of the workspace at `root`.
+    /// Creates `target/mutants` under the workspace root `root`. That directory will hold the copy
+    /// of the workspace.
     pub(crate) fn new(root: &Path) -> Result<Self, String> {
         let root = fs::canonicalize(root).map_err(error_on(root))?;
         let directory = root.join("target/mutants");
@@ -63,11 +66,13 @@ impl SourceCopy {
         write(&directory.join("Cargo.toml"), &trimmed)
     }
 
-    /// Inserts the mutants, builds the simulator and returns the path of the binary.
+    /// Inserts the mutants into the source code, builds the simulator and returns the path of the
+    /// binary.
     ///
-    /// A mutant that does not compile is retried without its optional `Mutant::differs` expression,
-    /// and is removed from `mutants` if it still fails. These compile failures are saved in
-    /// `REJECTED_FILE`, so later builds do not repeat them.
+    /// If a mutant does not compile, it is retried without `Mutant::differs`, the optional
+    /// expression that detects whether the mutant changes behavior. If it still does not compile,
+    /// it is removed from `mutants`. These compile failures are saved in `REJECTED_FILE`, so later
+    /// builds do not repeat them.
     pub(crate) fn build(&self, mutants: &mut Vec<Mutant>) -> Result<PathBuf, String> {
         let files: BTreeSet<_> = mutants.iter().map(|mutant| mutant.file.clone()).collect();
         self.refresh(&files)?;
@@ -100,9 +105,9 @@ impl SourceCopy {
         Err("the mutated source still does not compile after dropping the mutants that caused errors".to_owned())
     }
 
-    /// Returns the path of the most recently built simulator. Updates `mutants` to match that
-    /// build: removes the mutants that were not compiled in, and gives the rest the numbers that
-    /// they have there.
+    /// Returns the path of the most recently built simulator, and updates `mutants` to match that
+    /// binary. Mutants that were not compiled into the binary are removed. Each remaining mutant
+    /// gets the number that enables it in the binary.
     pub(crate) fn last_build(&self, mutants: &mut Vec<Mutant>) -> Result<PathBuf, String> {
         let Ok(numbers) = self.load_json::<BTreeMap<String, u32>>(NUMBERS_FILE) else {
             return Ok(self.binary_path());
@@ -146,7 +151,8 @@ impl SourceCopy {
         Ok(())
     }
 
-    /// Runs cargo in the copy and returns the numbers of the mutants that do not compile.
+    /// Runs cargo in the mutated copy of the source tree, and returns the ID numbers of the mutants
+    /// that do not compile.
     fn cargo(&self, arguments: &[&str]) -> Result<BTreeSet<u32>, String> {
         let command = arguments.join(" ");
         eprintln!("cargo {command}");
@@ -186,8 +192,8 @@ fn mutants_in_error(message: &Value) -> Vec<u32> {
     numbers.collect()
 }
 
-/// The source text that starts each inserted call that tests whether a mutant is enabled. The
-/// mutant's number follows this text.
+/// The start of the call that is inserted into the source code to test whether a mutant is enabled.
+/// The mutant's number is appended as the argument.
 const SWITCH: &str = "crate::museum::planted_mutant(";
 
 /// Returns `text` with each mutated expression or statement wrapped in a run-time switch between
@@ -218,8 +224,9 @@ fn with_mutants<'a>(text: &str, mutants: impl Iterator<Item = &'a Mutant>) -> St
     changed + &text[from..]
 }
 
-/// Makes the directory `to` a copy of `from`, but does not write the skipped files. Deletes files
-/// that are no longer in `from`, because a module that has moved would otherwise exist twice.
+/// Copies the files in directory `from` to directory `to`, except those for which `is_skipped`
+/// returns `true`. Also deletes the files in `to` that no longer exist in `from`. Otherwise, a
+/// module that has moved would exist twice in the copy.
 fn mirror(from: &Path, to: &Path, is_skipped: impl Fn(&Path) -> bool) -> Result<(), String> {
     let files = files_in(from)?;
     for file in files.iter().filter(|file| !is_skipped(&from.join(file))) {

@@ -5,9 +5,12 @@
 
 use std::path::Path;
 
-/// Files and directories in `core/src` that no simulated cluster runs, or that never change state:
-/// operator tools, error messages, request validation that the server does before calling the node,
-/// injected bugs and test support.
+/// The files and directories in `core/src` that are not mutated. Their code either never runs in a
+/// simulated cluster or never changes state. They contain:
+///
+/// - Operator tools and error messages.
+/// - The request validation that the server does before it calls the Raft node.
+/// - Injected bugs and test support.
 const PATHS: &[&str] = &[
     "apply/entry",
     "checkpoint/bolt/check.rs",

@@ -93,14 +93,16 @@ impl fmt::Display for Mutant {
     }
 }
 
-/// Returns every possible mutant, ordered by file and position.
+/// Returns all mutants except those in code that is excluded from mutation. The mutants are ordered
+/// by file and position.
 pub(crate) fn all(root: &Path) -> Result<Vec<Mutant>, String> {
     let mut mutants = candidates(root)?;
     mutants.retain(|it| !excludes_code(&it.function, &it.from));
     Ok(mutants)
 }
 
-/// Like [`all`], but also returns the mutants that [`excludes_code`] rejects.
+/// Like [`all`], but also returns the mutants in code that [`excludes_code`] exempts from mutation
+/// testing.
 pub(crate) fn candidates(root: &Path) -> Result<Vec<Mutant>, String> {
     let mut mutants = Vec::new();
     for (file, text) in sources(root)? {
@@ -331,8 +333,8 @@ fn is_formatting_impl(item: &syn::ItemImpl) -> bool {
 }
 
 /// Returns whether `expression` contains a `let`, as in `if let ... && ...`. Such an expression
-/// cannot be mutated, because a mutant wraps its operands in parentheses, where `let` is not
-/// allowed.
+/// cannot be mutated: mutation wraps the operands in parentheses, and Rust does not allow a
+/// parenthesized `let`.
 fn has_let(expression: &Expr) -> bool {
     match expression {
         Expr::Let(_) => true,

@@ -1,4 +1,4 @@
-//! Printing, and file access with errors that name the file.
+//! Helpers for printing and for file access. File errors include the file's path.
 
 use std::fs;
 use std::io::{self, Write as _};

@@ -1,13 +1,18 @@
 //! Mutation testing for the simulator: applies small changes (mutants) to `quorate-core`, one at a
 //! time, and reports the mutants that no simulated run detects.
 //!
-//! 1. `find` lists the possible mutants in `core/src`.
-//! 2. `copy` inserts a sample of them into one copy of the source, and builds the simulator.
-//! 3. `baseline` executes each run with no mutant enabled, and notes which mutants would affect it.
-//! 4. `tester` enables one mutant at a time and repeats the runs that it affects, until one fails.
+//! Each step has its own module:
 //!
-//! Compiling the core once per mutant would take hours, so all mutants are compiled in (mutant
-//! schemata) and selected by number at run time, which costs one comparison.
+//! 1. `find` lists the possible mutants in `core/src`.
+//! 2. `copy` inserts a sample of the mutants into one copy of the source, and builds the
+//!    simulator.
+//! 3. `baseline` executes each simulation run with no mutant enabled, and notes which mutants
+//!    would affect that run.
+//! 4. `tester` enables one mutant at a time, and repeats the affected runs until a run fails.
+//!
+//! Compiling `quorate-core` once per mutant would take hours. All sampled mutants are therefore
+//! compiled into one binary, a technique known as mutant schemata. A number selects the enabled
+//! mutant at run time, which costs one comparison.
 #![forbid(unsafe_code)]
 
 mod accepted;

@@ -26,8 +26,9 @@ pub(crate) enum Outcome {
         /// The failing run: its seed, followed by its scenario file if it has one.
         run: String,
     },
-    /// The mutant survived. `changed` is the number of runs that it affects. `runs` is the number
-    /// of those that fit into the event limit and were executed; they all passed.
+    /// The mutant survived: every run that was executed with it passed. `changed` is the number of
+    /// simulator runs whose behavior the mutant changes. `runs` is how many of them were executed,
+    /// which can be fewer because each mutant has a budget of simulated events.
     Unnoticed { runs: usize, changed: usize },
     /// The mutated code was executed, but the mutant never behaved differently from the original.
     Unchanged,
@@ -56,8 +57,8 @@ impl Outcome {
     }
 }
 
-/// Returns the display name of `cause`, which is a property ID or another failure cause from the
-/// results file.
+/// Returns the display name of a failure cause from the results file. `cause` is the ID of a
+/// violated property, or another cause such as a timeout.
 pub(crate) fn label(cause: &str) -> &str {
     match cause {
         "no end" => "timeout",

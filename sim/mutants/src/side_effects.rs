@@ -1,8 +1,9 @@
 //! A heuristic that decides from the source text of a Rust expression whether it has side effects.
 //!
-//! In runs with no mutant enabled, the simulator evaluates an extra condition at each mutated
-//! location (`Mutant::differs`), to learn whether the mutant would behave differently there.
-//! Evaluating that condition must not alter the run.
+//! A mutant is a small deliberate change to the source code. In runs with no mutant enabled, the
+//! simulator evaluates a condition (`Mutant::differs`) wherever a mutant would change the code. The
+//! condition tells whether the mutant would behave differently there. Evaluating it must not alter
+//! the run, so it must have no side effects.
 
 /// Syntax and standard library calls that mutate state or return early.
 const MUTATING_CODE: &[&str] = &[
@@ -32,7 +33,7 @@ const MUTATING_CODE: &[&str] = &[
     "_mut(",
 ];
 
-/// The prefixes of calls to the core's own methods that mutate state.
+/// Source text that begins a call to a state-mutating method defined in the `quorate-core` crate.
 const MUTATING_CORE_CALLS: &[&str] = &[
     ".add(",
     ".advance",
@@ -51,8 +52,9 @@ pub(crate) fn is_side_effect_free(condition: &str) -> bool {
     !mutating.any(|it| condition.contains(it)) && !consumes_iterator(condition)
 }
 
-/// Returns whether `condition` calls a method such as `any` directly on a variable. The variable is
-/// then an iterator, which an extra evaluation would advance.
+/// Returns whether `condition` calls a method such as `any` directly on a variable, as in
+/// `items.any(..)`. Such a variable is an iterator, so evaluating the condition an extra time would
+/// advance it.
 fn consumes_iterator(condition: &str) -> bool {
     const CALLS: &[&str] = &[".all(", ".any(", ".find(", ".find_map(", ".position("];
     let mut matches = CALLS.iter().flat_map(|call| condition.match_indices(call));

@@ -13,8 +13,8 @@ use crate::io::error_on;
 
 /// The resident memory limit of a child process, in 4 KiB pages. No correct run needs this much.
 const MEMORY_PAGES_MAX: u64 = (2 << 30) / 4096;
-/// The CPU time that a child process may use without printing a line, in clock ticks (10 ms). The
-/// longest correct run takes a twentieth of this.
+/// The maximum CPU time that a child process may use without printing a line, in clock ticks of 10
+/// ms. The longest correct run needs a twentieth of this limit.
 const SILENT_TICKS_MAX: u64 = 8 * 100;
 /// How often the watchdog checks the CPU and memory limits.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -6,19 +6,22 @@ use crate::find::Mutant;
 use crate::io::emit;
 use crate::results::{Outcome, label};
 
-/// The numbers of mutants that one group of properties detected. A group is the prefix of a
-/// property ID, such as `raft`.
+/// One table row, which counts the mutants that one group of properties detected. The properties in
+/// a group have the same ID prefix, such as `raft`.
 #[derive(Default)]
 struct Row {
-    /// The number of mutants that violate a property of the group.
+    /// The number of mutants (injected code changes) that violate at least one property in this
+    /// row's group.
     total: usize,
-    /// The number of mutants whose first violation is in the group.
+    /// The number of mutants for which the first violated property belongs to this row's group of
+    /// properties.
     first: usize,
-    /// The number of mutants that violate properties of this group and of no other group.
+    /// The number of mutants that violate only properties in this group.
     alone: usize,
 }
 
-/// Prints the number of mutants that each property killed, and lists the survivors.
+/// Prints how many mutants each checked property killed (detected), and lists the mutants that
+/// survived.
 pub(crate) fn print(outcomes: &[(&Mutant, &Outcome)], accepted: &[(&Mutant, &str)]) {
     let mut rows: BTreeMap<&str, Row> = BTreeMap::new();
     let mut properties: BTreeMap<&str, usize> = BTreeMap::new();

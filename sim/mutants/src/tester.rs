@@ -1,4 +1,5 @@
-//! Tests mutants in parallel: repeats the runs that each mutant affects, until one of them fails.
+//! Tests mutants (small injected code changes) in parallel. For each mutant, repeats the simulator
+//! runs that the mutant affects, and stops when a run fails.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
@@ -8,8 +9,9 @@ use crate::find::Mutant;
 use crate::results::Outcome;
 use crate::simulator::{ProcessExit, Simulator};
 
-/// Tests each mutant by repeating the simulator runs that, according to `baseline`, the mutant
-/// affects.
+/// Tests mutants, which are small deliberate changes to the source code. `baseline` records which
+/// simulator runs each mutant would affect, and the tester repeats those runs with the mutant
+/// enabled.
 #[derive(Debug)]
 pub(crate) struct MutantTester<'a> {
     pub(crate) simulator: &'a Simulator,

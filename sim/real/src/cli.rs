@@ -21,8 +21,9 @@ use serde_json::{Value, json};
 use crate::child::{SingleRun, run_child};
 use crate::table::{Cell, Row, describe, print};
 
-/// If no seed is specified, these seeds are tried in order. The seed determines a scenario's
-/// faults, so the first seed is used whose faults can be injected into real processes.
+/// The seeds to try, in order, if the user specifies none. A seed determines a scenario's faults,
+/// and not every fault can be injected into real processes. The run uses the first seed that yields
+/// only injectable faults.
 const CANDIDATE_SEEDS: Range<u64> = 0..20;
 
 #[derive(Debug, Parser)]
@@ -152,7 +153,8 @@ impl Run {
         Ok(cells.all(|cell| cell.failure.is_none()))
     }
 
-    /// Chooses the seed for a scenario and returns its table row, without results.
+    /// Chooses the seed with which to run `scenario`. Returns the scenario's row of the results
+    /// table, with no results filled in yet.
     fn row(&self, scenario: &Scenario) -> Row {
         let requested = self.seed.or(scenario.seed);
         let seeds = requested.map_or(CANDIDATE_SEEDS, |seed| seed..seed.saturating_add(1));
@@ -187,8 +189,8 @@ impl Run {
     }
 }
 
-/// Runs the scenario with the same seed in the deterministic simulator, so that the table can show
-/// that result next to the results of the real servers.
+/// Runs the scenario with the same seed in the deterministic simulator. The results table shows
+/// this outcome next to the outcomes from real server processes.
 fn simulate(scenario: &Scenario, seed: u64) -> Cell {
     if let Some(reason) = &scenario.skipped_in_simulation {
         return Cell::skipped(reason);

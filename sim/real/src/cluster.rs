@@ -31,7 +31,7 @@ pub struct Cluster {
     partitions: BTreeMap<usize, BTreeSet<(usize, usize)>>,
     /// The latency, loss and bandwidth of a link that no fault affects.
     base_quality: LinkQuality,
-    /// Maps the ID of each active link fault to the index of the affected machine and the fault.
+    /// The active link faults: fault ID to (index of the affected machine, fault).
     link_faults: BTreeMap<usize, (usize, LinkFault)>,
 }
 
@@ -281,8 +281,8 @@ impl Cluster {
         self.update_links();
     }
 
-    /// Sets the link fault with ID `fault_id`, given as a machine index and the way in which that
-    /// machine's links degrade. If `fault` is `None`, removes the link fault with that ID.
+    /// Adds or removes the link fault with ID `fault_id`. `Some((machine, kind))` degrades the
+    /// links of the machine with that index in the given way. `None` removes the fault.
     pub fn set_link_fault(&mut self, fault_id: usize, fault: Option<(usize, LinkFault)>) {
         match fault {
             Some(fault) => self.link_faults.insert(fault_id, fault),

@@ -35,8 +35,8 @@ fn unwrap_response<T>(url: &str, result: Result<Response<T>, Status>) -> Result<
     Ok(response.into_inner())
 }
 
-/// Returns `Ok` if the request succeeded, or if its error message ends with `already_done`, which
-/// means that an earlier attempt took effect.
+/// Returns `Ok` if the request succeeded, or if its error message ends with `already_done`. Such an
+/// error means that an earlier attempt of the same request took effect.
 fn ensure_done<T>(
     url: &str,
     result: Result<Response<T>, Status>,

@@ -39,7 +39,8 @@ impl Process {
         self.arguments = arguments;
     }
 
-    /// Prepends `command` as a wrapper for future starts.
+    /// Makes all future starts run the server through the wrapper `command`, by prepending
+    /// `command` to the command line.
     pub fn wrap_with(&mut self, command: &[String]) {
         self.command.splice(0..0, command.iter().cloned());
     }

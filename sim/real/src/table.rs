@@ -9,7 +9,8 @@ pub(crate) struct Row {
     pub(crate) seed: u64,
     /// The reason why the scenario was skipped, if it was.
     pub(crate) skipped: Option<String>,
-    /// The simulator's result, followed by the result for each server.
+    /// The simulator's result for the scenario, followed by one result for each real server binary
+    /// that ran it.
     pub(crate) cells: Vec<Cell>,
 }
 

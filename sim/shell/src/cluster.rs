@@ -35,8 +35,8 @@ struct Machine {
     node: NodeHandle,
     ip: IpAddr,
     state: State,
-    /// The number of times that the member's process had started when it was last sent SIGINT.
-    /// [`Cluster::has_stopped`] uses this to detect a restart since then.
+    /// The start count of the member's process at the time of the last SIGINT.
+    /// [`Cluster::has_stopped`] compares it with the current count to detect a restart since then.
     starts: u64,
 }
 
@@ -94,7 +94,7 @@ async fn supervise(machine: usize) {
 }
 
 /// Starts a member's process and waits for it to exit. Returns `false` if an injected disk fault
-/// prevented the start, so that the caller should retry.
+/// prevented the start, in which case the caller should retry.
 async fn start(machine: usize) -> bool {
     // If the previous process exited by itself instead of being killed, madsim still has its
     // sockets open. Close them.
@@ -140,7 +140,7 @@ async fn start(machine: usize) -> bool {
 }
 
 impl Cluster {
-    /// Creates a machine for each member and starts its process.
+    /// Creates a simulated machine for each member, and starts the member's process on it.
     pub fn start() -> Self {
         // Give the calling task's own madsim node an IP address too, because that task queries the
         // members at the end of the run.
@@ -247,9 +247,9 @@ impl Cluster {
         Handle::current().is_exit(self.id(machine))
     }
 
-    /// Returns whether the process that [`Self::stop`] sent SIGINT to is gone. That is also the
-    /// case if the process exited by itself just before the signal, and a new process has started
-    /// since.
+    /// Returns whether the process has exited since [`Self::stop`] sent it SIGINT. Also returns
+    /// `true` if a new process has started since then, which happens if the old process exited by
+    /// itself just before the signal.
     pub fn has_stopped(&self, machine: usize) -> bool {
         let starts = world::with(|world| world.starts[machine]);
         self.has_ended(machine) || starts != self.members[machine].starts
@@ -316,8 +316,8 @@ impl Cluster {
         }
     }
 
-    /// Resets all connections between two machines. With `silently`, the connections stop
-    /// delivering data instead.
+    /// Resets all connections between two machines, and returns the number of connections. If
+    /// `silently` is set, the connections are not reset, but stop delivering data.
     pub fn break_links(&self, one: usize, other: usize, silently: bool) -> usize {
         let (one, other) = (self.ip_of(one), self.ip_of(other));
         let chosen = |from: SocketAddr, to: SocketAddr| {

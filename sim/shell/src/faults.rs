@@ -41,8 +41,8 @@ impl Faults {
     pub async fn inject(&mut self, cluster: &mut Cluster) {
         let end = Instant::now() + self.options.safety;
         let start = Instant::now();
-        // If random faults are disabled, both the mean interval and the time of the next fault get
-        // values that the loop below never reaches.
+        // If random faults are disabled, schedule the next fault at `end`, so that the loop below
+        // exits before the fault is due. `mean` is then an unused placeholder.
         let mean = self.options.fault_every.unwrap_or(4 * self.options.safety);
         let mut next = match self.options.fault_every {
             Some(mean) => start + self.sample_interval(mean),
@@ -196,9 +196,9 @@ impl Faults {
     }
 
     /// Powers off each machine whose simulated disk has lost power in the middle of an operation
-    /// (`Fault::Fuse`). If that operation was a WAL write, the process has already exited. If it
-    /// was a snapshot write, the process would otherwise keep running on a disk that fails every
-    /// operation.
+    /// (`Fault::Fuse`). After an interrupted WAL write, the process has already exited. After an
+    /// interrupted snapshot write, the process is still running, and must be stopped here because
+    /// its disk now fails every operation.
     fn power_off_crashed(&mut self, cluster: &mut Cluster) {
         for machine in 0..cluster.members() {
             let is_powered_off = world::with(|world| world.disks[machine].is_powered_off());

@@ -1,4 +1,5 @@
-//! The `quorate-sim-shell` binary: `cargo sim-shell`.
+//! The `quorate-sim-shell` binary, which simulates complete servers on the madsim runtime. Run it
+//! with `cargo sim-shell`.
 
 #[cfg(madsim)]
 fn main() -> std::process::ExitCode {

@@ -32,8 +32,8 @@ pub struct Options {
     pub sync: Duration,
     /// Whether sockets sometimes transfer only part of a buffer (short reads and writes).
     pub pieces: bool,
-    /// The probability that an unsynced disk sector that a power loss discards is left torn (partly
-    /// written), in parts per million.
+    /// The probability that a power loss tears (partly writes) an unsynced disk sector instead of
+    /// discarding it, in parts per million.
     pub torn_ppm: u32,
     /// The mean time between random faults. `None` disables random faults.
     pub fault_every: Option<Duration>,
@@ -72,8 +72,8 @@ pub enum Fault {
     SlowDisk,
     /// An fsync fails, so the process exits and is restarted.
     SyncFails,
-    /// A machine loses power in the middle of a disk operation, after a random number of further
-    /// operations.
+    /// A machine performs a random number of further disk operations, and then loses power in the
+    /// middle of a disk operation.
     Fuse,
 }
 

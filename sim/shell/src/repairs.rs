@@ -19,8 +19,8 @@ pub(crate) enum Repair {
     Disk(usize),
 }
 
-/// The pending repairs and the random number generator, which random faults and scheduled faults
-/// share.
+/// The fault injection state that is shared between random faults and scheduled faults: a random
+/// number generator, and the pending actions, most of which undo a fault.
 pub(crate) struct ActiveFaults {
     /// The random stream for choices that are made when a fault is injected.
     pub(crate) rng: Stream,

@@ -11,17 +11,19 @@ use crate::scenario::options;
 pub(crate) struct RunList {
     /// The seed of each run, and its scenario file if it has one.
     pub(crate) runs: Vec<(u64, Option<String>)>,
-    /// One tuple per scenario that madsim cannot run with some seeds: the scenario's name, the
-    /// number of skipped seeds, and the reason why the first seed was skipped.
+    /// The scenarios for which some seeds were skipped, because those runs need a feature that is
+    /// unsupported under madsim. Each tuple holds the scenario's name, the number of skipped seeds,
+    /// and the reason for the first skip.
     skipped: Vec<(String, u64, String)>,
-    /// The kinds of fault that the scenarios expect to be injected at least once. Scenarios with a
-    /// skipped seed do not contribute.
+    /// The kinds of fault that the scenarios expect to be injected at least once. If any seed of a
+    /// scenario is skipped, that scenario's expected faults are left out.
     faults: Vec<&'static str>,
 }
 
 impl RunList {
-    /// Lists one run per seed for each scenario at `paths`, skipping the runs that need a feature
-    /// that madsim runs lack. If `paths` is empty, lists one random run per seed.
+    /// Lists one run per seed for each scenario at `paths`. Skips a run if it needs a feature that
+    /// the madsim-based simulator does not support. If `paths` is empty, lists one random run per
+    /// seed.
     pub(crate) fn find(paths: &[String], seeds: (u64, u64)) -> Result<Self, String> {
         let mut list = Self::default();
         if paths.is_empty() {

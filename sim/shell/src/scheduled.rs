@@ -1,5 +1,5 @@
-//! Injects a scenario's scheduled faults into the madsim cluster. As with random faults, the action
-//! that undoes a fault is queued in [`ActiveFaults`].
+//! Injects a scenario's scheduled faults into the madsim cluster. For each fault, the action that
+//! undoes it is queued in [`ActiveFaults`], in the same way as for random faults.
 
 use std::time::Duration;
 

@@ -25,8 +25,8 @@ pub use crate::compat::world::*;
 use crate::machines;
 use crate::options::Options;
 
-/// This constant and the five below it identify the kind of an event when the event is added to the
-/// run's trace hash.
+/// Tags for the kinds of event, from `OPENED` to `NOTED`. Each event is added with its tag to the
+/// trace hash, a running hash of all events in the run.
 const OPENED: u64 = 1;
 const SENT: u64 = 2;
 const RECEIVED: u64 = 3;

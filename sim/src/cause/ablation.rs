@@ -11,20 +11,24 @@ use crate::options::{Case, Options};
 use crate::plan::{Fault, Trigger};
 use crate::shrink::{Failing, normalize, parallel_map, run_case, without_faults};
 
-/// The default number of seeds that an experiment, such as removing one fault, runs to estimate the
-/// failure rate.
+/// The default number of seeds per experiment. An experiment changes the failing test case, for
+/// example by removing one fault, and reruns it with each seed to estimate the failure rate.
 const SEEDS: u64 = 32;
-/// The maximum number of seeds per experiment, used when the failure is rare.
+/// The maximum number of seeds with which one experiment, such as removing a fault, reruns the test
+/// case. This many seeds are needed only if the failure is rare.
 const SEEDS_MAX: u64 = 256;
-/// The total number of simulated events that the experiments that remove a fault may run.
+/// The total budget of simulated events for all experiments that rerun the test case without one of
+/// its faults.
 const EVENTS_MAX: u64 = 12_000_000;
-/// The total number of simulated events that the experiments that move or swap a fault may run.
+/// The budget of simulated events for all timing experiments together. A timing experiment reruns
+/// the test case with one fault moved in time, or swapped with the next fault.
 const TIMING_EVENTS_MAX: u64 = 4_000_000;
-/// A rerun is stopped and counts as passing once it is longer than the failing run by this factor,
-/// measured in events.
+/// Limits a rerun to about this many times the number of events in the failing run. A rerun that
+/// reaches the limit is stopped and counts as passing.
 const RUN_LENGTH_FACTOR: u64 = 2;
-/// An experiment's lower failure rate is significant only if its runs would have produced at least
-/// this many failures at the rate of the unchanged test case.
+/// The minimum number of failures that an experiment's runs would be expected to produce if the
+/// test case were unchanged. With fewer expected failures, a drop in the failure rate is not
+/// significant.
 const EXPECTED_FAILURES_MIN: u64 = 3;
 
 /// The failure rate of a set of reruns.
@@ -41,7 +45,8 @@ pub struct Share {
 pub enum Need {
     /// The failure almost never occurs without the fault.
     Needed,
-    /// The fault is needed, and must occur before the next needed fault.
+    /// The failure almost never occurs without this fault, and the order matters too: this fault
+    /// must occur before the next fault that the failure depends on.
     InThisOrder,
     /// The failure also occurs without the fault.
     NotNeeded,
@@ -56,7 +61,8 @@ pub struct Necessity {
     pub kind: &'static str,
     /// Whether the failure depends on the fault.
     pub need: Need,
-    /// The baseline failure rate, with the fault unchanged.
+    /// The failure rate of reruns in which this fault is unchanged. It is the baseline for the
+    /// other rates.
     pub with: Share,
     /// The failure rate with the fault removed.
     pub without: Share,
@@ -125,7 +131,8 @@ pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
         let runs = events / events_max;
         (runs / (experiments * faults)).clamp(4, SEEDS_MAX)
     };
-    // Two experiments per fault: with it and without it.
+    // The event budget must cover two experiments per fault: one measures the failure rate with the
+    // fault, and the other measures it without the fault.
     let removal_seeds_max = seeds_max(EVENTS_MAX, 2);
     let mut seeds = SEEDS.min(removal_seeds_max);
     let mut with = failure_rate(options, seeds);
@@ -133,7 +140,8 @@ pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
         seeds = removal_seeds_max;
         with = failure_rate(options, seeds);
     }
-    // Three more experiments per fault: earlier, later, and swapped with the next fault.
+    // Test each fault's timing with three more experiments: start the fault earlier, start it
+    // later, and swap it with the next fault.
     let timing_seeds = seeds.min(seeds_max(TIMING_EVENTS_MAX, 3));
     // The faults that proved unnecessary so far, as indexes into the fault schedule `plan`. Later
     // experiments leave them out.
@@ -187,7 +195,8 @@ pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
     needs
 }
 
-/// Returns the index of the fault that starts next after `plan[index]`, skipping `unneeded` faults.
+/// Returns the index of the first fault that starts after the fault `plan[index]`. Ignores the
+/// faults whose indexes are in `unneeded`.
 fn next_fault(plan: &[Fault], index: usize, unneeded: &[usize]) -> Option<usize> {
     let time = |index: usize| (plan[index].from.latest_ns(), index);
     let later = (0..plan.len()).filter(|other| time(*other) > time(index));

@@ -14,7 +14,8 @@ const CONTEXT_LINES: u64 = 6;
 /// The first difference between a failing run and a passing run.
 #[derive(Clone, Debug)]
 pub struct Difference {
-    /// The number of the first event that differs. Both traces use the same numbering.
+    /// The number of the first event that differs between the two runs. Both runs number their
+    /// events in the same way.
     pub event: u64,
     /// The first member state that differs between the runs.
     pub state: Option<State>,
@@ -42,14 +43,16 @@ pub struct State {
 pub fn compare(failing: &Failing, nearest: &Nearest) -> Option<Difference> {
     let (_, fails) = record(|| branch(&failing.case, &Edits::new(), None, u64::MAX));
     let (_, passes) = record(|| branch(&nearest.case, &nearest.edits, None, event_budget(failing)));
-    // Two events are the same if their trace lines match, including the timestamp.
+    // Two events are the same if their lines in the simulator's text log (the trace) are identical,
+    // including the timestamp.
     let is_same = |number: u64| {
         let one = line(&fails, number);
         one.is_some() && one == line(&passes, number)
     };
     let event = (1..).find(|number| !is_same(*number))?;
-    // The passing run was made by altering a random choice, which may affect the trace only much
-    // later. If the event of that choice is known, report it as the first difference.
+    // The passing run differs from the failing run in a random choice, but the traces might not
+    // diverge until much later. So if the event in which that choice was made is known, report that
+    // event as the first difference.
     let event = nearest.after.map_or(event, |after| event.min(after + 1));
     Some(Difference {
         event,
@@ -62,8 +65,9 @@ pub fn compare(failing: &Failing, nearest: &Nearest) -> Option<Difference> {
 /// Formats an event as a line of the human-readable trace.
 pub(super) fn line(record: &Record, number: u64) -> Option<String> {
     let line = record.line(number)?;
-    // Not every trace line has an entry in `record.events`, which holds the timestamps. Such a line
-    // gets the time of the preceding event, so that it does not depend on what happens later.
+    // Timestamps are stored in `record.events`, but some trace lines have no entry there. Such a
+    // line gets the time of the preceding event. Using a later event would make the line depend on
+    // the rest of the run, and lines are compared between runs.
     let until = record.events.partition_point(|it| it.number <= number);
     let at_ns = record.events[..until].last().map_or(0, |event| event.at_ns);
     let (seconds, micros) = (at_ns / 1_000_000_000, at_ns / 1000 % 1_000_000);
@@ -71,9 +75,9 @@ pub(super) fn line(record: &Record, number: u64) -> Option<String> {
 }
 
 impl Difference {
-    /// Returns the indexes of the events to inspect, as (failing run, passing run). These are the
-    /// events at which a member's state first differs or, if there is no such pair, at which the
-    /// traces diverge.
+    /// Returns the index of the event to inspect in each run, as (failing run, passing run). If
+    /// both runs have an event at which a member's state first differs, returns those two events.
+    /// Otherwise returns the events at which the traces diverge.
     pub fn moments(&self) -> (EventIndex, EventIndex) {
         if let Some(state) = &self.state
             && let Some((other, _)) = state.passes
@@ -98,7 +102,8 @@ impl Difference {
         ]
     }
 
-    /// Describes the first differing event and the first differing member state in prose.
+    /// Returns a prose description of how the failing run differs from the passing run: the first
+    /// event that differs, and the first member state that differs.
     pub fn sentence(&self) -> String {
         let describe_event = |record: &Record| match record.line(self.event) {
             Some(line) => shorten(line),
@@ -106,7 +111,8 @@ impl Difference {
         };
         let (fails, passes) = (describe_event(&self.fails), describe_event(&self.passes));
         let event = match fails == passes {
-            // A random choice differs at this event, but its effect appears later in the trace.
+            // Both runs describe this event identically. They made different random choices here,
+            // but the difference is visible only in later events.
             true => format!(
                 "the runs diverge at event {} (`{fails}`), but the trace shows it only later",
                 self.event

@@ -1,24 +1,26 @@
-//! Groups failures by root cause, by comparing where the state of each run first became invalid.
+//! Groups failures by root cause. Failures are compared by the simulation step that first made the
+//! state of their run invalid (the [`Origin`]).
 //!
-//! One bug can violate several properties, depending on which checker notices the invalid state
-//! first, and can be triggered by many kinds of faults. The step that first makes the state invalid
-//! (the [`Origin`]) varies far less. Finding it takes only a few reruns, and the test case does not
-//! have to be minimized first.
+//! The violated property and the injected faults are poor criteria. One bug can violate several
+//! properties, depending on which checker notices the invalid state first, and many kinds of faults
+//! can trigger the same bug. The origin varies far less. Finding the origin takes only a few
+//! reruns, and the test case does not have to be minimized first.
 
 use super::Origin;
 
 /// Failures with the same cause.
 #[derive(Clone, Debug)]
 pub struct Group {
-    /// Where the run first went wrong, for the first element of `failures`.
+    /// The point at which the run of `failures[0]` first went wrong.
     pub origin: Origin,
-    /// The IDs that the caller passed to [`group`] for these failures. The failure whose run went
-    /// wrong at the earliest event comes first.
+    /// The IDs of the failures in this group, as the caller passed them to [`group`]. The first ID
+    /// belongs to the run that went wrong earliest.
     pub failures: Vec<usize>,
 }
 
-/// Groups failures whose runs first went wrong in the same way ([`Origin::is_like`]). Each failure
-/// is given as a caller-chosen ID and its origin. Returns the largest group first.
+/// Groups the failures by origin, the point at which a run first went wrong. Failures share a group
+/// if [`Origin::is_like`] holds for their origins. Each input is a pair of a caller-chosen failure
+/// ID and that failure's origin. Returns the largest group first.
 pub fn group(origins: impl IntoIterator<Item = (usize, Origin)>) -> Vec<Group> {
     let mut origins: Vec<_> = origins.into_iter().collect();
     origins.sort_by_key(|(number, origin)| (origin.event, *number));

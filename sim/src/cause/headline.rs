@@ -14,7 +14,8 @@ use crate::shrink::Failing;
 /// report.
 const EVIDENCE_CHARS_MAX: usize = 220;
 
-/// The words that precede the list of [`background_faults`] on the "Faults needed" line.
+/// The label for random faults that were enabled but not tested individually, such as message loss
+/// (see [`background_faults`]). It appears on the "Faults needed" line of a failure report.
 const UNTESTED: &str = "Also enabled, and possibly needed";
 
 /// The five lines that start every failure report. `Display` prints them with their labels and
@@ -57,8 +58,9 @@ impl Headline {
         }
     }
 
-    /// Fills in the needed faults and the debugging hint from `cause`, which is the root-cause
-    /// analysis of the run `minimized`.
+    /// Fills in two lines of the report from `cause`: the faults that are needed to reproduce the
+    /// failure, and the debugging hint. `cause` must be the root-cause analysis of `minimized`, the
+    /// failing run after shrinking.
     #[must_use]
     pub fn with_cause(mut self, cause: &Cause, minimized: &Failing) -> Self {
         let needed = cause.faults.iter().filter(|it| it.need != Need::NotNeeded);
@@ -102,7 +104,8 @@ impl fmt::Display for Headline {
     }
 }
 
-/// Joins the descriptions of needed faults.
+/// Joins the descriptions of the faults that are needed to reproduce a failure. The separator is ",
+/// then " if their order matters, and " and " otherwise.
 pub(crate) fn list_faults(names: &[&str], is_ordered: bool) -> String {
     names.join(if is_ordered { ", then " } else { " and " })
 }
@@ -115,8 +118,9 @@ fn one_line(text: &str) -> String {
     }
 }
 
-/// Returns the "Faults needed" text for a run without root-cause analysis. It can only list the
-/// kinds of faults that were injected before the failure.
+/// Returns the text of the report's "Faults needed" line for a run without root-cause analysis. The
+/// needed faults are unknown, so the text lists the kinds of faults that were injected before the
+/// failure.
 fn not_analyzed(record: &Record) -> String {
     let mut kinds = Vec::new();
     for event in &record.events {
@@ -135,9 +139,9 @@ fn not_analyzed(record: &Record) -> String {
     }
 }
 
-/// Returns the names of the faults that `options` enables outside the fault schedule, such as
-/// random message loss. Root-cause analysis does not test whether each is needed, but test case
-/// minimization has already turned off those that it could.
+/// Returns the names of the random faults, such as message loss, that `options` enables in addition
+/// to the scheduled faults. Root-cause analysis does not test whether the failure needs these
+/// faults. However, test case minimization has already disabled each one that it found unnecessary.
 fn background_faults(options: &Options) -> Vec<&'static str> {
     let (network, disk) = (&options.network, &options.disk);
     let all = [

@@ -51,7 +51,8 @@ pub struct Cause {
     /// For each scheduled fault, whether the failure still occurs without it. The order is that of
     /// the run's fault schedule.
     pub faults: Vec<Necessity>,
-    /// The estimated probability that the run will fail, at evenly spaced events of its trace.
+    /// How the estimated probability of the failure changes as the run progresses. The estimates
+    /// are taken at evenly spaced events of the run.
     pub curve: Vec<Likelihood>,
     /// The passing run that differs least from the failing run, if one was found.
     pub nearest: Option<Nearest>,
@@ -65,8 +66,9 @@ impl Cause {
         Self::with_faults(failing, needs(failing, jobs), jobs)
     }
 
-    /// Like [`Self::find`], but takes the result of an earlier call to [`needs`] as `faults`, to
-    /// avoid repeating those reruns.
+    /// Like [`Self::find`], for a caller that has already run [`needs`] to find out which faults
+    /// the failure depends on. Passing that result as `faults` avoids rerunning the simulation for
+    /// it.
     pub(crate) fn with_faults(failing: &Failing, faults: Vec<Necessity>, jobs: usize) -> Self {
         let origin =
             Origin::find(&failing.case).expect("a failing case fails again when it is replayed");
@@ -91,8 +93,8 @@ impl Cause {
         needed.map(|it| it.kind).collect()
     }
 
-    /// Returns the two adjacent points of [`Self::curve`] between which the failure probability
-    /// rises most. Returns `None` if that rise is less than 20 percentage points.
+    /// Returns the two adjacent points of [`Self::curve`] with the largest increase in failure
+    /// probability. Returns `None` if that increase is less than 20 percentage points.
     pub fn deciding(&self) -> Option<(&Likelihood, &Likelihood)> {
         let steps = self.curve.windows(2).map(|pair| (&pair[0], &pair[1]));
         let rise = |(before, after): &(&Likelihood, &Likelihood)| {
@@ -107,9 +109,9 @@ pub fn seconds(at_ns: u64) -> String {
     format!("{:.3} s", at_ns as f64 / 1e9)
 }
 
-/// Reruns a test case for at most `events_max` events, and returns its outcome and a record of its
-/// random choices. `edits` overrides individual choices, and `fresh` selects a range of events
-/// whose choices come from a new seed.
+/// Reruns a test case for at most `events_max` events, and returns its outcome and a log of its
+/// random choices. `edits` overrides individual random choices. If `fresh` is set, it gives a range
+/// of events and a new seed, from which the random choices in that range are taken.
 pub(crate) fn branch(
     case: &Case,
     edits: &Edits,

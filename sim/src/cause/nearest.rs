@@ -1,14 +1,14 @@
-//! Reruns a failing run with new random choices, to estimate the failure probability over time and
-//! to find the closest passing run.
+//! Reruns a failing run with new random choices. The reruns estimate the failure probability over
+//! time, and find the most similar run that passes.
 //!
 //! A *branch* is a rerun that replays the failing run up to some event and then continues with a
-//! new seed. The fraction of branches that fail, plotted against that event, rises where the
-//! failure became likely.
+//! new seed. Plotting the fraction of failing branches against that event shows when the failure
+//! became likely.
 //!
-//! The closest passing run differs in a single random choice, made as late as possible: for
-//! example, a message is lost or delayed, or a client sends another request. If no single choice
-//! avoids the failure, the search takes a passing branch from the latest possible event and
-//! minimizes the set of choices that it changes.
+//! The search for the most similar passing run first tries to change a single random choice, as
+//! late in the run as possible. For example, a message is lost or delayed, or a client sends
+//! another request. If no single change avoids the failure, the search takes the passing branch
+//! that starts latest, and minimizes the set of choices that this branch changes.
 
 use super::{Share, branch, event_budget};
 use crate::decisions::{Decision, Edits, Resample, SOURCES};
@@ -19,24 +19,25 @@ use crate::shrink::{Failing, parallel_map, without_faults};
 
 use super::ablation::{Necessity, Need};
 
-/// The maximum number of events at which the failure probability is estimated.
+/// The maximum number of points in a run at which the probability of the failure is estimated. Each
+/// point is one simulated event.
 const CURVE_POINTS: u64 = 24;
-/// The number of reruns, each with a different new seed, that estimate the failure probability at
-/// one event.
+/// The number of reruns that are used to estimate how likely the failure is once the run has
+/// reached a given event. Each rerun uses a different new seed.
 const BRANCHES_PER_POINT: u64 = 16;
-/// The maximum number of reruns spent on minimizing the set of random choices in which a passing
-/// run differs from the failing run.
+/// The search for the closest passing run starts from a passing run, and reruns it to minimize the
+/// number of random choices that differ from the failing run. This is the limit on those reruns.
 const RUNS_MAX: u64 = 150;
-/// The total number of simulated events that the reruns of one search may execute.
+/// The budget of simulated events for each analysis in this module, summed over all of its reruns.
 const EVENTS_MAX: u64 = 6_000_000;
 
 /// The estimated probability of the failure once the run has reached a given event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Likelihood {
-    /// The number of the trace event up to which the reruns replay the failing run. After it, they
-    /// make new random choices.
+    /// The number of the event at which the estimate is made. Each rerun replays the failing run up
+    /// to this event, and then makes new random choices.
     pub event: u64,
-    /// The fraction of those reruns that fail in the same way as the original run.
+    /// The fraction of the reruns from `event` that fail in the same way as the original run.
     pub share: Share,
 }
 
@@ -49,17 +50,21 @@ pub struct Nearest {
     pub edits: Edits,
     /// A description of how this run differs from the failing run, for the failure report.
     pub change: String,
-    /// The number of the last trace event before the first random choice in `edits`, if known.
+    /// The number of the last trace event before this run diverges from the failing run, if known.
+    /// The runs diverge at the first random choice in `edits`.
     pub after: Option<u64>,
 }
 
-/// Finds the latest single random choice whose alteration makes the run pass. Ignores choices after
-/// `origin_event`, the event at which the state first became invalid, because altering them could
-/// only hide the bug.
+/// Finds one random choice in the failing run that makes the run pass if it is changed. If there
+/// are several, returns the latest.
+///
+/// `origin_event` is the event at which the state first became invalid. Later choices are ignored,
+/// because changing them could only hide the failure, not prevent it.
 pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<Nearest> {
     let mut case = failing.case.clone();
-    // Raise the message loss rate to at least one per million. Each message then involves a random
-    // choice that the search can alter to drop it, while in practice no message is lost otherwise.
+    // Raise the message loss rate to at least one per million. At this rate, practically no message
+    // is lost. But the simulator now makes a random drop-or-deliver choice for every message, and
+    // the search can override that choice.
     let loss_ppm = &mut case.options.network.loss_ppm;
     *loss_ppm = (*loss_ppm).max(1);
     let run = |edits: &Edits| branch(&case, edits, None, event_budget(failing)).0;
@@ -68,8 +73,9 @@ pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<N
         return None;
     }
     let runs_max = EVENTS_MAX / event_budget(failing);
-    // Skip the random choices that schedule the simulator's own checks, hash comparisons and
-    // backups. Delaying or skipping such a check would only hide the failure.
+    // Skip the random choices that schedule the simulator's inspections: its own checks, hash
+    // comparisons and backups. Delaying or skipping an inspection would hide the failure, not
+    // prevent it.
     let is_inspection = |purpose: u64| {
         let inspections = [Purpose::Audit, Purpose::Compare, Purpose::Backup];
         inspections
@@ -113,7 +119,9 @@ fn try_passing_branch(failing: &Failing, event: u64, salt: u64) -> Option<Edits>
     (!trial.fails_like(&failing.failure)).then_some(log.edits)
 }
 
-/// Estimates the failure probability at evenly spaced events of the run.
+/// Estimates how the probability of the failure changes over the course of the run. For each of
+/// several evenly spaced events, replays the run up to that event, continues it repeatedly with new
+/// random choices, and counts how often the failure recurs.
 pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
     let runs = EVENTS_MAX / event_budget(failing);
     let point_count = CURVE_POINTS
@@ -135,8 +143,11 @@ pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
     points.collect()
 }
 
-/// Finds a passing run that replays the failing run for as long as possible, and then differs only
-/// in its random choices. `curve` gives the failure probability at evenly spaced events.
+/// Finds a passing run that is identical to the failing run up to the latest possible event, and
+/// makes different random choices after that event.
+///
+/// Each point of `curve` gives an event, and the fraction of reruns that still fail if they make
+/// new random choices after it. The events are evenly spaced.
 pub(super) fn by_last_passing_branch(
     failing: &Failing,
     curve: &[Likelihood],
@@ -145,8 +156,9 @@ pub(super) fn by_last_passing_branch(
     let try_branch = |event, salt| try_passing_branch(failing, event, salt);
     let can_pass = |it: &Likelihood| it.share.failed < it.share.of;
     let last = curve.iter().rposition(can_pass)?;
-    // Bisect to find the latest event from which a rerun with a new seed can still pass. It lies
-    // between `curve[last]`, the last point with a passing rerun, and the next point.
+    // A rerun replays the failing run up to some event and then continues with a new seed. Bisect
+    // to find the latest event from which a rerun can still pass. That event lies between
+    // `curve[last]`, the last sample with a passing rerun, and the next sample.
     let mut passing_event = curve[last].event;
     let mut failing_event = curve.get(last + 1).map_or(failing.events, |it| it.event);
     while passing_event + 1 < failing_event {
@@ -169,8 +181,8 @@ pub(super) fn by_last_passing_branch(
     })
 }
 
-/// Minimizes `edits`, the overridden random choices that make the run pass, by delta debugging:
-/// drops chunks of them as long as the run still passes.
+/// Minimizes `edits` by delta debugging. Each edit overrides one random choice, and together the
+/// edits make the failing run pass. Groups of edits are removed as long as the run still passes.
 fn minimize_edits(failing: &Failing, edits: Edits) -> Edits {
     let passes = |edits: &[(Decision, u64)]| {
         let edits = edits.iter().copied().collect();

@@ -1,15 +1,15 @@
 //! Finds the simulation step that first made a member's state invalid, by bisecting over
-//! deterministic replays.
+//! deterministic replays. That step is the *origin* of the failure.
 //!
-//! Invalid state ("damage") often precedes its symptom. For example, a lost disk sector shows only
-//! at the next restart, and a wrong watch cursor only at the next watch event. Which property then
-//! fails is a matter of chance.
+//! A member's state is often invalid ("damaged") before any symptom appears. For example, a lost
+//! disk sector shows only at the next restart, and a wrong watch cursor only at the next watch
+//! event. The property that finally fails therefore depends on chance.
 //!
-//! The run is therefore replayed up to just before its last step, where every member is
-//! *inspected*: its WAL, checkpoint and in-memory state are checked. If a member is damaged, each
-//! further replay inspects at evenly spaced steps between the last step known to be clean and the
-//! first step known to be damaged, until the two are adjacent. If no member is damaged, the origin
-//! is the step at which the run failed.
+//! The search first replays the run until just before its last step, and checks every member's WAL,
+//! checkpoint and in-memory state. If no member is damaged, the origin is the step at which the run
+//! failed. Otherwise, the origin lies between the last step known to be clean and the first step
+//! known to be damaged. Each further replay narrows this interval by checking the members at evenly
+//! spaced steps, until the two ends are adjacent.
 
 use quorate_core::types::MemberId;
 
@@ -19,27 +19,32 @@ use crate::run::{Failure, failure_of};
 use crate::world::{StepKind, World};
 use crate::{budget, decisions};
 
-/// The maximum number of evenly spaced steps at which one replay checks the state of all members.
-/// Each replay shrinks the range of steps to search by about this factor.
+/// The maximum number of inspections per replay. An inspection checks the state of all members, and
+/// the inspections are spaced evenly over the simulation steps that remain to be searched. Each
+/// replay therefore narrows the search by about this factor.
 const INSPECTIONS: u64 = 16;
 
-/// The point at which a failing run first went wrong: the step that made a member's state invalid
-/// or, if there is no such step, the failure itself.
+/// The point at which a failing run first went wrong. This is the simulation step that made a
+/// member's state invalid. If there is no such step, it is the point at which the failure was
+/// detected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The number of the trace event at which the run first went wrong.
+    /// The number of the simulation event at which the run first went wrong. That event either made
+    /// a member's state invalid or, if no event did, is the one at which the run failed.
     pub event: u64,
-    /// The kind of step that the simulator was executing at that event, such as a WAL append.
+    /// The kind of step, such as a WAL append, that the simulator was executing when the run first
+    /// went wrong.
     pub occasion: StepKind,
-    /// The property violation or panic that is reported if the state is checked right after that
-    /// event.
+    /// The failure (a property violation or a panic) that results from checking the members' state
+    /// right after `event`.
     pub damage: Failure,
-    /// Whether a member's state was already invalid before the step at which the run failed.
+    /// Whether the bug was latent: a member's state became invalid at an earlier simulation step
+    /// than the one at which the run failed.
     pub is_latent: bool,
 }
 
-/// The result of checking every member's WAL, checkpoint and in-memory state after one step of a
-/// run.
+/// The result of checking every member's WAL, checkpoint and in-memory state. One such check is
+/// made after a single step of the simulation.
 struct Inspection {
     step: u64,
     /// The number of the step's first event.
@@ -80,15 +85,17 @@ impl Origin {
         format!("{intro} at event {event}, {step_kind}: {damage}")
     }
 
-    /// Returns whether both runs first went wrong in the same kind of step and with an equivalent
-    /// failure, which suggests the same bug.
+    /// Returns whether the two failing runs probably hit the same bug. That is assumed if they
+    /// first went wrong in the same kind of simulator step (such as a WAL append), with equivalent
+    /// failures.
     pub fn is_like(&self, other: &Self) -> bool {
         self.occasion == other.occasion && self.damage.is_equivalent(&other.damage)
     }
 }
 
-/// Finds the earliest step that left a member in an invalid state that lasts through `step`.
-/// Returns `None` if the state of every member is valid after `step`.
+/// Finds the earliest simulation step that made a member's state invalid. Only a member whose state
+/// then stays invalid through `step` counts. Returns `None` if the state of every member is valid
+/// after `step`.
 fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
     let last = inspect(case, &[step]).pop();
     let mut earliest = last.filter(|it| !it.damaged.is_empty())?;
@@ -97,8 +104,9 @@ fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
         let stride = (earliest.step - last_clean_step).div_ceil(INSPECTIONS);
         let steps = (last_clean_step + stride..earliest.step).step_by(stride as usize);
         for mut earlier in inspect(case, &steps.collect::<Vec<_>>()).into_iter().rev() {
-            // Ignore members whose state is invalid here but valid again at the later step
-            // `earliest`. A problem that was repaired did not cause the failure.
+            // `earliest` is the earliest invalid step found so far, and `earlier` comes before it.
+            // Ignore a member whose state is invalid at `earlier` but valid again at `earliest`,
+            // because a problem that was repaired did not cause the failure.
             let is_still_damaged =
                 |member: &MemberId| earliest.damaged.iter().any(|(it, _)| it == member);
             earlier
@@ -119,8 +127,8 @@ fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
     })
 }
 
-/// Replays `case` and checks the state of all members after each of `steps`, which must be in
-/// ascending order.
+/// Replays `case`, and checks the state of all members after each simulation step listed in
+/// `steps`. The step numbers must be in ascending order.
 fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspection> {
     let mut inspected = Vec::new();
     let (mut step, mut event, mut step_kind) = (0, 0, StepKind::Other);

@@ -51,8 +51,9 @@ fn reseeding_changes_only_later_events() {
     let (fresh, edits) = traces(&Edits::new(), Some(Resample { events, salt: 5 }));
     assert_eq!(plain[..300], fresh[..300]);
     assert_ne!(plain, fresh);
-    // `edits` holds the random choices that came from the new seed, so a rerun that overrides
-    // exactly those choices must produce the same trace.
+    // The run above took its random choices from a new seed, starting at event 300, and `edits`
+    // records those choices. Replaying them as overrides, without the new seed, must produce the
+    // same events.
     assert_eq!(traces(&edits, None).0, fresh);
 }
 

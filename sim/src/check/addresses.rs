@@ -13,7 +13,8 @@ use super::{Facts, Violation, show};
 /// The peer URLs of each member.
 pub type Urls = BTreeMap<MemberId, Vec<String>>;
 
-/// The expected peer URLs of all members after each log entry that changed them.
+/// The history of the members' expected peer URLs. For each Raft entry that changed a URL, it
+/// stores the URLs of all members after that entry.
 #[derive(Debug)]
 pub struct Addresses {
     by_index: BTreeMap<u64, Urls>,
@@ -41,8 +42,9 @@ impl Addresses {
         }
     }
 
-    /// Applies a conf change to `urls`. Returns `None` if no URL changes, for example because the
-    /// change promotes an existing member or uses another member's URL.
+    /// Applies a conf change to `urls`. Returns `None` if the change leaves `urls` as it is. For
+    /// example, a promotion changes no URL, and a change is ignored if it uses another member's
+    /// URL.
     fn apply_change(&mut self, urls: &mut Urls, change: &ConfChange) -> Option<()> {
         let member = MemberId(change.node_id);
         if change.kind() == Ok(ConfChangeType::ConfChangeRemoveNode) {

@@ -1,9 +1,9 @@
-//! Checks authorization against the simulator's reference model of etcd. The permissions that a
-//! member enforces must be a function of its applied index.
+//! Checks authorization against the simulator's reference model of etcd. A member must enforce
+//! exactly the permissions that the model has at the member's applied index.
 //!
 //! A request that goes through the Raft log is checked elsewhere, by comparing its response with
-//! the model's. This module checks the decisions that a member makes without the Raft log, and the
-//! auth state that it stores.
+//! the model's response. This module checks a member's stored auth state, and its access decisions
+//! for requests that bypass the Raft log.
 
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::checkpoint::AuthContents;
@@ -65,9 +65,11 @@ pub fn check_read(
     Ok(decision)
 }
 
-/// Checks a member's `decision` on whether a user may read or renew `lease` (all leases if `None`)
-/// against `wanted`, the reference model's decision. Accepts the error `Stopped`, which a member
-/// that is leaving the cluster returns without checking permissions.
+/// Checks a member's `decision` on whether a user may read or renew `lease`. A `lease` of `None`
+/// means all leases. The decision must match `wanted`, which comes from the reference model.
+///
+/// The error `Stopped` is also accepted, because a member that is leaving the cluster returns it
+/// without checking permissions.
 pub fn check_permit(
     facts: &mut Facts,
     member: MemberId,

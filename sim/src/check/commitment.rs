@@ -15,9 +15,9 @@ use super::shadow::ShadowLog;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_commitment::*;
 
-/// Checks that `member`, the first to reach the commit index `now.committed`, was the leader and
-/// that the entry at that index is from its own term. `before` is the member's previously observed
-/// state.
+/// Checks Raft's commit rule for `member`, which is the first member to reach the commit index
+/// `now.committed`. The member must have been the leader, and the entry at that index must be from
+/// the term in which it was the leader. `before` is the member's previously observed state.
 pub fn check_first_commit(
     facts: &mut Facts,
     member: MemberId,
@@ -25,7 +25,8 @@ pub fn check_first_commit(
     before: Position,
     now: Position,
 ) -> Result<(), Violation> {
-    // The member may have committed as leader and then stepped down between `before` and `now`.
+    // The member may have been leader when it advanced the commit index, and have stepped down
+    // since. In that case, use its term from `before`.
     let leader_term = match (before.leads, now.leads) {
         (_, true) => Some(now.term),
         (true, false) => Some(before.term),

@@ -1,9 +1,9 @@
-//! Checks the guarantees to clients: a request executes at most once, and fails only with an error
-//! that is valid for it.
+//! Checks two guarantees to clients: a request executes at most once, and it fails only with an
+//! error that is valid for it.
 //!
-//! This module checks only that an error is possible for the kind of request, and that a timeout is
-//! not reported early. The linearizability checker verifies the exact error from applying a Raft
-//! entry, by comparing it with the reference model.
+//! For errors, this module checks only that the kind of request can return the error, and that a
+//! timeout is not reported early. If the error comes from applying a Raft entry, the
+//! linearizability checker also verifies that the reference model returns the same error.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use super::ledger::Ledger;
 use super::{Facts, Violation, auth, show};
 pub use crate::compat::check_contract::*;
 
-/// Simulated clocks drift by at most 10%, so a timeout may fire early by up to its length divided
-/// by this number.
+/// The tolerance for timeouts that fire early. Simulated clocks drift by at most 10%, so a timeout
+/// can fire up to `timeout / CLOCK_DRIFT_DIVISOR` early.
 const CLOCK_DRIFT_DIVISOR: u32 = 10;
 
 /// The kind of a request, which determines the errors that it may return.
@@ -44,10 +44,13 @@ pub enum RequestCategory {
 
 /// Checks that no request at Raft index `from` or later was committed twice.
 ///
-/// Two entries with the same request ID and payload are not always duplicates. A restarted member
-/// may reuse an ID that is no longer in its log, and it proposes some identical requests at every
-/// startup. `log_start_of` therefore returns, for a request ID, the first index that the member's
-/// log held when it assigned that ID. Entries before that index are ignored.
+/// Two entries with the same request ID and payload are not always duplicates. After a restart, a
+/// member can reuse an ID that is no longer in its Raft log. The payload can repeat too, because a
+/// member proposes the same few requests at every startup.
+///
+/// The check therefore ignores entries that the member's log no longer held when the member
+/// assigned the ID. `log_start_of` takes a request ID, and returns the first index of that log at
+/// that time.
 pub fn check_once(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -75,9 +78,9 @@ pub fn check_once(
     Ok(())
 }
 
-/// Checks that no committed entry in `log_at_startup` has the request ID `id`, which `member` has
-/// just assigned. `log_at_startup` is the range of indexes that the member's Raft log held when it
-/// started.
+/// Checks that `member` did not reuse a request ID from before its restart. `id` is the ID that the
+/// member has just assigned, and `log_at_startup` is the range of indexes that its Raft log held
+/// when it started. No committed entry in that range may have the same ID.
 pub fn check_id(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -96,7 +99,8 @@ pub fn check_id(
     })
 }
 
-/// Checks that `error` is valid for a request of this category that failed after `waited`.
+/// Checks that a request in `category` is allowed to fail with `error`. `waited` is the time that
+/// passed before the request failed.
 pub fn check_error(
     facts: &mut Facts,
     category: RequestCategory,
@@ -122,8 +126,8 @@ pub fn check_error(
         (RequestError::KeyNotFound, RequestCategory::Proposal { puts, .. }) => puts,
         (RequestError::NoSpace, RequestCategory::Proposal { puts, grants, .. }) => puts || grants,
         (RequestError::RequestTooManyRequests, _) => true,
-        // Accept `Corrupt` for any proposal here. The linearizability checker verifies that
-        // applying the proposal's entry really gives this error.
+        // Accept the `Corrupt` error for any proposal here. The linearizability checker separately
+        // verifies that this error is the correct result of applying the proposal.
         (RequestError::Corrupt, RequestCategory::Proposal { .. }) => true,
         (error, RequestCategory::Proposal { .. }) => auth::is_auth_error(error),
         _ => false,
@@ -157,8 +161,9 @@ mod tests {
             results.push(check_once(&mut facts, &ledger, index, |_| 0).is_ok());
         }
         assert_eq!(results, [true, true, true, false]);
-        // Entries 1 and 4 are identical. That is allowed if the member's log started at index 2,
-        // because the member could then no longer see that the ID had been used.
+        // Entries 1 and 4 have the same request ID and payload. That is allowed if the proposing
+        // member's log started at index 2. Without entry 1, the member could not know that the ID
+        // had already been used.
         check_once(&mut facts, &ledger, 4, |_| 2).unwrap();
     }
 

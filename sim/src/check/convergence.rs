@@ -29,8 +29,9 @@ pub struct FinalState {
     pub alarms: Vec<AlarmMember>,
 }
 
-/// Checks that a cluster that makes no progress after all faults have ended has a valid reason: at
-/// most half of its members have intact disks, so no quorum can hold the whole Raft log.
+/// Called when the cluster makes no progress although all faults have ended. Checks that the stall
+/// is justified: at most half of the members have intact disks, so no quorum can hold the whole
+/// Raft log.
 pub fn check_stall_is_justified(
     facts: &mut Facts,
     intact: usize,

@@ -24,7 +24,8 @@ impl Corruption {
         self.corrupted.insert(member);
     }
 
-    /// Returns whether the member's data may differ from the state that the committed log produces.
+    /// Returns whether the member is affected by injected corruption. If so, its data can differ
+    /// from the result of applying the committed log.
     pub fn is_altered(&self, member: MemberId) -> bool {
         self.corrupted.contains(&member)
     }
@@ -34,8 +35,9 @@ impl Corruption {
         !self.corrupted.is_empty()
     }
 
-    /// Checks that the member `reporter` raised no false alarm in `findings`, the result of
-    /// comparing its hash with those of its peers. `voters` is the number of voters in the cluster.
+    /// Checks that the member `reporter` did not falsely report corruption. `findings` is the
+    /// result of comparing the reporter's hash with its peers' hashes. `voters` is the number of
+    /// voters in the cluster.
     pub fn on_compared(
         &self,
         facts: &mut Facts,
@@ -63,15 +65,18 @@ impl Corruption {
         })
     }
 
-    /// Returns whether at least half of the voters are corrupted, which can happen because
-    /// snapshots spread corruption. Comparing hashes by majority may then blame a healthy member.
+    /// Returns whether at least half of the voters are corrupted. That can happen because a
+    /// corrupted member passes its data to others in snapshots. The corruption check trusts the
+    /// majority's hash, so it might then blame a healthy member.
     fn at_least_half_corrupted(&self, voters: usize) -> bool {
         2 * self.corrupted.len() >= voters
     }
 
-    /// Checks that a CORRUPT alarm for `member` is justified. `id` is the ID of the request that
-    /// raised the alarm, and its top 16 bits identify the proposing member. A corrupted proposer
-    /// may blame a healthy member, because etcd's leader trusts its own data.
+    /// Checks that a CORRUPT alarm for `member` is justified.
+    ///
+    /// `id` is the ID of the request that raised the alarm. Its top 16 bits identify the member
+    /// that proposed the alarm. If the proposer itself is corrupted, an alarm for a healthy member
+    /// is accepted, because etcd's leader trusts its own data.
     pub fn on_alarm(
         &self,
         facts: &mut Facts,
@@ -129,8 +134,9 @@ mod tests {
         corruption.alter(B);
         report(&corruption, 3, B).unwrap();
         assert!(report(&corruption, 3, C).is_err());
-        // Corrupt C too, as a snapshot from B would. Blaming the healthy member A is then accepted
-        // in a cluster of three, where B and C are the majority, but not in a cluster of five.
+        // Corrupt C too, as if it had installed a snapshot from B. In a cluster of three, B and C
+        // are now the majority, so the checker accepts a report that blames the healthy member A.
+        // In a cluster of five, the checker rejects that report.
         corruption.alter(C);
         report(&corruption, 3, A).unwrap();
         assert!(report(&corruption, 5, A).is_err());

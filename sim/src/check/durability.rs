@@ -32,9 +32,9 @@ pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Resul
     Ok(())
 }
 
-/// Checks that the Raft log that crash recovery `found` has every entry, the term and the vote that
-/// the member had synced, unless newer ones replaced them. `shadow` is the checker's own record of
-/// what the member had synced.
+/// Checks that crash recovery lost nothing that the member had synced. `found` is the recovered
+/// Raft log, and `shadow` is the checker's own record of what was synced. Every synced entry, the
+/// synced term and the synced vote must be in `found`, unless a newer write replaced them.
 pub fn check_recovered(
     facts: &mut Facts,
     property: &'static str,
@@ -57,9 +57,9 @@ pub fn check_recovered(
             show::member(member)
         )
     })?;
-    // A snapshot may survive a crash even though it was not yet reported as synced. If its term
-    // conflicts with the synced entry at the same index, it legitimately replaces the whole log, so
-    // there are no entries to compare.
+    // A snapshot can survive a crash even if it was not yet reported as synced. If the snapshot's
+    // term differs from the term of the synced entry at the same index, the snapshot correctly
+    // replaces the whole log. No entries are then left to compare.
     let base_term = durable.term(found.base);
     if base_term.is_some_and(|term| term != found.base_term) {
         return Ok(());

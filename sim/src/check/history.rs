@@ -1,10 +1,10 @@
-//! Records the operations that clients run on registers (keys that no other workload writes), and
-//! cross-checks the black-box linearizability checker against the committed Raft log.
+//! Records the operations that clients run on registers, which are keys that no other workload
+//! writes. Uses this history to test the black-box linearizability checker.
 //!
 //! The black-box checker ([`crate::history`]) sees only requests and responses, never the Raft log.
-//! At the end of a run, it checks the real history and a copy with one falsified response. Both
-//! histories are also compared with the Raft log, and the black-box checker must not reject one
-//! that matches the log.
+//! At the end of a run, it checks two histories: the real one, and a copy in which one response is
+//! falsified. Both histories are also compared with the committed Raft log. If a history matches
+//! the log, the black-box checker must not reject that history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,18 +31,18 @@ pub enum TamperVerdict {
     /// The falsified history contradicts the committed Raft log, and the black-box checker rejects
     /// it.
     Seen,
-    /// The falsified history contradicts the committed Raft log, but is still linearizable, so the
-    /// black-box checker accepts it.
+    /// The falsified history contradicts the committed Raft log, but is still linearizable. The
+    /// black-box linearizability checker sees only the history, so it accepts it.
     Explained,
     /// The falsified history still matches the committed Raft log.
     Harmless,
-    /// No response could be falsified.
+    /// The history contains no response that could be altered, so the checker was not tested.
     Nothing,
 }
 
 /// Checks `history` in two ways: against the committed Raft log, and with the black-box
-/// linearizability checker. Then repeats both checks on a copy with one falsified response, and
-/// returns the outcome for that copy.
+/// linearizability checker. Then tests the checks themselves: falsifies one response in a copy of
+/// the history, runs both checks on the copy, and returns that outcome.
 pub fn check(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -66,9 +66,12 @@ pub fn check(
     })
 }
 
-/// Checks `history` against the committed Raft log (white box) and with the linearizability checker
-/// that sees only the history (black box), and returns both verdicts. Fails if the black-box
-/// checker reaches no verdict, or rejects a history that matches the log.
+/// Checks `history` in two ways, and returns both verdicts. The white-box check compares the
+/// history with the committed Raft log. The black-box check tests linearizability from the history
+/// alone.
+///
+/// Fails if the black-box check reaches no verdict, or if it rejects a history that the white-box
+/// check accepts.
 fn cross_check(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -107,9 +110,11 @@ fn compare_verdicts(
     })
 }
 
-/// Checks `history` against the committed Raft log: each response matches the reference model at
-/// its revision, revisions respect real-time order, and only operations in the history changed its
-/// keys.
+/// Checks the client history against the committed Raft log:
+///
+/// - Each response matches the reference model at the response's revision.
+/// - Revisions respect real-time order.
+/// - Every change to a key that the history uses was made by an operation in the history.
 fn check_against_log(ledger: &Ledger, history: &History) -> Result<(), String> {
     check_changes_have_writers(ledger, history, &revision_floors(history)?)?;
     for (number, operation) in history.0.iter().enumerate() {
@@ -119,9 +124,9 @@ fn check_against_log(ledger: &Ledger, history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns each operation's revision floor: the highest revision returned by any operation that
-/// finished before it started. Fails if an operation returned a revision below its floor, or if a
-/// write returned a revision equal to its floor.
+/// Returns a lower bound on the revision of each operation. The bound is the highest revision among
+/// all operations that finished before that operation started. Fails if any operation returned a
+/// revision below its bound, or if a write returned exactly its bound.
 fn revision_floors(history: &History) -> Result<Vec<i64>, String> {
     let mut times = Vec::new();
     for (number, operation) in history.0.iter().enumerate() {
@@ -153,12 +158,13 @@ fn revision_floors(history: &History) -> Result<Vec<i64>, String> {
     Ok(floors)
 }
 
-/// Checks that an operation in `history` accounts for every committed change to the history's keys.
-/// That is either a completed write with the change's revision, or a matching write that received
-/// no response.
+/// Checks that every committed change to a key in `history` was made by some operation in
+/// `history`. That operation must be one of the following:
 ///
-/// In the second case, the change's revision must be above the write's element of `floors`: the
-/// highest revision that any operation had returned when the write started.
+/// - A completed write that returned the change's revision.
+/// - A matching write that received no response. The change's revision must then be higher than
+///   every revision that had been returned when the write started. `floors` holds that lower bound
+///   for each operation.
 fn check_changes_have_writers(
     ledger: &Ledger,
     history: &History,
@@ -192,9 +198,10 @@ fn check_changes_have_writers(
             continue;
         }
         let is_known = if change.deleted {
-            // Each delete without a response can explain only one deletion. It does not matter
-            // which eligible delete is used up here: changes come in revision order, so every
-            // delete that started early enough for this change also did for all later ones.
+            // Match this deletion with a delete request that received no response. Each request can
+            // explain only one deletion, so it is removed from the list. Any request that started
+            // early enough will do: changes come in revision order, so such a request also started
+            // early enough for all later changes.
             let floors = deletions.entry(key).or_default();
             let fits = floors.iter().position(|floor| *floor < revision);
             fits.map(|index| floors.swap_remove(index)).is_some()
@@ -439,8 +446,8 @@ impl Recorder {
         assert!(before.is_none(), "one pending operation per client");
     }
 
-    /// Records that the client's pending operation has returned or timed out. `attach_response`
-    /// adds the response to the operation, if there is one.
+    /// Records that the client's pending operation has returned or timed out. If the client
+    /// received a response, `attach_response` adds it to the operation.
     pub fn on_return(&mut self, client: u64, attach_response: impl FnOnce(Operation) -> Operation) {
         if let Some(operation) = self.pending.remove(&client) {
             self.history.0.push(attach_response(operation));

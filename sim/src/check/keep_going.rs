@@ -6,7 +6,8 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 thread_local! {
-    /// The properties violated so far, or `None` if the first violation ends the run.
+    /// The properties that this run has violated so far. `None` outside `collect_violations`, where
+    /// a run stops at its first violation.
     static VIOLATED: RefCell<Option<BTreeSet<&'static str>>> = const { RefCell::new(None) };
 }
 

@@ -21,14 +21,14 @@ const SECOND: u64 = 1_000_000_000;
 /// clock, and `RATE_MIN` is that of the slowest simulated clock.
 const RATE_NOMINAL: u64 = 1_000_000;
 const RATE_MIN: u64 = 900_000;
-/// The maximum delay from a lease's deadline to its committed revocation in a healthy cluster. It
-/// allows for retrying lost proposals.
+/// The maximum time between a lease's deadline and the commit of its revocation, in a healthy
+/// cluster. The limit is long enough for lost proposals to be retried.
 const EXPIRY_DELAY_NS_MAX: u64 = 8 * SECOND;
 /// The interval at which a leader checkpoints the remaining TTL of a lease.
 const CHECKPOINT_INTERVAL_NS: u64 = 300 * SECOND;
 
-/// Checks when leases expire and which keys they delete. It tracks every lease that the committed
-/// Raft log has granted.
+/// Verifies that leases expire at the right time and delete the right keys. This checker tracks
+/// every lease that a committed Raft entry has granted.
 #[derive(Debug)]
 pub struct Leases {
     leases: BTreeMap<i64, TrackedLease>,
@@ -44,18 +44,20 @@ pub struct Leases {
     elected_ns: Vec<u64>,
     /// Whether lease checkpointing is enabled.
     has_checkpoints: bool,
-    /// The election timeout, for computing the stricter expiry deadline that lease checkpoints make
-    /// possible. `None` disables that check, which is valid only if lease checkpointing is enabled
-    /// and the run has no faults other than leadership transfers.
+    /// The election timeout, or `None` to disable the check that a lease does not expire late. That
+    /// check uses the timeout to compute a strict expiry deadline. The deadline holds only if lease
+    /// checkpointing is enabled and the run has no faults other than leadership transfers.
     stable_election_ns: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct TrackedLease {
     ttl: i64,
-    /// The arrival time of the latest acknowledged grant or renewal, or 0 if there is none.
+    /// The time at which the latest acknowledged grant or renewal request reached a member, or 0 if
+    /// none was acknowledged. The lease must last for its TTL from this time.
     acknowledged_from_ns: u64,
-    /// The time of the latest grant or renewal attempt, which may have extended the lease.
+    /// The time at which the lease was granted or a renewal request last arrived at a member. Every
+    /// renewal request counts, even without a response, because it might have extended the lease.
     extended_ns: u64,
     ended_ns: Option<u64>,
 }
@@ -88,9 +90,11 @@ impl Default for Leases {
 }
 
 impl Leases {
-    /// Creates the checker for a cluster with lease checkpointing. Passing the election timeout as
-    /// `election_ns` enables a stricter check for late expiry, so pass it only if the run has no
-    /// faults other than leadership transfers.
+    /// Creates the checker for a cluster with lease checkpointing.
+    ///
+    /// `election_ns` is the election timeout. If it is `Some`, the checker applies a stricter limit
+    /// on how late a lease may expire. That limit holds only if leadership transfers are the run's
+    /// only faults, so pass `None` for all other runs.
     pub fn with_checkpoints(election_ns: Option<u64>) -> Self {
         Self {
             has_checkpoints: true,
@@ -104,7 +108,8 @@ impl Leases {
         self.elected_ns.push(now_ns);
     }
 
-    /// Records the rate of a member's monotonic clock, in parts per million.
+    /// Records the speed of a member's monotonic clock, where a `rate` of 1,000,000 means no drift.
+    /// Only the highest rate is kept.
     pub fn on_rate(&mut self, rate: u64) {
         self.rate_max = self.rate_max.max(rate);
     }
@@ -126,8 +131,8 @@ impl Leases {
         self.processed_index
     }
 
-    /// Processes the Raft entries that were committed since the last call, and checks that no lease
-    /// among them expired too early or too late.
+    /// Processes the Raft entries that were committed since the last call. For each entry that
+    /// revokes an expired lease, checks that the lease expired neither too early nor too late.
     pub fn follow(
         &mut self,
         facts: &mut Facts,
@@ -193,10 +198,10 @@ impl Leases {
         };
         let is_earlier = |at_ns: &u64| *at_ns < tracked.extended_ns;
         let since = &self.elected_ns[self.elected_ns.partition_point(is_earlier)..];
-        // A new leader resumes from the last lease checkpoint, so each leader change extends the
-        // lease by the time that the previous leader ran after its last checkpoint. For the leader
-        // at the time of the last renewal, `first_ns` allows a whole checkpoint interval, because
-        // that leader may not have written a checkpoint yet.
+        // A new leader restores the remaining TTL from the last lease checkpoint. Each leader
+        // change therefore extends the lease by the time between the previous leader's last lease
+        // checkpoint and the change. The leader that handled the last renewal may not have written
+        // a lease checkpoint yet, so `first_ns` allows a whole checkpoint interval for that leader.
         let uncheckpointed = since.windows(2).map(|terms| {
             let tenure_ns = (terms[1] - terms[0]).saturating_sub(EXPIRY_DELAY_NS_MAX);
             tenure_ns % CHECKPOINT_INTERVAL_NS
@@ -242,8 +247,8 @@ impl Leases {
         })
     }
 
-    /// Checks that an acknowledged grant matches the committed lease, and records that the lease
-    /// must last for its TTL.
+    /// Checks a lease grant that was acknowledged to a client against the lease in the committed
+    /// Raft log. Also records that the lease must not expire before its TTL has passed.
     pub fn on_granted(&mut self, facts: &mut Facts, promise: Promise) -> Result<(), Violation> {
         self.on_promise(facts, promise)
     }
@@ -335,8 +340,8 @@ impl Leases {
         Some(tracked.ended_ns.is_some())
     }
 
-    /// Returns the longest TTL of any live lease, converted to the simulated nanoseconds that it
-    /// lasts on the slowest clock.
+    /// Returns the longest TTL of any live lease, in nanoseconds of simulation time. Members'
+    /// clocks drift, so the conversion assumes the slowest possible clock.
     pub fn longest_ns(&self) -> u64 {
         let live = self.leases.values().filter(|it| it.ended_ns.is_none());
         let longest = live.map(|tracked| true_duration_ns(tracked.ttl, RATE_MIN));
@@ -445,9 +450,10 @@ mod tests {
             commit(&mut ledger, revoke(7));
             leases.follow(&mut Facts::new(), at_ns, &ledger).is_ok()
         };
-        // The TTL is 30 minutes, and the leader changes every 6 minutes. With a lease checkpoint
-        // every 5 minutes, the changes add only a few minutes in total, so expiry at minute 38 is
-        // accepted. Expiry at minute 54 means that the last leader restarted the full TTL.
+        // The TTL is 30 minutes, and the leader changes at minutes 6, 12, 18 and 24. The remaining
+        // TTL is checkpointed every 5 minutes, so the leader changes delay the expiry by only a few
+        // minutes in total. The checker therefore accepts expiry at minute 38. It rejects expiry at
+        // minute 54 (24 + 30), which means that the last leader restarted the full TTL.
         assert!(ended(38 * MINUTE) && !ended(54 * MINUTE));
     }
 

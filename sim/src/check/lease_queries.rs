@@ -13,9 +13,9 @@ use super::state::everything;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_lease_queries::*;
 
-/// Checks the lease IDs that a member `reported` in response to a query for all leases, or only for
-/// `queried_id` if that is set. `arrival_index` is the last committed Raft index when the request
-/// arrived.
+/// Checks `reported`, the lease IDs that a member returned for a query. The query covers the lease
+/// `queried_id`, or all leases if that is `None`. `arrival_index` was the last committed Raft index
+/// when the query arrived.
 pub fn check_listed(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -73,12 +73,14 @@ pub fn check_attached(
     })
 }
 
-/// Checks that the TTLs in a `LeaseTimeToLive` response are plausible. `granted` is the TTL with
-/// which the lease was committed, if known, and `elapsed_ns` is the time since the run started.
+/// Checks that the TTLs in a `LeaseTimeToLive` response are plausible. `granted` is the TTL of the
+/// committed lease grant, if known. `elapsed_ns` is the time since the run started.
 ///
-/// The remaining TTL may exceed the granted TTL. A new leader extends leases by an election
-/// timeout, and a paused leader extends them by the length of the pause, measured on a clock that
-/// may be fast.
+/// The remaining TTL is allowed to exceed the granted TTL, for two reasons:
+///
+/// - A new leader extends all leases by an election timeout.
+/// - A leader that was paused extends all leases by the length of the pause. The leader measures
+///   the pause on its own clock, which may run fast.
 pub fn check_remaining_ttl(
     facts: &mut Facts,
     member: MemberId,

@@ -53,8 +53,8 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Creates a ledger with no committed entries. Entries that are pushed later are applied to
-    /// `model`.
+    /// Creates an empty record of the committed Raft log. Each entry that is added later is applied
+    /// to `model`, the reference model of the store.
     pub fn new(model: Model) -> Self {
         Self {
             committed: Vec::new(),
@@ -100,7 +100,7 @@ impl Ledger {
         self.by_id.get(&id).map_or(&[], Vec::as_slice)
     }
 
-    /// Appends the next committed entry and applies it to the model.
+    /// Appends the next committed entry, and applies it to the reference model of the store.
     pub fn push(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last() + 1, "the ledger has no gaps");
         let applied = self.model.apply(&entry);

@@ -121,8 +121,9 @@ pub struct ObservedRead<'a> {
     pub compacted: i64,
 }
 
-/// Checks the response to a range request or read-only transaction against the reference model. The
-/// read must have been served at `floor_revision` or later, and must contain only committed data.
+/// Checks the response to a range request or read-only transaction against the reference model in
+/// `ledger`. The read must contain only committed data. `floor_revision` is the lowest revision at
+/// which the member was allowed to serve the read.
 pub fn on_observed_read(
     facts: &mut Facts,
     property: &'static str,

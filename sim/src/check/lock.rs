@@ -1,9 +1,12 @@
 //! Checks mutual exclusion for etcd's client-side locks and elections.
 //!
-//! A client may still believe that it holds a lock after its lease has expired, which is inherent
-//! in leases. The guarantee is therefore stated in revisions, not in real time. At the revision at
-//! which a client acquires the lock, its own key exists, no older key has the lock's prefix, and
-//! the previous holder's key is gone.
+//! With any lease-based lock, a client can believe that it holds the lock after its lease has
+//! expired. The guarantee is therefore stated in revisions, not in real time. When a client
+//! acquires the lock, all of these must hold at that revision:
+//!
+//! - The client's own key exists.
+//! - No older key has the lock's prefix.
+//! - The previous holder's key is gone.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +28,8 @@ pub struct LockAcquisition {
     pub key: Bytes,
     /// The create revision of the holder's key.
     pub created: i64,
-    /// The revision of the response that showed the client to be the holder.
+    /// The revision in the response from which the client learned that it holds the lock or won the
+    /// election.
     pub revision: i64,
 }
 

@@ -35,8 +35,8 @@ impl Members {
         }
     }
 
-    /// Returns the membership after `change`, or `None` if the change has no effect. Adding an
-    /// existing member or a removed member has no effect.
+    /// Returns the membership after `change`, or `None` if the change has no effect. For example,
+    /// adding a member has no effect if it was removed earlier or is already a voter.
     fn after_change(&self, change: &ConfChange) -> Option<Self> {
         let member = MemberId(change.node_id);
         let mut after = self.clone();

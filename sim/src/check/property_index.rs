@@ -10,7 +10,8 @@ const SLOTS: usize = 1 << 12;
 /// Marks an unused slot of the hash table.
 const EMPTY: u8 = u8::MAX;
 
-/// The first multiplier that hashes all property IDs without a collision.
+/// The multiplier of the hash function. It is found at compile time, by trying odd numbers until no
+/// two property IDs collide.
 const FACTOR: u64 = {
     let mut factor = 0x9e37_79b9_7f4a_7c15;
     while build_table(factor).is_none() {

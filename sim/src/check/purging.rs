@@ -59,8 +59,9 @@ impl CheckpointIndexes {
         })
     }
 
-    /// Checks a WAL write against the member's checkpoint. If the write records a snapshot or
-    /// purges entries, the checkpoint on disk must already cover that index.
+    /// Checks a WAL write against the member's checkpoint. If the write records a snapshot, the
+    /// checkpoint on disk must already cover the snapshot's index. If the write purges entries, the
+    /// checkpoint must already cover those entries.
     pub fn check_write(
         &self,
         facts: &mut Facts,
@@ -87,8 +88,8 @@ impl CheckpointIndexes {
         }
     }
 
-    /// Checks that the member's checkpoint covers all entries below `before`, which it is about to
-    /// purge.
+    /// Checks that the member's checkpoint covers all Raft entries below the index `before`. The
+    /// member is about to purge those entries from its WAL.
     pub fn check_purge(
         &self,
         facts: &mut Facts,
@@ -99,12 +100,12 @@ impl CheckpointIndexes {
     }
 }
 
-/// Checks that a WAL purge deleted neither too few nor too many segments. The purge was for the
-/// entries below index `before`, and deleted `removed` segments. `segment_starts` holds the first
-/// index of each remaining segment.
+/// Checks that a WAL purge deleted neither too few nor too many segments. The oldest remaining
+/// segment must still be needed, and the purge must not have deleted any entry at or after
+/// `before`.
 ///
-/// The oldest remaining segment must still be needed, and no entry from `before` onward may be
-/// gone.
+/// The member asked to purge the entries below the index `before`, and `removed` is the number of
+/// segments that were deleted. `segment_starts` holds the first index of each remaining segment.
 pub fn check_purged(
     facts: &mut Facts,
     member: MemberId,

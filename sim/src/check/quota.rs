@@ -58,8 +58,9 @@ pub fn check_success(
     }
 }
 
-/// Checks that an applied request that returned a no-space error could have exceeded the quota.
-/// `peak_bytes` is an upper bound on the database size when the member applied it.
+/// Checks that a no-space error from applying `request` was justified: the request's size plus the
+/// database size could have reached the quota. `peak_bytes` is an upper bound on the database size
+/// at the time that the member applied the request.
 pub fn check_no_space(
     facts: &mut Facts,
     member: MemberId,

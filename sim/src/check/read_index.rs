@@ -33,7 +33,8 @@ pub struct Confirmations {
 }
 
 impl Confirmations {
-    /// Records the sender if `message` is a ReadIndex heartbeat.
+    /// Records the sender of `message` if the message is a heartbeat that confirms leadership for a
+    /// ReadIndex request. Such a heartbeat has a non-empty `context`.
     pub(crate) fn on_send(&mut self, message: &Message) {
         if message.kind() == Ok(MessageType::MsgHeartbeat) && !message.context.is_empty() {
             self.read_index_senders.insert(MemberId(message.from));
@@ -50,8 +51,9 @@ impl Confirmations {
         }
     }
 
-    /// Checks that a quorum has sent heartbeat responses to `leader` since a request arrived at
-    /// `arrived_ns`. `term` is the leader's term at that time.
+    /// Checks that a quorum confirmed the leadership of `leader` with heartbeat responses after a
+    /// request arrived. `arrived_ns` is the request's arrival time, and `term` is the leader's term
+    /// at that time.
     pub fn check(
         &self,
         facts: &mut Facts,
@@ -63,8 +65,8 @@ impl Confirmations {
         self.check_request(facts, history, leader, ANY_REQUEST, term, arrived_ns)
     }
 
-    /// Like [`Self::check`], but the violation message names the kind of request, given as
-    /// `request`.
+    /// Like [`Self::check`], but a violation's message uses the text `request` to name the kind of
+    /// request.
     pub(crate) fn check_request(
         &self,
         facts: &mut Facts,
@@ -78,8 +80,8 @@ impl Confirmations {
             let ack = self.heartbeat_acks.get(&(leader, member));
             member == leader || ack.is_some_and(|ack| *ack >= (term, arrived_ns))
         };
-        // The membership may have changed in the meantime, so accept a quorum of any past
-        // configuration.
+        // The membership may have changed since the request arrived. Accept the confirmations if
+        // they form a quorum in any configuration that the cluster has had.
         let is_confirmed = history.since(0).any(|it| it.have_quorum(confirms));
         facts.expect("raft.confirmed", is_confirmed, || {
             let how = match self.read_index_senders.contains(&leader) {

@@ -26,26 +26,29 @@ pub struct Shadow {
     pub hard_state: HardState,
     /// For each term, the highest log index that was durable while the member was in that term.
     ///
-    /// One fsync can cover both an append and a later term's truncation of the appended entries.
-    /// The member may still acknowledge the append afterward, because the leader cannot tell this
-    /// from an acknowledgment that the network delayed.
+    /// The current log is not enough to validate an acknowledgment. A member can append entries,
+    /// truncate them in a later term, and make both writes durable with one fsync. The member is
+    /// still allowed to acknowledge the append after that fsync: to the leader, this looks like an
+    /// acknowledgment that the network delayed.
     max_index_by_term: BTreeMap<u64, u64>,
-    /// The durable writes that raised the term and may have truncated entries from earlier terms.
+    /// The durable WAL writes that raised the term and may also have truncated the Raft log,
+    /// removing entries from earlier terms.
     truncations: Vec<Truncation>,
-    /// The WAL writes that are not yet durable. A write that installs a snapshot is paired with the
-    /// entries that the snapshot covers.
+    /// The WAL writes that are not yet durable. If a write installs a snapshot, the second element
+    /// holds the Raft entries that the snapshot covers.
     pending: VecDeque<(Write, Option<Vec<Entry>>)>,
     /// The sequence number of the last WAL write that the member emitted, whether or not it is
     /// durable.
     pub write_last: WriteNumber,
 }
 
-/// A WAL write that raised the term and overwrote the log from `first_index` onward. The member may
-/// have accepted entries at those indexes in the terms `old_term..new_term`, and truncated them
-/// before they ever reached the disk.
+/// A WAL write that raised the member's term and overwrote its log from `first_index` onward. It is
+/// possible that the member accepted other entries at those indexes during the terms
+/// `old_term..new_term`, and that a newer leader replaced those entries before they reached the
+/// disk.
 #[derive(Clone, Copy, Debug)]
 struct Truncation {
-    /// The durable term before the write.
+    /// The term that was stored on disk before the WAL write.
     old_term: u64,
     /// The durable term after the write.
     new_term: u64,
@@ -115,7 +118,8 @@ impl Shadow {
         self.memory.append(&write.entries)
     }
 
-    /// Returns whether a term or vote has been emitted but is not yet durable.
+    /// Returns whether the node has requested a write of its hard state (term and vote) that is not
+    /// yet durable.
     pub(crate) fn has_pending_hard_state(&self) -> bool {
         self.pending.iter().any(|(it, _)| it.hard_state.is_some())
     }
@@ -144,18 +148,21 @@ impl Shadow {
         }
     }
 
-    /// Returns whether the member may acknowledge an append up to `index` in `term`. Either the log
-    /// was durable up to that index, or a later term has truncated those entries.
+    /// Returns whether the member is allowed to acknowledge an append up to `index` in `term`. That
+    /// requires one of two conditions: the member's log has been durable up to `index`, or a later
+    /// term has truncated the appended entries.
     pub fn has_reached(&self, term: u64, index: u64) -> bool {
         if term == self.hard_state.term {
             return self.durable.last() >= index;
         }
         let is_past = term < self.hard_state.term;
         let reached = self.max_index_by_term.get(&term).copied().unwrap_or(0);
-        // A newer leader can truncate entries before they reach the disk, while the member's
-        // acknowledgment of them is still waiting to be sent. Allow such an acknowledgment only if
-        // a single WAL write both raised the term above `term` and overwrote the log at or before
-        // `index`.
+        // The member may still have an acknowledgment queued for entries that a newer leader
+        // truncated before they reached the disk. Allow such an acknowledgment only if a single WAL
+        // write did both of these:
+        //
+        // - It raised the member's term above `term`.
+        // - It overwrote the log at or before `index`.
         let was_truncated =
             |it: &Truncation| (it.old_term..it.new_term).contains(&term) && it.first_index <= index;
         is_past
@@ -163,9 +170,9 @@ impl Shadow {
                 || self.truncations.iter().any(was_truncated))
     }
 
-    /// Resets the in-memory log and the durable log to what the member recovered after a restart.
-    /// `restored` holds the entries that its checkpoint covers, and `entries` holds the rest of the
-    /// log.
+    /// Resets the in-memory log and the durable log to the entries that the member recovered after
+    /// a restart. `restored` holds the entries that the member's checkpoint covers, and `entries`
+    /// holds the rest of the log.
     pub fn restart(&mut self, restored: Vec<Entry>, entries: &[Entry], hard_state: HardState) {
         self.durable.replace(restored);
         self.durable.append(entries);
@@ -213,8 +220,9 @@ mod tests {
         assert!(!shadow.emit(&write(4, &[(5, 3)]), None), "a gap");
     }
 
-    /// Returns a [`Shadow`] in which one fsync covered two WAL writes: entries 1 to 3 in term 1,
-    /// and then the `(index, term)` entries in `second` in term 2.
+    /// Returns a [`Shadow`] in which one fsync covered two WAL writes. The first write, in term 1,
+    /// holds entries 1 to 3. The second write, in term 2, holds the entries in `second`, given as
+    /// `(index, term)`.
     fn in_one_sync(second: &[(u64, u64)]) -> Shadow {
         let mut shadow = emitted(&[(1, &[(1, 1), (2, 1), (3, 1)]), (2, second)]);
         assert!(!shadow.has_reached(1, 3), "not synced yet");
@@ -239,8 +247,9 @@ mod tests {
         shadow.written(WriteNumber(2));
         assert!(shadow.has_reached(1, 4) && shadow.has_reached(2, 3));
         assert!(!shadow.has_reached(3, 3), "not durable in the current term");
-        // Here, one write raises the term and a separate write appends entry 2. Nothing shows that
-        // entries of term 1 were truncated, so acknowledging entry 4 is not allowed.
+        // In this second case, one WAL write raises the term and a separate write appends entry 2.
+        // These writes give no evidence that entries of term 1 were truncated, so the member must
+        // not acknowledge entry 4 in term 1.
         let mut shadow = emitted(&[(1, &[(1, 1)]), (3, &[]), (3, &[(2, 3)])]);
         shadow.written(WriteNumber(3));
         assert!(!shadow.has_reached(1, 4), "entry 4 was never written");

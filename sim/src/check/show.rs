@@ -31,7 +31,8 @@ pub(crate) fn member(member: MemberId) -> String {
     }
 }
 
-/// Formats items as a comma-separated list in brackets.
+/// Formats items as a comma-separated list in brackets. Items beyond `ITEMS_MAX` are summarized as
+/// "and N more".
 pub(crate) fn list(items: impl IntoIterator<Item: Display>) -> String {
     let mut items: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
     if items.len() > ITEMS_MAX {
@@ -56,7 +57,8 @@ pub(crate) fn count(count: impl Display, noun: &str) -> String {
     }
 }
 
-/// Formats a simulated time in seconds, with microsecond precision as in the trace.
+/// Formats a simulated time in seconds with microsecond precision, as the simulator's printed event
+/// trace does.
 pub(crate) fn time(ns: u64) -> String {
     format!("{}.{:06} s", ns / 1_000_000_000, ns / 1000 % 1_000_000)
 }

@@ -28,8 +28,8 @@ pub fn everything() -> pb::RangeRequest {
     }
 }
 
-/// Checks that a member's revision and compact revision match the committed log at its applied
-/// index.
+/// Checks a member's revision and compact revision. Both must equal the values that result from
+/// applying the committed log up to the member's applied index.
 pub fn check_revisions(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -117,8 +117,8 @@ pub(super) fn is_row_of(row: &Row, change: &Change) -> bool {
         && (change.deleted || kv == change.kv)
 }
 
-/// Describes a key version in a member's MVCC history, in the format in which a [`Change`] is
-/// displayed.
+/// Describes `row`, a key version in a member's MVCC history. The text has the same format as the
+/// `Display` output of the reference model's [`Change`].
 pub(super) fn show_row(row: &Row) -> String {
     let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
     let kind = if row.tombstone { "deletion" } else { "put" };
@@ -126,9 +126,9 @@ pub(super) fn show_row(row: &Row) -> String {
     format!("the {kind} of key {key} at revision {}", row.main)
 }
 
-/// If `row` and `change` are different puts of the same key, returns the first differing field in
-/// parentheses, because their descriptions alone may look identical. Otherwise returns an empty
-/// string.
+/// Returns a suffix for a failure message that compares `row` with `change`. If they are different
+/// puts of the same key, the message may describe them identically, so the suffix names the first
+/// differing field, in parentheses. In all other cases the suffix is empty.
 pub(super) fn row_difference(row: &Row, change: &Change) -> String {
     let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
     let is_same_put = kv.key == change.kv.key && !row.tombstone && !change.deleted;
@@ -166,8 +166,8 @@ impl Hashes {
         Ok(Some(found))
     }
 
-    /// Records a member's `HashKV` result, and checks it against the first result from any member
-    /// for the same revision and compact revision.
+    /// Records a member's `HashKV` result. The hash must equal the first hash that any member
+    /// reported for the same revision and compact revision.
     pub fn record(
         &mut self,
         facts: &mut Facts,

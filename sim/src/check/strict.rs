@@ -15,8 +15,9 @@ pub struct Voter {
     pub id: MemberId,
     /// Whether the voter has published its name to the cluster.
     pub has_started: bool,
-    /// Whether the member that handles the request has a connection to this voter, however recent.
-    /// Always true if the voter is that member itself.
+    /// Whether the member that handles the request is connected to this voter, even if the
+    /// connection was only just established. Always true if the voter is the handling member
+    /// itself.
     pub is_linked: bool,
     /// Whether the connection to this voter has been up long enough for the voter to count as
     /// healthy.
@@ -68,8 +69,9 @@ pub fn check_response(
 ) -> Result<(), Violation> {
     use RequestError::{MemberNotEnoughStarted, Unhealthy};
     let is_strict = |error: &&RequestError| matches!(error, MemberNotEnoughStarted | Unhealthy);
-    // The change may also be invalid for another reason, so accept any error other than the two
-    // that `--strict-reconfig-check` returns.
+    // The membership change may also be invalid for an unrelated reason, so an unrelated error is
+    // always accepted. The two errors of `--strict-reconfig-check` are accepted only if they match
+    // `expected`.
     let is_right = match (expected, rejection) {
         (None, rejection) => rejection.filter(is_strict).is_none(),
         (Some(expected), Some(rejection)) => !is_strict(&rejection) || rejection == expected,

@@ -15,8 +15,9 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_watch::*;
 use crate::model::{Change, in_range};
 
-/// The opening words of two violation messages. The checks of watch responses and of a member's
-/// position in a watch both use them, so that their failures are grouped together.
+/// Prefixes of violation messages. Two checks share them, so that the failures of both are grouped
+/// together. One checks the events in a watch response, and the other checks the revision at which
+/// the member will continue the watch.
 const GOES_BACK: &str = "a watch went back to an earlier revision";
 const SKIPS: &str = "a watch skipped an event";
 
@@ -200,12 +201,12 @@ impl WatchChecker {
         Ok(())
     }
 
-    /// Returns whether `change` is missing from `events` for a valid reason, namely that compaction
-    /// removed it.
+    /// Returns whether `change` was removed by compaction and is missing from `events`. Such an
+    /// omission is valid.
     ///
-    /// Two deletions of one key in the same revision look identical. `change` therefore counts as
-    /// missing only if `events` has fewer events for that key and revision than the reference model
-    /// has left to deliver.
+    /// Searching `events` for `change` is not enough, because two deletions of one key in the same
+    /// revision look identical. The method instead counts the events with that key and revision:
+    /// `change` is missing if `events` has fewer of them than the reference model still expects.
     fn is_omitted(&self, ledger: &Ledger, change: &Change, events: &[Event]) -> bool {
         if !is_compacted_away(ledger, change) {
             return false;
@@ -266,8 +267,9 @@ impl WatchChecker {
     }
 }
 
-/// Checks that a response to a watch with fragmentation enabled fits in `bytes_max`, unless it
-/// holds a single event. The size includes the header fields that the server adds.
+/// Checks that a watch response is at most `bytes_max` bytes long, as required if the watch has
+/// fragmentation enabled. A response with a single event is exempt. The size includes the header
+/// fields that the server adds.
 pub fn check_length(
     facts: &mut Facts,
     response: &pb::WatchResponse,
@@ -289,9 +291,10 @@ pub fn check_length(
     })
 }
 
-/// Returns whether compaction may have removed `change`. That requires its revision to be at or
-/// below the compact revision, and a later operation in the same transaction to have changed the
-/// key again.
+/// Returns whether compaction could have removed `change`. Both of these conditions must hold:
+///
+/// - The revision of `change` is at or below the compact revision.
+/// - A later operation in the same transaction changed the same key again.
 fn is_compacted_away(ledger: &Ledger, change: &Change) -> bool {
     let revision = change.kv.mod_revision;
     let same = ledger.model().changes_from(revision).iter();
@@ -327,8 +330,9 @@ mod tests {
     /// Returns a committed Raft log that puts `a` at revision 2, then deletes, puts and deletes `a`
     /// in one transaction at revision 3, and finally compacts to revision 3.
     fn compacted_ledger() -> Ledger {
-        // etcd rejects a transaction that puts and deletes the same key. The range end `\0` avoids
-        // that: it sorts before the key, so etcd's overlap check treats the range as empty.
+        // etcd rejects a transaction that puts and deletes the same key. To bypass that check, the
+        // deletes use the range end `\0`, which means "all keys from `a` on". The check compares
+        // `\0` literally, finds that it sorts before `a`, and treats the range as empty.
         let operations = [delete("a", "\0"), put("a", ""), delete("a", "\0")];
         ledger_of([put("a", ""), txn(&[], &operations, &[]), compact(3)])
     }
@@ -396,8 +400,9 @@ mod tests {
         };
         deliver_events(&[deletion(), event("a", 3, 3, 1), deletion()]).unwrap();
         deliver_events(&[deletion()]).unwrap();
-        // Compaction keeps the last change of a revision, so omitting the final deletion is a
-        // violation. So is delivering three deletions when the transaction made two.
+        // At the compact revision, one transaction deleted the key, put it and deleted it again.
+        // Compaction keeps the last of these changes, so omitting the final deletion is a
+        // violation. Delivering three deletions is a violation too.
         assert!(deliver_events(&[event("a", 3, 3, 1)]).is_err());
         assert!(deliver_events(&[deletion(), deletion(), deletion()]).is_err());
     }

@@ -16,11 +16,13 @@ use super::{artifacts, emit, exit_code};
 
 /// The approximate CPU time allowed for minimizing one failing run.
 const SHRINK_LIMIT: Duration = Duration::from_secs(60);
-/// Cause analysis reports the event at which a failure originated. The report counts as correct if
-/// that event is within this many events of the one at which the injected bug triggered.
+/// The tolerance for root-cause analysis, in events. The analysis names the event at which a
+/// failure originated. That result counts as correct if the injected bug triggered at most this
+/// many events earlier or later.
 const DISTANCE_MAX: u64 = 10;
 
-/// The minimum percentage of failures that must be grouped correctly for `museum --groups` to pass.
+/// `museum --groups` groups the failures of injected bugs by their cause. The command passes only
+/// if at least this percentage of the failures is in the correct group.
 const CORRECT_PERCENT_MIN: usize = 95;
 
 struct Row<'a> {
@@ -28,7 +30,8 @@ struct Row<'a> {
     diagnosis: Option<Diagnosis>,
 }
 
-/// Analyzes one failure of each bug and compares the result with the bug's known cause.
+/// Tests the simulator's root cause analysis. For each injected bug, analyzes one failing run and
+/// compares the reported cause with the bug's known cause.
 pub(super) fn check_causes(
     targets: &[BugTarget],
     seeds_max: u64,
@@ -61,7 +64,8 @@ pub(super) fn check_causes(
     exit_code(summarize(&rows))
 }
 
-/// Writes the scenario, regression test and reports that a user would get for this failure.
+/// Writes the files that a user would get for this failure: a scenario file that reproduces it, a
+/// regression test and the failure reports.
 fn write_reports(out: &Path, target: &BugTarget, detection: &Detection, diagnosis: &Diagnosis) {
     let source = match &target.scenario {
         Some(scenario) => CaseSource::Scenario(Box::new(scenario.clone())),
@@ -104,8 +108,9 @@ impl Row<'_> {
     }
 }
 
-/// Prints the totals over all bugs. Returns whether, for every bug, the analysis reported exactly
-/// the faults that the bug is known to require.
+/// Prints the totals over all injected bugs. Returns `true` if the root cause analysis was correct
+/// for every bug, which means that it reported exactly the faults that are known to be needed to
+/// trigger the bug.
 fn summarize(rows: &[Row<'_>]) -> bool {
     let found = rows
         .iter()
@@ -138,8 +143,8 @@ fn summarize(rows: &[Row<'_>]) -> bool {
     correct == all
 }
 
-/// Collects failures of all bugs, groups them by cause, and checks that each group corresponds to
-/// one bug.
+/// Tests the grouping of failures by cause. Injects each bug in `targets` to collect failing runs,
+/// groups those failures, and checks that each group corresponds to one bug.
 pub(super) fn check_groups(
     targets: &[BugTarget],
     failures: u64,

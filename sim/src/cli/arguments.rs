@@ -9,8 +9,9 @@ use super::case_source::CaseSource;
 
 /// The default seeds when no scenario is given.
 const DEFAULT_SEEDS: Range<u64> = 0..1000;
-/// The default seeds for each scenario. A scenario can list faults and situations that some seed
-/// must reach. Missing one is a failure only if at least this many seeds run.
+/// The default seeds for each scenario. A scenario can require that certain faults and situations
+/// occur with at least one seed. An unmet requirement counts as a failure only if the number of
+/// seeds that ran is at least the length of this range.
 pub(crate) const SCENARIO_SEEDS: Range<u64> = 0..20;
 
 /// The arguments that select a single run.
@@ -26,7 +27,8 @@ pub(crate) struct SeedArguments {
 }
 
 impl SeedArguments {
-    /// Returns the selected configuration (random, standard or a scenario) and the seed.
+    /// Returns the seed and the source of the run's configuration: random options, the fixed
+    /// benchmark configuration (`--standard`), or a scenario.
     pub(crate) fn resolve(&self) -> Result<(CaseSource, u64), ScenarioError> {
         match self.standard {
             true => Ok((CaseSource::Standard, self.seed)),

@@ -106,17 +106,19 @@ pub(super) fn describe_minimized(seed: &str, events_before: u64, minimized: &Fai
     )
 }
 
-/// Returns the summary that starts a failure report, for a minimized run whose cause was not
-/// analyzed. `file` is the scenario file that reproduces the run.
+/// Returns the summary for the top of a failure report. Use this function for a minimized run whose
+/// cause has not been analyzed. `file` is the scenario file that reproduces the run.
 pub(super) fn headline_of(minimized: &Failing, file: &Path) -> Headline {
     let (_, record) = record(|| run_case(&minimized.case, u64::MAX));
     let command = CaseSource::repro_file(minimized.case.seed, &file.display().to_string());
     Headline::new(&minimized.failure, &record, command)
 }
 
-/// Reruns `seed` and returns its failure in the form that the shrinker takes as input. Returns
-/// `None` if the seed passes, or if the failure does not recur once the run is restricted to
-/// settings that a scenario file can express.
+/// Reruns `seed`, and returns the failing run for the shrinker to minimize. Returns `None` if the
+/// seed passes.
+///
+/// The run's settings are first adjusted to values that a scenario file can express. Also returns
+/// `None` if the failure cannot be reproduced with the adjusted settings.
 pub(super) fn reproduce(source: &CaseSource, seed: u64) -> Option<Failing> {
     let failure = source.run(seed, false).failure?;
     Failing::find(source.case(seed), &failure)
@@ -149,7 +151,8 @@ pub(super) fn shrink(failing: Failing, jobs: usize, events_max: u64) -> Failing 
     shrinker.shrink(failing)
 }
 
-/// Returns the name of a minimized scenario, which consists of the property and the seed.
+/// Returns a name for a minimized scenario. The name consists of the violated property's ID and the
+/// seed.
 pub(super) fn name(failing: &Failing) -> String {
     let property = failing.failure.checker.replace('.', "-");
     format!("{property}-{}", failing.case.seed)
@@ -194,8 +197,8 @@ fn {function}() {{
     )
 }
 
-/// Writes the minimized scenario and its regression test, which need no cause analysis. Returns the
-/// path of the scenario.
+/// Writes the minimized scenario file and its regression test to `directory`, and returns the path
+/// of the scenario file. Both can be written before the cause of the failure has been analyzed.
 pub(super) fn write_minimized(directory: &Path, minimized: &Failing) -> io::Result<PathBuf> {
     fs::create_dir_all(directory)?;
     let name = name(minimized);
@@ -208,9 +211,10 @@ pub(super) fn write_minimized(directory: &Path, minimized: &Failing) -> io::Resu
     Ok(file)
 }
 
-/// Writes the minimized scenario and its regression test, and overwrites the reports in `directory`
-/// with versions that include the cause analysis. Returns the path of the scenario file and the
-/// summary that starts the report.
+/// Writes the minimized scenario and its regression test. Also rewrites the failure reports in
+/// `directory` to include the cause analysis.
+///
+/// Returns the path of the scenario file, and the summary from the top of the report.
 pub(super) fn write_analysis(
     directory: &Path,
     minimized: &Failing,

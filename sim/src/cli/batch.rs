@@ -20,8 +20,8 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often the watchdog checks for hung runs.
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The current run of each worker thread, or `None` if the thread is idle: (index into
-/// `Batch::sources`, seed, CPU timer).
+/// The run that each worker thread is executing, as (index into `Batch::sources`, seed, CPU timer).
+/// An idle thread's element is `None`.
 type Running = Mutex<Vec<Option<(usize, u64, CpuTimer)>>>;
 
 /// Measures the CPU time of a thread, so that other load on the machine cannot make a run appear
@@ -57,8 +57,9 @@ impl CpuTimer {
     }
 }
 
-/// A set of runs: a range of seeds for each of `sources`. A source is a scenario, or the random or
-/// standard configuration.
+/// A set of runs: each element of `sources` is run with a range of seeds. A source turns a seed
+/// into a test case. It is a scenario file, a fully random configuration, or the standard benchmark
+/// configuration.
 pub(crate) struct Batch<'a> {
     pub(crate) sources: &'a [CaseSource],
     /// The seeds to run for each element of `sources`.
@@ -105,8 +106,9 @@ impl Batch<'_> {
         (seeds.end - seeds.start) as usize
     }
 
-    /// Runs all seeds of the first element of `sources`, then those of the next, and so on. Calls
-    /// `on_result` for each run, in order of completion.
+    /// Runs every seed of each scenario or configuration in `sources`. Runs are started in the
+    /// order of `sources`, but execute in parallel. Calls `on_result` for each run, in order of
+    /// completion.
     pub(crate) fn run(&self, mut on_result: impl FnMut(FinishedRun)) {
         let start = Instant::now();
         let next = AtomicUsize::new(0);
@@ -172,7 +174,8 @@ impl Batch<'_> {
         std::process::exit(1);
     }
 
-    /// Returns the index into `sources` and the seed of the run at position `number` in the batch.
+    /// Maps a run's position in the batch, `number`, to a pair: the index of its scenario or
+    /// configuration in `sources`, and its seed.
     fn locate(&self, number: usize) -> (usize, u64) {
         let (mut source, mut offset) = (0, number);
         while offset >= self.count(source) {

@@ -32,7 +32,8 @@ impl CaseSource {
         self.scenario()?.skipped_in_simulation.as_deref()
     }
 
-    /// Returns the scenario's name, `random` or `standard`.
+    /// Returns the scenario's name. If the source is not a scenario, returns `random` or
+    /// `standard`.
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Random => "random",
@@ -51,8 +52,8 @@ impl CaseSource {
         }
     }
 
-    /// Returns the options that `seed` generates. For a scenario, the result also lists the
-    /// optional faults that were not chosen for this seed.
+    /// Returns the simulation options for `seed`. For a scenario file, the result also lists the
+    /// file's faults that do not occur with this seed.
     pub(crate) fn resolve(&self, seed: u64) -> ResolvedScenario {
         let with_options = |options| ResolvedScenario {
             options,

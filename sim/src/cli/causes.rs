@@ -1,4 +1,5 @@
-//! Groups the failures of a batch by cause, and minimizes one run of each group.
+//! Groups the failed runs of a batch of seeds by root cause, and shrinks one run from each group to
+//! a minimal test case.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ const SHRINK_LIMIT_PER_GROUP: Duration = Duration::from_secs(60);
 /// The number of failures to process between progress lines while grouping.
 const PROGRESS_BATCH: usize = 50;
 
-/// The analysis of a group of failures, based on its first failure.
+/// The cause analysis for a group of similar failures. Only the group's first failure is analyzed.
 struct Analysis {
     headline: Headline,
     events_before: u64,
@@ -29,7 +30,7 @@ struct Analysis {
     file: PathBuf,
 }
 
-/// The analysis of a group, or the reason why there is none.
+/// The analysis of a group of failures, or the reason why the group was not analyzed.
 type AnalysisResult = Result<Analysis, String>;
 
 /// Groups the failures by cause, and writes a report for the first seed of each group. Once

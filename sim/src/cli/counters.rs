@@ -1,5 +1,6 @@
-//! Display labels for the simulator's event counters. The counters cannot simply be renamed,
-//! because the library exposes their names, and the coverage conditions in `points` refer to them.
+//! Display labels for the simulator's event counters. Unclear counter names get a label instead of
+//! being renamed, because the names are part of the library's public API and the `points` module
+//! refers to them.
 
 use quorate_sim::cause::fault_label;
 

@@ -20,7 +20,8 @@ struct Difference {
     event: String,
 }
 
-/// Runs `check-determinism`. The exit code is 1 if the traces of any seed differ.
+/// Runs the `check-determinism` subcommand, which runs each seed twice. The exit code is 1 if the
+/// two runs of any seed produce different event traces.
 pub(crate) fn check(arguments: &RunArguments) -> CommandResult {
     let sources = arguments.sources()?;
     let sources = sources.iter().filter(|source| source.skipped().is_none());
@@ -77,7 +78,8 @@ fn run_twice(args: &[&str]) -> io::Result<[String; 2]> {
 }
 
 /// Parses the output of `run --hashes` into sorted `((argument, seed), hash)` tuples. `argument` is
-/// the scenario file or `--standard`, as in `Difference::argument`.
+/// the command-line argument that selected the run's configuration: a scenario file, or
+/// `--standard` for the fixed benchmark configuration. It is empty for a random configuration.
 fn sorted_lines(text: &str) -> Vec<((String, u64), String)> {
     let parse = |line: &str| {
         let (seed, rest) = line.split_once(' ')?;
@@ -90,7 +92,8 @@ fn sorted_lines(text: &str) -> Vec<((String, u64), String)> {
     lines
 }
 
-/// Runs `seed` twice with its trace printed, and returns the first pair of trace lines that differ.
+/// Runs `seed` twice and captures the trace of each run, which has one line per simulation event.
+/// Returns the first pair of lines that differ.
 fn first_difference(seed: u64, argument: &str) -> io::Result<String> {
     let seed = seed.to_string();
     let mut args = vec!["repro", seed.as_str()];

@@ -10,8 +10,8 @@ use super::case_source::CaseSource;
 use super::output::{count, emit_field, list};
 use super::{artifacts, emit};
 
-/// The maximum number of causes that are printed in full. Each further cause gets one line, so that
-/// the first report does not scroll off the screen.
+/// The maximum number of distinct failure causes that get a full report. Each further cause gets
+/// one line, so that the first report does not scroll off the screen.
 const FULL_REPORTS_MAX: usize = 3;
 /// The maximum number of failing seeds listed per cause without `--verbose`.
 const SEEDS_LISTED_MAX: usize = 8;
@@ -36,8 +36,9 @@ pub(super) struct Finding<'a> {
 }
 
 impl<'a> Finding<'a> {
-    /// Creates the finding for a group of failing `seeds`, and writes the reports for the first
-    /// seed without minimizing its run. `reason` tells the user why the run was not minimized.
+    /// Creates a `Finding` (a group of failures that share one report) from the failing `seeds`.
+    /// Writes the report files for the first seed, without minimizing its run. `reason` tells the
+    /// user why the run was not minimized.
     pub(super) fn unanalyzed(seeds: Vec<&'a Failed<'a>>, out: &Path, reason: &str) -> Self {
         let first = seeds[0];
         let (headline, directory) = artifacts::write_initial_report(out, first);

@@ -1,4 +1,5 @@
-//! The `history` subcommand: exports a client history for `judge`, Porcupine or Elle.
+//! The `history` subcommand: exports a client history for a consistency checker. The supported
+//! checkers are the simulator's own `judge` subcommand, Porcupine and Elle.
 
 use std::fs::File;
 use std::io::{BufReader, Write as _};
@@ -14,8 +15,9 @@ use super::CommandResult;
 use super::arguments::find_one;
 use super::case_source::CaseSource;
 
-/// The (number of clients, number of keys) of the `Work::Register` workload that is added to a run
-/// that lacks it. Only that workload records an exportable history.
+/// The size of the `Work::Register` workload, as (number of clients, number of keys). If a run has
+/// no such workload, one of this size is added, because no other workload records a history that
+/// can be exported.
 const REGISTER_WORKLOAD: (u64, u64) = (3, 2);
 
 #[derive(Debug, clap::Args)]

@@ -12,7 +12,9 @@ const SIGINT_EXIT_CODE: i32 = 130;
 
 static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     let interrupted = Arc::new(AtomicBool::new(false));
-    // Register the shutdown handler first, so that the first signal finds the flag still unset.
+    // The first handler exits the process if the flag is already set, and the second handler sets
+    // the flag. Handlers run in registration order, so the first Ctrl-C only sets the flag, and a
+    // second Ctrl-C exits.
     let registered =
         register_conditional_shutdown(SIGINT, SIGINT_EXIT_CODE, Arc::clone(&interrupted))
             .and_then(|_| register(SIGINT, Arc::clone(&interrupted)));

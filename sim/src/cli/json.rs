@@ -46,7 +46,8 @@ pub(crate) fn seed_line(
     line.to_string()
 }
 
-/// Returns the JSON line that sums up all seeds of one scenario, or all random seeds.
+/// Returns one line of JSON that summarizes all runs from `source`. A source is either one scenario
+/// or a generator of runs that use no scenario.
 pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
     let faults = summary.faults().filter(|(_, count)| *count > 0);
     let line = json!({

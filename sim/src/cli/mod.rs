@@ -1,7 +1,10 @@
 //! Parses the command line and dispatches to the subcommands, each of which has its own module.
 //!
-//! The exit code is 0 if all checks pass. It is 1 if a seed fails, or if a fault or situation that
-//! the runs were required to cover never occurred. It is 2 if the command could not be run.
+//! The exit code is:
+//!
+//! - 0 if all checks pass.
+//! - 1 if a seed fails, or if a required fault or situation did not occur in any run.
+//! - 2 if the command could not be run.
 
 #[cfg(feature = "museum")]
 mod accuracy;

@@ -99,16 +99,17 @@ impl Museum {
 }
 
 impl Row<'_> {
-    /// Returns whether every search found a seed that fails with the bug injected and passes
-    /// without it.
+    /// Returns whether every search caught the bug. A search catches the bug if it finds a seed
+    /// that fails with the bug injected and passes without the bug.
     fn is_found(&self) -> bool {
         let is_caught =
             |result: &SearchResult| result.catch.as_ref().is_some_and(|it| it.holds_without);
         self.searches.iter().all(is_caught)
     }
 
-    /// Each search tries seeds until one fails. Returns the given percentile of the number of seeds
-    /// tried, or `None` if the search at that percentile gave up without a failure.
+    /// Returns a percentile, over all searches for this bug, of the number of seeds that a search
+    /// tried until one failed. A search that gave up without a failure ranks last. Returns `None`
+    /// if the percentile falls on such a search.
     fn seeds_percentile(&self, percent: usize) -> Option<u64> {
         let needed = |result: &SearchResult| result.catch.as_ref().map_or(u64::MAX, |it| it.seeds);
         let mut needed: Vec<_> = self.searches.iter().map(needed).collect();

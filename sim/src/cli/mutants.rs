@@ -1,10 +1,11 @@
 //! The hidden `mutants` subcommand, which is the worker process of the mutation testing tool
-//! `quorate-mutants`. The worker reads one run (a seed and an optional scenario) per line from
-//! stdin, and prints one line of JSON per run.
+//! `quorate-mutants`. Each line on stdin names one simulation run: a seed and an optional scenario.
+//! The worker prints one line of JSON per run.
 //!
-//! With a mutant enabled, the worker stops at the first failing run. It then repeats that run
-//! without stopping at the violation, to list the other properties that detect the mutant. With no
-//! mutant enabled, each result lists the mutants that would affect the run.
+//! A mutant is a small change to the core's code that can be enabled at run time. With a mutant
+//! enabled, the worker accepts no more input after the first failing run. The worker repeats that
+//! run and continues past the violation, to list the other properties that detect the mutant. With
+//! no mutant enabled, each result lists the mutants that would affect the run.
 
 use std::io::BufRead as _;
 use std::process::ExitCode;
@@ -18,14 +19,15 @@ use serde_json::json;
 use super::arguments::find_one;
 use super::{CommandResult, emit};
 
-/// A failing run is repeated without stopping at the violation, to find further violations. The
-/// repetition may take this many times the events of the failing run.
+/// To find further violations, a failing run is repeated without stopping at the first one. The
+/// repeated run is limited to this factor times the number of events in the failing run.
 const EVENTS_FACTOR: u64 = 4;
-/// The repetition of a failing run may always take this many events, however short the failing run
-/// was.
+/// The lower bound on the event limit when a failing run is repeated. It applies if the failing run
+/// was very short.
 const EVENTS_MIN: u64 = 50_000;
 
-/// With a mutant enabled, every Nth run is repeated to check that its trace hash is the same.
+/// While a mutant (a deliberate code change) is enabled, one in this many runs is executed twice.
+/// Both executions must have the same hash of their events, or the run is not deterministic.
 const DETERMINISM_CHECK_INTERVAL: u64 = 12;
 
 #[derive(Debug, clap::Args)]

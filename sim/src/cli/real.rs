@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::arguments::parse_duration;
 use super::{CommandResult, RunArguments};
 
-/// The binary that runs scenarios against real servers. `SERVER` is the server binary that it tests
-/// by default.
+/// `RUNNER` is the binary that runs scenarios against real servers. `SERVER` is the server binary
+/// that the runner tests by default.
 const RUNNER: &str = "quorate-sim-real";
 const SERVER: &str = "quorate";
 

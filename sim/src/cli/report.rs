@@ -17,8 +17,8 @@ use super::batch::{Batch, FinishedRun};
 use super::case_source::CaseSource;
 use super::output::{count, emit, list, number};
 
-/// With at least this many random seeds, a batch fails if any property was never checked or any
-/// kind of fault was never injected.
+/// The minimum number of random seeds for the coverage check. A batch of runs with at least this
+/// many fails if some property was never checked, or if some kind of fault was never injected.
 const COVERAGE_SEEDS_MIN: u64 = 200;
 
 /// The aggregated results of a batch.
@@ -28,7 +28,8 @@ pub(crate) struct Report<'a> {
     summaries: Vec<Summary>,
 }
 
-/// The totals over all seeds of one scenario, or of the random or standard configuration.
+/// The totals over all seeds of one configuration. A configuration is a scenario, the random
+/// configuration, or the benchmark configuration that `--standard` selects.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) seeds: u64,
@@ -146,8 +147,8 @@ impl<'a> Report<'a> {
         if summary.seeds < seeds {
             return;
         }
-        // A required fault or situation may occur in any seed of the range, so look for missing
-        // ones only now, after the last seed.
+        // A fault or situation that the runs must cover has to occur with only one of the seeds.
+        // Coverage gaps can therefore be determined only now, after the last seed has run.
         summary.unmet = match &self.batch.sources[finished.source] {
             CaseSource::Random => summary.random_coverage_gaps(),
             CaseSource::Scenario(scenario) if summary.failures.is_empty() => {
@@ -197,7 +198,8 @@ impl<'a> Report<'a> {
         );
     }
 
-    /// Prints the verdict and the totals of a batch in which no property was violated.
+    /// Prints the verdict and the totals for a batch of runs that violated no property. The batch
+    /// can still fail, if its runs never tested a required case.
     pub(crate) fn print_summary(&self, elapsed: Duration, skipped: &[(String, String)]) {
         let total = self.total();
         let seeds = count(total.seeds, "seed");
@@ -284,9 +286,9 @@ impl<'a> Report<'a> {
         self.print_gaps(false);
     }
 
-    /// Prints the coverage gaps, which are required faults and situations that occurred in no seed.
-    /// If `tolerated` is true, prints the gaps that are allowed because few seeds ran. Otherwise,
-    /// prints the gaps that fail the batch.
+    /// Prints the coverage gaps. A gap is a fault or situation that is required to occur, but did
+    /// not occur with any seed. If `tolerated` is true, prints only the gaps that are allowed
+    /// because too few seeds ran. Otherwise, prints only the gaps that fail the batch.
     pub(crate) fn print_gaps(&self, tolerated: bool) {
         for (index, summary) in self.summaries.iter().enumerate() {
             if summary.has_few_seeds != tolerated {
@@ -332,8 +334,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns whether a batch of `seeds` runs passes if its scenario requires a leader change in
-    /// some run, but no run has one.
+    /// Runs a scenario with `seeds` different seeds, and returns whether the batch of runs passes.
+    /// The scenario requires a leader change in at least one run, but never causes one.
     fn passes_without_coverage(seeds: u64) -> bool {
         let text = "# Nothing happens.\nformat = 1\nname = \"dull\"\n[[load]]\nkind = \"put\"\nclients = 1\nrate = 1\n[expect]\nsometimes = [\"leader.changed\"]\n";
         let scenario = Scenario::parse("dull.toml", text).unwrap();
@@ -363,8 +365,8 @@ mod tests {
                 cpu_time: None,
             });
         }
-        // The missing leader change is always listed, even if too few seeds ran for it to fail the
-        // batch.
+        // The scenario requires a leader change, but no run had one. The summary always lists that
+        // requirement as unmet. The batch fails because of it only if enough seeds ran.
         assert_eq!(report.summaries[0].unmet.len(), 1);
         report.passed()
     }

@@ -18,8 +18,8 @@ use super::real::Real;
 use super::report::Report;
 use super::{CommandResult, RunArguments, artifacts, causes, emit, exit_code, json, tables};
 
-/// The number of failures whose report files are written as soon as they occur. Later failures are
-/// only listed, unless they are the first to violate their property.
+/// Report files are written immediately for this many failures. Each later failure is only listed,
+/// unless no earlier failure violated the same property.
 const REPORTS_MAX: usize = 20;
 
 #[derive(Debug, clap::Args)]
@@ -107,7 +107,8 @@ impl Run {
         Ok(exit_code(report.passed()))
     }
 
-    /// Returns the number of events that shrinking may simulate, or `None` with `--no-shrink`.
+    /// Returns the number of events that may be simulated to minimize (shrink) a failing run, or
+    /// `None` with `--no-shrink`.
     fn shrink_budget(&self) -> Option<u64> {
         (!self.no_shrink).then(|| budget::events_in(self.shrink_limit))
     }

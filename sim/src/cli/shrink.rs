@@ -1,5 +1,5 @@
-//! The `shrink` subcommand: minimizes a failing seed to a small scenario with the same failure, and
-//! analyzes its cause.
+//! The `shrink` subcommand. It reduces the failing run of a seed to a small scenario that fails in
+//! the same way, and analyzes the cause of the failure.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -11,8 +11,9 @@ use super::report::{Report, Summary};
 /// The width at which lists wrap.
 const WIDTH: usize = 118;
 
-/// Prints the counts of faults and checks for each scenario or configuration, followed by a table
-/// with one row per scenario.
+/// Prints how many faults were injected and how many property checks were made, separately for each
+/// scenario and for the runs without a scenario. If any scenarios ran, then prints a table with one
+/// row per scenario.
 pub(crate) fn print(report: &Report<'_>) {
     let mut scenarios = Vec::new();
     for (source, summary) in report.summaries() {

@@ -46,8 +46,9 @@ pub(super) fn list(record: &Record, at: EventIndex, count: usize) -> Result<Stri
     }
 }
 
-/// Describes a random choice by the random number stream that produced it: the stream's purpose,
-/// the member, client or link that uses the stream, and the choice's position in it.
+/// Describes a random choice by the random number stream that produced it. The description has
+/// three parts: the stream's purpose, the stream's owner (a member, client or link), and the
+/// position of the choice in the stream.
 pub(super) fn name(record: &Record, choice: &RandomChoice) -> String {
     let purpose = usize::try_from(choice.purpose).ok();
     let purpose = purpose

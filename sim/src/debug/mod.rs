@@ -39,10 +39,11 @@ pub const HELP: &str = "\
  runs   run N                             list the runs of this session; switch to run N
  help   quit";
 
-/// A completed run, with the debugger's position in it.
+/// Text for the `runs` command. It is "original" for the first run. For any other run, it names the
+/// earlier run that was replayed and the random choice that was changed.
 struct RecordedRun {
-    /// Text for the `runs` command: "original", or the earlier run that this one repeats and the
-    /// random choice that was changed.
+    /// The description that the debugger's `runs` command shows. It is "original" for the first
+    /// run. For a rerun, it names the run that was repeated and the random choice that was changed.
     description: String,
     edits: Edits,
     report: SeedReport,

@@ -91,8 +91,9 @@ fn changed_choice_forks_the_run_at_that_point() {
         "{output}"
     );
     assert_ne!(session.report().hash, hash);
-    // The events before the changed choice must be the same in both runs. A few of their lines may
-    // still differ, because the line of a sent message also says whether it is lost later.
+    // The two runs must have the same events up to the random choice that was changed. The text of
+    // a few events can still differ, because the text for a sent message also says whether the
+    // message is lost later in the run.
     let after = texts(&session);
     let same = after.iter().zip(&before).filter(|(a, b)| a == b).count();
     assert!(same + 5 > before.len(), "{same} of {}", before.len());

@@ -25,9 +25,9 @@ pub(super) struct Content {
     syncs: u64,
     /// The sectors written by the most recent sync that had dirty sectors.
     last_synced: SectorSet,
-    /// Whether the file is a WAL segment. Injected corruption must spare the sectors of a WAL's
-    /// most recent sync, because recovery cannot distinguish damage there from records that were
-    /// never written.
+    /// Whether the file is a WAL segment. If so, the simulator must not corrupt the sectors that
+    /// the most recent sync wrote. WAL recovery cannot distinguish damage in those sectors from
+    /// records that were never written.
     is_wal: bool,
 }
 
@@ -45,11 +45,11 @@ struct CorruptSector {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CorruptionCause {
     BitRot,
-    /// A lost or misdirected write. The number identifies the sync that it hit: it is the value of
-    /// `Content::syncs` after that sync.
+    /// A lost or misdirected write. The number identifies the sync during which the fault occurred.
+    /// It equals the counter `Content::syncs` right after that sync.
     WriteFault(u64),
-    /// A power loss left the sector partially written. A member may legitimately accept such a
-    /// sector and rewrite it.
+    /// A power loss left the sector partially written (a torn write). A member need not report this
+    /// as corruption: it is allowed to keep running and overwrite the sector.
     Torn,
 }
 
@@ -67,14 +67,15 @@ pub(super) enum WriteFault {
 pub(super) enum Survival {
     None,
     All,
-    /// This many items survive, counted from the first, and the rest are lost.
+    /// The first `n` items survive, where `n` is this value. The rest are lost.
     Prefix(u64),
     /// Each item survives with this probability, in parts per million.
     Each(u32),
 }
 
 impl Survival {
-    /// Chooses a random survival pattern for `count` unsynced items.
+    /// Randomly chooses which of `count` unsynced sectors or directory changes survive a power
+    /// loss.
     pub(super) fn sample(stream: &mut Stream, count: u64) -> Self {
         match stream.below(4) {
             0 => Self::None,
@@ -84,7 +85,7 @@ impl Survival {
         }
     }
 
-    /// Returns whether the unsynced item at `position` survives.
+    /// Returns whether the unsynced sector or directory change at `position` survives a power loss.
     pub(super) fn keeps(self, stream: &mut Stream, position: u64) -> bool {
         match self {
             Self::None => false,
@@ -134,9 +135,9 @@ impl Content {
         }
     }
 
-    /// Returns the sectors that are eligible for bit rot: all nonzero sectors, except those written
-    /// by the most recent sync of a WAL segment. Recovery would mistake damage there for a write
-    /// that never finished.
+    /// Returns the sectors that bit rot is allowed to corrupt: all nonzero sectors, with one
+    /// exception. In a WAL segment, the sectors written by the most recent sync are excluded,
+    /// because recovery would mistake corruption there for an unfinished write.
     pub(super) fn sectors_to_rot(&self) -> Vec<usize> {
         let mut sectors = self.sectors_in_use();
         sectors.retain(|sector| !self.is_wal || !self.last_synced.contains(*sector));
@@ -208,8 +209,9 @@ impl Content {
         }
     }
 
-    /// Extends the file with zeros. After an unsynced truncation, old bytes may still be durable in
-    /// the new range, so that part is marked dirty for the next sync to overwrite.
+    /// Extends the file with zeros. If the file was truncated and has not been synced since, its
+    /// old bytes may still be on disk in the added range. That part of the range is marked dirty,
+    /// so that the next sync overwrites the old bytes.
     fn grow(&mut self, length: usize) {
         let old_length = self.current.len();
         self.current.resize(length, 0);
@@ -224,8 +226,9 @@ impl Content {
         }
     }
 
-    /// Syncs the file, but loses or misdirects one dirty sector. Returns `false` if there was no
-    /// changed sector to inject the fault into.
+    /// Syncs the file, but injects a fault into the write of one dirty sector: the write is either
+    /// lost or stored at the wrong offset. Returns `false` if no fault was injected, because no
+    /// sector was dirty or the chosen sector was unchanged.
     pub(super) fn sync_with_fault(&mut self, stream: &mut Stream, fault: WriteFault) -> bool {
         let dirty: Vec<_> = self.dirty.iter().collect();
         if dirty.is_empty() {
@@ -287,8 +290,9 @@ impl Content {
         }
     }
 
-    /// Repeats a write of the bytes `start..end` on the uncorrupted copy (`correct_cached`) of each
-    /// corrupted sector that it overlaps, so that a later repair keeps the write.
+    /// Applies the write of the bytes `start..end` to `correct_cached`, the uncorrupted copy that
+    /// is kept for each corrupted sector. A later repair restores the sector from that copy, and
+    /// would otherwise lose the write.
     fn update_correct_cached(&mut self, start: usize, end: usize) {
         let sectors = start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES);
         for (sector, corrupt) in self.corrupted.range_mut(sectors) {
@@ -302,9 +306,11 @@ impl Content {
         }
     }
 
-    /// Updates the uncorrupted copy (`correct_durable`) of a corrupted sector that is being written
-    /// to durable storage. The sector stops counting as corrupted if the bytes being written match
-    /// that copy, or if it was only torn by a power loss.
+    /// Called when a sector is written to durable storage. If the sector is marked as corrupted,
+    /// updates the record of its correct contents (`correct_durable`).
+    ///
+    /// The mark is removed if the bytes being written are the correct contents, or if the
+    /// corruption was a torn write from a power loss.
     fn update_correct_durable(&mut self, sector: usize, start: usize, end: usize) {
         let Some(corrupt) = self.corrupted.get_mut(&sector) else {
             return;
@@ -332,8 +338,9 @@ impl Content {
         }
     }
 
-    /// Returns the range from the first to the last unsynced byte of a dirty sector. Returns `None`
-    /// if fewer than two bytes changed, because such a write cannot be torn.
+    /// Returns the byte range of a dirty sector from its first to its last changed byte, compared
+    /// with the durable content. Returns `None` if fewer than two bytes changed, because such a
+    /// write cannot be torn.
     fn changed_bytes(&self, sector: usize) -> Option<Range<usize>> {
         let start = sector * SECTOR_BYTES;
         let end = (start + SECTOR_BYTES)
@@ -346,12 +353,13 @@ impl Content {
         (first < last).then_some(first..last + 1)
     }
 
-    /// Simulates a power loss and returns the number of torn sectors. Each unsynced sector that
-    /// does not survive is torn with probability `torn_ppm`.
+    /// Simulates a power loss, and returns the number of torn (partially written) sectors. A random
+    /// subset of the unsynced sectors reaches the disk intact. Each of the others is torn with
+    /// probability `torn_ppm`, in parts per million.
     pub(super) fn lose_power(&mut self, stream: &mut Stream, torn_ppm: u32) -> u64 {
-        // Undo a lost or misdirected write in a WAL's last sync, because recovery cannot detect it.
-        // `repair` restores everything in `self.corrupted`, so the other corrupted sectors are set
-        // aside while it runs.
+        // Recovery cannot detect a lost or misdirected write in the last sync of a WAL file, so the
+        // simulator undoes such a fault with `repair`. That method restores every sector in
+        // `self.corrupted`, so the other corrupted sectors are set aside while it runs.
         let last = if self.is_wal { self.syncs } else { u64::MAX };
         let (undetectable, detectable) = std::mem::take(&mut self.corrupted)
             .into_iter()

@@ -185,8 +185,8 @@ impl SimDisk {
         }
     }
 
-    /// Simulates a power loss, which discards a random subset of the unsynced data. Returns the
-    /// handle for the next process.
+    /// Simulates a power loss, which discards a random subset of the unsynced data. Returns a new
+    /// handle to this disk, for use by the restarted process.
     pub fn lose_power(&self) -> Self {
         {
             let state = &mut *self.state.borrow_mut();
@@ -296,8 +296,8 @@ impl SimDisk {
         self.state.borrow().tree.bytes_used() as u64
     }
 
-    /// Returns a fault-free disk that holds only this disk's synced data, with corrupted sectors
-    /// restored.
+    /// Returns a copy of this disk that holds only the synced data and injects no faults. In the
+    /// copy, corrupted sectors have their correct contents again.
     pub fn durable_copy(&self) -> Self {
         self.durable_copy_of("")
     }
@@ -441,8 +441,9 @@ impl SimFile {
         use_content(content.expect("an open file keeps its content"), stream)
     }
 
-    /// Checks the free space for an operation that makes the file at least `length` bytes long, and
-    /// counts the operation. Returns `false` if the machine loses power in the middle of it.
+    /// Prepares an operation that makes the file at least `length` bytes long: checks that the disk
+    /// has enough free space, and increments the disk's operation counter. Returns `false` if the
+    /// machine loses power during the operation.
     fn begin_growth(&self, operation: Operation<'_>, length: u64) -> Result<bool, DiskError> {
         self.disk.check_alive(operation)?;
         let growth = length.saturating_sub(self.length());

@@ -11,8 +11,9 @@ use std::str::FromStr;
 
 use crate::decisions::{RandomSources, SOURCES};
 
-/// Sources of randomness that a test case can replace with fixed values, by listing them after
-/// `plain=`, as in `7,plain=network+disks`.
+/// The sources of randomness that a test case can replace with fixed values. The text form of a
+/// case lists the replaced sources after `plain=`. For example, `7,plain=network+disks` runs seed 7
+/// without network or disk randomness.
 pub(super) const FIXABLE_SOURCES: [&str; 2] = ["network", "disks"];
 const FAULTS_KEY: &str = "faults";
 const PLAIN_KEY: &str = "plain";
@@ -26,7 +27,8 @@ pub(super) struct Case {
     /// The parts of the simulation, such as the network and the disks, that behave randomly in this
     /// run. The other parts use fixed values.
     pub(super) random_sources: RandomSources,
-    /// Overrides for the values that `Cluster::draw` returns, by parameter name.
+    /// Fixed values for test parameters, by name. `Cluster::draw` returns these values instead of
+    /// choosing them from the seed.
     pub(super) parameters: BTreeMap<String, u64>,
 }
 
@@ -41,7 +43,8 @@ impl From<u64> for Case {
     }
 }
 
-/// Returns whether `name` can be used as a parameter name in the text encoding of a case.
+/// Returns whether `name` is valid as the name of a test parameter. A `Case` is encoded as text
+/// such as `7,faults=3+9,rounds=2`, so the name must not contain a separator or be a reserved word.
 pub(super) fn is_valid_name(name: &str) -> bool {
     let is_word = |character: char| character.is_ascii_alphanumeric() || "_-.".contains(character);
     !name.is_empty() && name.chars().all(is_word) && name != FAULTS_KEY && name != PLAIN_KEY

@@ -15,11 +15,12 @@ use crate::budget;
 use crate::record::{Record, record};
 use crate::run::{ASSERTED, Failure, Panic, catch_panics};
 
-/// Approximate time to spend on shrinking a failure. It is enforced as a number of simulation
-/// events: as many as one CPU core simulates in this time.
+/// Approximate time limit for minimizing a failing run. The limit is not measured with a clock. It
+/// is converted to the number of events that one CPU core simulates in this time.
 const SHRINK_BUDGET: Duration = Duration::from_secs(30);
-/// Maximum number of test runs during shrinking. `SHRINK_BUDGET` is not enough of a limit, because
-/// it counts only simulation events and ignores time spent in the test's own code.
+/// Maximum number of test runs while shrinking a failure. This limit is needed because
+/// `SHRINK_BUDGET` is enforced by counting simulation events, which ignores the time spent in the
+/// test's own code.
 const SHRINK_RUNS_MAX: u64 = 2_000;
 /// How long to wait for a new cluster's first leader, in virtual time. An election takes far less.
 const ELECTION_DEADLINE: Duration = Duration::from_secs(60);
@@ -88,8 +89,8 @@ pub fn check_seeds(name: &str, seeds: impl IntoIterator<Item = u64>, test: impl 
     }
 }
 
-/// Runs `test` on a single case, in the format that [`check`] prints. Use it to keep a failure as a
-/// regression test.
+/// Runs `test` once, with the seed and settings in `case`. `case` is the string that [`check`]
+/// prints for a failure, so this function turns that failure into a regression test.
 ///
 /// # Panics
 /// Panics if the test panics or if `case` cannot be parsed.
@@ -170,8 +171,9 @@ impl Test<'_> {
         shrinker.shrink(failing.clone())
     }
 
-    /// Writes an HTML report of the failing run `first` right away. Then calls `minimize`,
-    /// overwrites the report with that of the minimized run, and propagates the test's panic.
+    /// Reports a failed test. First writes an HTML report of the original failing run, `first`.
+    /// Then calls `minimize` and overwrites the report with one for the minimized run. Finally,
+    /// resumes the test's panic.
     fn report(
         &self,
         first: &FailingRun,

@@ -315,7 +315,7 @@ impl Client {
     }
 }
 
-/// A watch that automatically resumes on a running member after a crash.
+/// A watch that automatically reconnects to a running member if the member that serves it crashes.
 pub struct Watch {
     state: Rc<RefCell<State>>,
     /// The request that creates the watch. Its start revision advances as events arrive, so that a

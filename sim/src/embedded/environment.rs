@@ -13,8 +13,9 @@ pub(super) const CASE: &str = "QUORATE_CASE";
 /// value is a range such as `0..10000`.
 const SEEDS: &str = "QUORATE_SEEDS";
 
-/// Returns the seed and overrides in `QUORATE_CASE`, if the variable starts with the given name,
-/// which the test passed to `embedded::check`.
+/// Parses the environment variable `QUORATE_CASE=NAME:CASE`, where `CASE` is a seed with optional
+/// overrides. Returns `None` unless `NAME` equals `check_name`, the name that the test passed to
+/// `embedded::check`.
 pub(super) fn case(check_name: &str) -> Option<Case> {
     let text = env::var(CASE).ok()?;
     let (name, case) = text.rsplit_once(':')?;
@@ -22,8 +23,9 @@ pub(super) fn case(check_name: &str) -> Option<Case> {
     parsed.map(|case| case.unwrap_or_else(|error| panic!("{CASE}={text}: {error}")))
 }
 
-/// Returns whether `QUORATE_CASE` is exactly `seed`. That is how a user requests an HTML report for
-/// a test that calls `Cluster::new` itself instead of using `embedded::check`.
+/// Returns whether the environment variable `QUORATE_CASE` is set to just `seed`. A user sets it
+/// this way to get an HTML report from a test that calls `Cluster::new` directly instead of using
+/// `embedded::check`.
 pub(super) fn wants_report(seed: u64) -> bool {
     env::var(CASE).is_ok_and(|text| text.parse() == Ok(seed))
 }

@@ -16,8 +16,9 @@ const MEAN_DURATION_NS: u64 = 500_000_000;
 /// member, so that a lease can expire during the pause.
 const TASK_PAUSE_FACTOR: u64 = 4;
 
-/// Reports need a fault ID for each member that the test cuts off with `Cluster::partition`. These
-/// IDs count down from this value, so they never collide with the IDs of random faults.
+/// The highest fault ID for partitions that a test creates itself, with `Cluster::partition`. Each
+/// member that is cut off gets its own fault ID, which reports need. These IDs count down from this
+/// value, so they never collide with the IDs of random faults.
 const SCRIPTED_FAULT_ID_MAX: usize = usize::MAX;
 
 /// A random fault and its target.
@@ -222,8 +223,9 @@ impl State {
         }
     }
 
-    /// Returns the member or client on whose timeline a report shows the fault. The pause of an
-    /// async task is shown on the timeline of the client that the task used last.
+    /// Returns the member or client to which a report attributes the fault. The pause of an async
+    /// task is attributed to the client that the task used last, or to the whole cluster if the
+    /// task has not used a client.
     fn location_of(&self, fault: Fault) -> EventLocation {
         match fault.kind {
             Kind::TaskPause => {

@@ -344,13 +344,14 @@ impl State {
                     self.push_input(index, Input::PeerActivity { member, is_active });
                 }
             }
-            // Other outputs need no action: watches read the store after every step.
+            // The other outputs need no action. In particular, watches need no notification of new
+            // revisions, because they read the store after every step of the node.
             _ => {}
         }
     }
 
-    /// Lets the member's watches catch up with its store, and wakes the tasks that wait for them.
-    /// Also schedules the node's next step for when its next timer expires.
+    /// Brings the member's watches up to date with its store, and wakes the tasks that are waiting
+    /// for watch responses. Also schedules the Raft node to run again when its next timer expires.
     fn serve_watches(&mut self, index: usize) {
         let (now, now_ns) = (self.now(), self.now_ns);
         let Some(process) = &mut self.members[index].process else {
@@ -366,7 +367,7 @@ impl State {
         }
     }
 
-    /// Adds the sending of `message` to the recorded events. Returns (sender index, receiver index,
+    /// Records that `message` is being sent, for reports. Returns (sender index, receiver index,
     /// message number), or `None` if the receiver is unknown or a partition blocks the message.
     pub(super) fn route(&mut self, from: usize, to: MemberId, message: &Message) -> Option<Route> {
         let index = self.members.iter().position(|member| member.id == to);

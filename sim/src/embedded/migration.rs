@@ -88,8 +88,9 @@ fn assert_membership_is_repaired(change: fn(&mut Contents, MemberId)) {
             "seed {seed}: the leaders are {isolated:?}"
         );
 
-        // Heal the partition, then cut the member's power at growing intervals. The power losses
-        // fall before, during and after the checkpoint that replaces the faulty `db` file.
+        // Heal the partition, then cut member 0's power at growing intervals. The power losses
+        // occur before, during and after the checkpoint that replaces the member's faulty `db`
+        // file.
         cluster.heal();
         for round in 1..8 {
             cluster.run_for(round * SECOND / 25);

@@ -234,7 +234,8 @@ enum Event {
     /// An event inside a member's process: (member index, incarnation, event). The incarnation
     /// tells this process apart from the member's earlier and later processes.
     Process(usize, u64, ProcessEvent),
-    /// A client request reaches a member: (member index, key in `State::calls`, request).
+    /// A client request reaches a member: (member index, call ID, request). The call ID identifies
+    /// the call's entry in `State::calls`.
     Call(usize, u64, ClientRequest),
     /// A call completes, because its response arrives or its timeout or timer expires.
     Complete { slot: u64, result: CallResult },
@@ -505,8 +506,8 @@ impl State {
         slot
     }
 
-    /// Starts a timer. Returns the slot number of an entry in `self.calls` that receives a result
-    /// when the timer expires.
+    /// Starts a timer, and adds an entry for it to `self.calls`. Returns the key of that entry. The
+    /// entry receives a result when the timer expires.
     fn wake_after(&mut self, after: Duration) -> u64 {
         let slot = self.open_slot();
         let result = Ok(Outcome::TimerExpired);
@@ -520,8 +521,8 @@ impl State {
         self.call_count
     }
 
-    /// Stores a call's result and wakes the waiting task. A call is completed by both its response
-    /// and its timeout, so every result after the first is ignored.
+    /// Stores a call's result and wakes the waiting task. This function can run twice for one call:
+    /// once for the response and once for the timeout. Only the first result is kept.
     fn complete_call(&mut self, slot: u64, result: CallResult) {
         let Some(call) = self.calls.get_mut(&slot) else {
             return;
@@ -537,8 +538,8 @@ impl State {
     }
 }
 
-/// Converts a member's error to a client error, depending on whether the request certainly had no
-/// effect or its outcome is unknown.
+/// Converts a member's error to a client error. The result tells the client whether the request
+/// definitely had no effect, or whether its outcome is unknown.
 fn classify_error(error: RequestError) -> Error {
     if error == RequestError::NotLeader {
         Error::NotSent

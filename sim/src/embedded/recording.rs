@@ -28,7 +28,7 @@ pub(super) struct RecordingState {
     is_standalone: bool,
     /// Number of simulation events processed so far.
     pub(super) events: u64,
-    /// The number of the client that made each call, by the call's key in `State::calls`.
+    /// Maps each call's key in `State::calls` to the number of the client that made the call.
     call_clients: BTreeMap<u64, usize>,
     watches: usize,
     members: BTreeMap<usize, MemberProgress>,
@@ -44,8 +44,11 @@ struct MemberProgress {
 }
 
 impl RecordingState {
-    /// Creates the recording state for a new cluster. If the test does not use `embedded::check`
-    /// and the environment variable `QUORATE_CASE` names this seed, also starts recording.
+    /// Creates the recording state for a new cluster.
+    ///
+    /// Also starts recording events for an HTML report if the user has requested one, by setting
+    /// the environment variable `QUORATE_CASE` to `seed`. This applies only to tests that do not
+    /// run under `embedded::check`.
     pub(super) fn new(seed: u64) -> Self {
         let is_standalone = !trial::is_active() && environment::wants_report(seed);
         if is_standalone {
@@ -61,8 +64,9 @@ impl RecordingState {
     }
 }
 
-/// Reports the panic of a test that does not use `embedded::check`: prints the cluster's seed and
-/// the command that reproduces the run, and writes an HTML report if `QUORATE_CASE` asked for one.
+/// Reports a panic in a test that does not run under `embedded::check`. Prints the seed of the
+/// cluster and the command that reproduces the run. Also writes an HTML report if the environment
+/// variable `QUORATE_CASE` is set to that seed.
 impl Drop for Cluster {
     fn drop(&mut self) {
         let Ok(state) = self.state.try_borrow() else {
@@ -231,7 +235,7 @@ impl State {
         }
     }
 
-    /// Records a member's Raft and store state after a node step.
+    /// Records a member's Raft and store state after the member has processed a batch of inputs.
     pub(super) fn record_node_step(&mut self, member_index: usize) {
         if !self.recording.is_enabled {
             return;
@@ -300,9 +304,9 @@ impl State {
         record::add(|record| _ = record.begin_operation(slot, event, operation));
     }
 
-    /// Updates the recorded operation of the client call with the number `slot`. `update` receives
-    /// the run's recording, the operation's index in it, and the client that made the call. Does
-    /// nothing if the call was not recorded.
+    /// Calls `update` on the recorded operation for client call number `slot`. The arguments are
+    /// the run's recording, the index of the operation in that recording, and the client that made
+    /// the call. Does nothing if the call was not recorded.
     fn with_operation(&self, slot: u64, update: impl FnOnce(&mut Record, usize, EventLocation)) {
         let Some(client) = self.recording.call_clients.get(&slot) else {
             return;

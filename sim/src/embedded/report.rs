@@ -137,8 +137,8 @@ impl Report<'_> {
         text + "\nLast client operations and faults:\n" + &recent
     }
 
-    /// Lists the test parameters that `Cluster::draw` chose and the random faults that were
-    /// injected.
+    /// Lists the random values that the test obtained from `Cluster::draw`, and the random faults
+    /// that were injected.
     fn parameters_and_faults(&self) -> String {
         let mut text = String::new();
         let stats = &self.minimized.stats;

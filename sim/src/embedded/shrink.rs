@@ -1,6 +1,6 @@
-//! Test-case shrinking for `embedded::check`. Given a failing run, searches for the smallest run
-//! that fails in the same way, with fewer faults, smaller test parameters and less network and disk
-//! randomness.
+//! Test-case shrinking for `embedded::check`, which runs a test against a simulated cluster. Given
+//! a failing run, searches for the smallest run that fails in the same way. A smaller run has fewer
+//! faults, smaller test parameters, or less network and disk randomness.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +8,8 @@ use super::case::{Case, FIXABLE_SOURCES};
 use super::trial::TrialStats;
 use crate::run::Failure;
 
-/// The shrinker aborts a candidate run once it has processed this many times as many events as the
-/// failing run that it tries to simplify.
+/// Limits the length of each run that the shrinker tries. A run is aborted once its event count
+/// reaches this multiple of the failing run's event count.
 const EVENT_LIMIT_FACTOR: u64 = 4;
 
 /// Number of other seeds that the shrinker tries, in search of one that fails in the same way after

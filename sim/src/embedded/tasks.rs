@@ -25,8 +25,8 @@ struct Task {
     status: Rc<TaskStatus>,
 }
 
-/// The state of a task that is also visible outside the executor, to the code that injects faults
-/// and the code that records events for reports.
+/// The part of a task's state that the executor shares with other code. Fault injection uses it,
+/// and so does the code that records events for reports.
 #[derive(Default)]
 pub(super) struct TaskStatus {
     /// Whether the test has paused the task.
@@ -35,8 +35,8 @@ pub(super) struct TaskStatus {
     pub(super) is_stalled: Cell<bool>,
     pub(super) is_polled: Cell<bool>,
     pub(super) is_finished: Cell<bool>,
-    /// Number of the `Client` through which the task last sent a request. Reports show the task's
-    /// pauses on that client's timeline.
+    /// The number that identifies the `Client` through which the task last sent a request. Reports
+    /// show the task's pauses among that client's events.
     pub(super) client: Cell<Option<usize>>,
 }
 
@@ -71,7 +71,8 @@ impl Tasks {
         self.tasks.iter().all(|task| task.future.is_none())
     }
 
-    /// Polls woken tasks until no unpaused task is ready to run.
+    /// Polls woken tasks until none is ready to run. Skips a task that was paused by the test
+    /// (`is_paused`) or by a random fault (`is_stalled`).
     pub(super) fn poll(&mut self) {
         loop {
             let mut polled = false;

@@ -1,6 +1,9 @@
-//! Thread-local state of a trial, which is one run of a test under `embedded::check`. A trial
-//! applies the shrinker's overrides (disabled faults, smaller test parameters), and collects the
-//! faults and parameters that the run actually used.
+//! Thread-local state of a trial. A trial is one run of a user's test against a simulated cluster,
+//! started by `embedded::check`.
+//!
+//! To minimize a failure, the shrinker reruns the test with some faults disabled or with smaller
+//! test parameters. A trial applies those overrides, and records which faults and parameters the
+//! run actually used.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,8 +14,8 @@ use crate::budget;
 use crate::decisions::with_random_sources;
 use crate::run::{Panic, with_panic_capture};
 
-/// Number of fault IDs reserved for each cluster, so that IDs stay unique when a test creates
-/// several clusters.
+/// The number of fault IDs reserved for each simulated cluster. A fault ID identifies one injected
+/// fault, and must stay unique when a test creates several clusters.
 const FAULT_IDS_PER_CLUSTER: u64 = 100_000;
 
 thread_local! {
@@ -29,21 +32,22 @@ struct Trial {
     stats: TrialStats,
 }
 
-/// The faults, parameters and length of a run, which the shrinker tries to reduce.
+/// The faults, parameters and length of a run. The shrinker, which minimizes a failing run, tries
+/// to reduce all three.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TrialStats {
     /// Descriptions of the injected random faults, by fault ID.
     pub(super) faults: BTreeMap<u64, String>,
-    /// The test parameters that `Cluster::draw` returned, by name, as (value, minimum of its
-    /// range).
+    /// The test parameters that `Cluster::draw` chose. Maps each parameter's name to a pair: the
+    /// chosen value, and the lowest value that was allowed.
     pub(super) parameters: BTreeMap<String, (u64, u64)>,
     pub(super) events: u64,
     /// Virtual time of the most recent event.
     pub(super) now_ns: u64,
 }
 
-/// Runs `test` with the overrides in `case`, catching any panic. The run is aborted after
-/// `events_max` events.
+/// Runs `test` and catches any panic. `case` can override the run's random choices, such as which
+/// faults are injected. The run is aborted after `events_max` events.
 pub(super) fn run(
     case: &Case,
     events_max: u64,
@@ -69,7 +73,8 @@ pub(super) fn is_active() -> bool {
     TRIAL.with_borrow(Option::is_some)
 }
 
-/// Registers a new cluster and returns the ID of its first random fault.
+/// Counts a new simulated cluster in the current test run. Each cluster numbers its randomly
+/// injected faults from its own range of IDs. Returns the first ID of that range.
 pub(super) fn on_cluster() -> u64 {
     TRIAL.with_borrow_mut(|trial| {
         trial.as_mut().map_or(1, |trial| {
@@ -112,9 +117,9 @@ pub(super) fn on_fault(number: u64, description: String) {
     });
 }
 
-/// Returns the value of a test parameter, and records it. The result is `value`, which comes from
-/// the seed, unless the current test case overrides this parameter. An override is clamped to
-/// `min..=max`.
+/// Returns the value to use for the test parameter `name`, and records that value. By default this
+/// is `value`, which was derived from the seed. If the current test case overrides the parameter,
+/// the override is used instead, clamped to `min..=max`.
 pub(super) fn on_draw(name: &str, (min, max): (u64, u64), value: u64) -> u64 {
     TRIAL.with_borrow_mut(|trial| {
         let Some(trial) = trial else { return value };

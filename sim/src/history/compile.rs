@@ -24,12 +24,12 @@ pub(super) struct Compiled {
     pub(super) indeterminate: Vec<Indeterminate>,
     /// The revisions of the completed writes.
     pub(super) write_revisions: BTreeSet<i64>,
-    /// The key versions that other operations saw, and that only a write without a response can
-    /// have created.
+    /// The key versions that some operation saw, but that no completed write created. They must
+    /// come from writes that received no response.
     pub(super) observed: ObservedWrites,
-    /// The revisions that are known to be taken, as sorted, inclusive ranges. Each belongs to a
-    /// completed write, or was seen as a mod revision by some operation. A write whose effect no
-    /// operation saw cannot have one of them.
+    /// The revisions that are known to be taken, as sorted, inclusive ranges. A revision is taken
+    /// if a completed write has it, or if some operation saw it as a key's mod revision. The
+    /// checker never assigns these revisions to a write whose effect no operation saw.
     blocked: Vec<(i64, i64)>,
     /// For each key ID, the number of the group in which the key is checked. No operation spans two
     /// groups.
@@ -37,11 +37,12 @@ pub(super) struct Compiled {
     pub(super) groups: usize,
 }
 
-/// The key versions that operations saw, but whose mod revision belongs to no completed write. They
-/// must come from writes that received no response.
+/// The key versions that clients observed but that no completed write explains, because no such
+/// write has their mod revision. These versions must come from writes that received no response.
 #[derive(Debug, Default)]
 pub(super) struct ObservedWrites {
-    /// The ID of the value that a read returned, keyed by (key ID, mod revision).
+    /// Maps (key ID, mod revision) to the ID of the value that a read returned for that version of
+    /// the key.
     pub(super) value_at: HashMap<(u32, i64), u32>,
     /// The mod revisions with which reads returned a value, keyed by (key ID, value ID).
     pub(super) revisions_of: HashMap<(u32, u32), Vec<i64>>,
@@ -98,13 +99,14 @@ pub(super) struct Indeterminate {
     pub(super) request: CompiledRequest,
     pub(super) start_ns: u64,
     /// The highest revision that any operation had returned before this write started. If the write
-    /// took effect, its revision is higher.
+    /// took effect, it did so at a revision above `floor`.
     pub(super) floor: i64,
-    /// The ID of the write's equivalence class. Writes in the same class are interchangeable in the
-    /// search, because they differ only in values that no operation read or compared.
+    /// The ID of the write's equivalence class. Writes in the same class differ only in values that
+    /// no operation read or compared, so the linearizability checker treats them as
+    /// interchangeable.
     pub(super) kind: u32,
-    /// Whether the operation touches a single key, and none of the values that it writes was ever
-    /// read or compared.
+    /// Whether the write touches only one key, and no operation ever read or compared a value that
+    /// it wrote.
     pub(super) is_unobserved: bool,
 }
 
@@ -366,8 +368,12 @@ impl ObservedWrites {
     }
 }
 
-/// Sets `kind` and `is_unobserved` for each write that received no response. Two writes get the
-/// same `kind` if they differ only in values that no operation read or compared.
+/// Sets two fields of each write that received no response:
+///
+/// - `kind` is the ID of the write's equivalence class. Two writes are equivalent if they differ
+///   only in values that no operation read or compared.
+/// - `is_unobserved` is true if the write touches a single key, and no operation read or compared
+///   the values that it puts.
 fn set_kinds(
     completed: &[Completed],
     indeterminate: &mut [Indeterminate],
@@ -529,7 +535,8 @@ impl Interner {
         actions.collect()
     }
 
-    /// Interns the result of one step. Returns `None` if the result is not valid for `action`.
+    /// Converts the result of one transaction step to the checker's form, in which keys and values
+    /// are interned IDs. Returns `None` if the result is not valid for `action`.
     fn result(&mut self, action: &Action, found: &StepResult) -> Option<ActionResult> {
         Some(match (action, found) {
             (Action::Put { .. }, StepResult::Put) => ActionResult::Put,

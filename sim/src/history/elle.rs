@@ -29,8 +29,8 @@ pub fn write_elle(history: &History) -> String {
             continue;
         }
         events.push((operation.began_ns, 0, number, ":invoke", invoked.clone()));
-        // An operation without a response may take effect at any later time, so it completes last,
-        // with Elle's type for an unknown outcome, `:info`.
+        // An operation without a response can take effect at any later time, so put its completion
+        // at the end of the history. `:info` is Elle's type for an unknown outcome.
         events.push(match &operation.answer {
             None => (u64::MAX, 1, number, ":info", invoked),
             Some(response) => {
@@ -59,7 +59,9 @@ pub fn write_elle(history: &History) -> String {
     format!("[{}]\n", lines.collect::<Vec<_>>().join("\n "))
 }
 
-/// Returns the Elle process ID of each operation.
+/// Returns, for each operation, the process ID to report to Elle, Jepsen's consistency checker.
+/// Elle treats a process as crashed after an operation without a response, so the client then
+/// continues under a new ID.
 fn processes(history: &History) -> Vec<u64> {
     let mut by_start: Vec<_> = (0..history.0.len()).collect();
     by_start.sort_by_key(|number| history.0[*number].began_ns);

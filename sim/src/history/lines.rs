@@ -92,7 +92,8 @@ pub(super) fn txn_to_json(operation: &Operation) -> Value {
     })
 }
 
-/// Encodes a response as the JSON result of a transaction.
+/// Encodes an operation's response as JSON. Every response is written in the form of a transaction
+/// result.
 pub(super) fn response_to_json(response: &OperationResponse) -> Value {
     let results = response.results.iter().map(result_to_json);
     json!({

@@ -150,10 +150,11 @@ pub struct CheckStats {
     pub reads: usize,
     /// The number of writes that received no response, and so may or may not have taken effect.
     pub unknown: usize,
-    /// The number of writes without a response that must be assumed to have taken effect to explain
-    /// the history.
+    /// The number of writes that received no response, but that the checker had to treat as applied
+    /// in order to explain the history.
     pub unknown_seen: usize,
-    /// The number of key groups that were checked separately. No operation spans two groups.
+    /// The number of key groups. The checker partitions the keys so that no operation spans two
+    /// groups, and checks each group separately.
     pub groups: usize,
     /// The number of search steps taken.
     pub steps: u64,

@@ -1,10 +1,14 @@
 //! Exports a history for Porcupine, a linearizability checker written in Go, as a JSON array of
 //! operations.
 //!
-//! Each [`Operation`](super::Operation) becomes a transaction with the same fields as in the JSON
-//! Lines format. Its `Metadata` field holds the number of its key group. No operation spans two
-//! groups, so Porcupine can check each group separately. An operation without a response has no
-//! `Output` and returns after all others. The matching Porcupine model is in `sim/porcupine`.
+//! Each [`Operation`](super::Operation) becomes a transaction with the same fields as in the
+//! history's JSON Lines format. An operation without a response has no `Output`, and its return
+//! time is later than that of every completed operation.
+//!
+//! Keys are partitioned into groups so that no operation spans two groups, which lets Porcupine
+//! check each group separately. An operation's `Metadata` field holds its group number.
+//!
+//! The matching Porcupine model is in `sim/porcupine`.
 
 use serde_json::{Value, json};
 

@@ -8,31 +8,33 @@ use super::compile::{ABSENT, Condition};
 /// The state of one key, and what earlier responses have revealed about it.
 #[derive(Clone, Debug)]
 pub(super) struct KeyState {
-    /// The value ID, or [`ABSENT`] if the key does not exist.
+    /// The integer ID that stands for the key's value, or [`ABSENT`] if the key does not exist.
     pub(super) value: u32,
     /// The mod revision, or 0 if the key does not exist.
     pub(super) mod_revision: i64,
     /// The revision of the key's last put or delete.
     pub(super) changed: i64,
-    /// The last revision at which a response revealed the key's exact state. The search cannot
-    /// insert a write without a response at or before this revision, because that would contradict
-    /// what was seen.
+    /// The last revision at which a response revealed the key's exact state. A write that got no
+    /// response may still have taken effect, but the linearizability search must place it after
+    /// this revision. An earlier position would contradict the state that was revealed.
     pub(super) observed: i64,
     /// The transaction comparisons that were evaluated on the key since it was last read or
     /// written, as (revision, condition, whether it held).
     pub(super) comparisons: Vec<(i64, Condition, bool)>,
 }
 
-/// One possible state of a group of keys, which is consistent with all responses processed so far.
+/// One possible state of a group of keys. The state is consistent with all responses that the
+/// linearizability search has processed so far.
 #[derive(Clone, Debug)]
 pub(super) struct State {
     pub(super) keys: Vec<KeyState>,
-    /// A bit set that marks which of the writes without a response are assumed to have taken
-    /// effect. `assumed_revisions` holds the revisions given to those writes.
+    /// A bit set with one bit for each write that received no response. A set bit means that the
+    /// write is assumed to have taken effect. `assumed_revisions` holds the revisions assigned to
+    /// those writes.
     pub(super) used: Vec<u64>,
     pub(super) assumed_revisions: BTreeSet<i64>,
-    /// A Zobrist hash of `keys` and of the writes in `used`. Updating it for a changed key costs
-    /// only two XORs.
+    /// A Zobrist hash (an XOR of one hash per element) of `keys` and of the writes marked in
+    /// `used`. When a key changes, updating the hash costs only two XORs.
     pub(super) hash: u128,
 }
 
@@ -63,15 +65,15 @@ impl State {
         self.hash ^= mix(u64::MAX, u64::from(write_id), revision as u64);
     }
 
-    /// Applies a write that received a response to the key at `index`.
+    /// Applies an acknowledged write to the key at `index`.
     pub(super) fn set(&mut self, index: usize, value: u32, revision: i64) {
         self.write(index, value, revision);
         self.keys[index].comparisons.clear();
     }
 
-    /// Applies a write that received no response to the key at `index`, assuming that it took
-    /// effect at `revision`. Returns `false` if this would change the outcome of a comparison that
-    /// was evaluated at or after `revision`.
+    /// Assumes that a write with an unknown outcome took effect at `revision`, and sets the key at
+    /// `index` to `value`. Returns `false` if the write would change the result of a transaction's
+    /// comparison that was evaluated at or after `revision`.
     pub(super) fn set_assumed(&mut self, index: usize, value: u32, revision: i64) -> bool {
         self.write(index, value, revision);
         let key = &self.keys[index];

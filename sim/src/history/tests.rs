@@ -14,8 +14,8 @@ fn swap(start_ns: u64, key: &str, expected: i64, value: &str) -> Operation {
     }
 }
 
-/// Returns a compare-and-swap of key `k` whose comparison failed. If `found` is set, the failure
-/// branch reads the key and returns that `(value, mod revision)`.
+/// Returns a failed compare-and-swap of key `k`. If `found` is set, the transaction's failure
+/// branch reads the key, and `found` is the `(value, mod revision)` that the read returns.
 fn failed_swap(
     start_ns: u64,
     expected: i64,
@@ -75,9 +75,10 @@ fn assumes_put_when_swap_started_too_late() {
     let stats = check(&[
         Operation::put(0, 10, "k", "lost"),
         put(20, "other", "a", 3),
-        // The delete below found `k`, so one of the two writes without a response took effect. It
-        // cannot be this compare-and-swap, which started after revision 3 was returned and so
-        // cannot precede revision 4. It must be the first put, at revision 2.
+        // The delete below found `k` at revision 4, so one of the two writes without a response
+        // took effect before it. This compare-and-swap started after revision 3 was returned, so no
+        // revision before the delete is left for it. The write must therefore be the first put, at
+        // revision 2.
         swap(30, "k", 0, "late"),
         Operation::delete(0, 40, "k").with_response(45, 4, vec![StepResult::Deleted(1)]),
     ]);
@@ -172,9 +173,9 @@ fn detects_wrong_compare_and_swap_outcome() {
 
 #[test]
 fn indeterminate_write_may_depend_on_another() {
-    // Neither the put of `b` nor the compare-and-swap has a response. The read finds `c`, so the
-    // swap succeeded, which requires the put to have taken effect at revision 3. The checker must
-    // assume both writes.
+    // The put of `b` and the compare-and-swap both lack a response. The read finds `c`, so the swap
+    // succeeded. The swap expects mod revision 3, so the put of `b` must have committed at
+    // revision 3. The checker must therefore assume that both writes took effect.
     let chain = [
         put(0, "k", "a", 2),
         Operation::put(0, 10, "k", "b"),
@@ -207,9 +208,9 @@ fn failed_comparison_reveals_indeterminate_write() {
     check(&history).unwrap();
     history[4] = read(30, "k", ("a", 2), 3);
     assert_eq!(violation(&history).0, 4);
-    // The compare-and-swap expects mod revision 7, so it fails whether or not the put of `b` took
-    // effect. The later read shows that the put did, at revision 3, and the checker must still be
-    // able to order it before the swap.
+    // The put of `b` gets no response. The compare-and-swap expects mod revision 7, so it fails
+    // whether or not that put took effect. Only the later read shows that the put took effect, at
+    // revision 3. The checker must then still be able to order the put before the swap.
     let later = [
         put(0, "k", "a", 2),
         Operation::put(0, 1, "k", "b"),

@@ -48,8 +48,8 @@ impl Model {
         }
     }
 
-    /// Rejects all key-value and lease writes during a CORRUPT alarm, and requests that need space
-    /// during a NOSPACE alarm.
+    /// Rejects a request that an active alarm forbids. A CORRUPT alarm forbids all key-value and
+    /// lease writes. A NOSPACE alarm forbids the requests that need space.
     pub(super) fn check_alarms(
         &self,
         request: &pb::InternalRaftRequest,
@@ -73,7 +73,8 @@ impl Model {
     }
 }
 
-/// Returns whether a request may put a key or grants a lease.
+/// Returns whether a request could consume storage space: it is a put, a lease grant, or a
+/// transaction that contains a put.
 fn needs_space(request: &pb::InternalRaftRequest) -> bool {
     request.put.is_some()
         || request.lease_grant.is_some()

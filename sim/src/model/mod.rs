@@ -125,8 +125,9 @@ impl Model {
         found.expect("index 0 holds the initial auth state").1
     }
 
-    /// Checks that a user currently has access to the keys of `lease`, or of all leases if it is
-    /// `None`. `writes` selects write access instead of read access.
+    /// Checks that `identity` currently has access to the keys attached to `lease`. If `lease` is
+    /// `None`, checks the keys of all leases. Requires write access if `writes` is set, and read
+    /// access otherwise.
     pub fn permits_lease(
         &self,
         identity: AuthCaller<'_>,

@@ -27,12 +27,12 @@ impl Model {
         self.keys_at(revision).next().is_none()
     }
 
-    /// Returns the changes that a store at `revision` retains after a finished compaction to
-    /// `compacted`, as (main revision, sub revision, change).
+    /// Returns the changes that a store at `revision` still holds after it has been fully compacted
+    /// to `compacted`. Each item is (main revision, sub revision, change).
     ///
     /// All changes above `compacted` are retained. At or below `compacted`, only the newest change
-    /// of each key is retained. If that change is a deletion, it is retained only if it is exactly
-    /// at the compact revision.
+    /// of each key is retained. If that change is a deletion, it is dropped too, unless its
+    /// revision is exactly `compacted`.
     pub fn kept(&self, revision: i64, compacted: i64) -> impl Iterator<Item = (i64, i64, &Change)> {
         let is_below = move |change: &&Change| change.kv.mod_revision <= compacted;
         let newest = self.keys.iter().filter_map(move |(key, versions)| {

@@ -1,6 +1,6 @@
-//! Measures the accuracy of cause analysis by running it on a failure from an injected bug. For
-//! such a bug, the correct result is known: the faults that it requires, and the event at which it
-//! triggered.
+//! Measures the accuracy of the simulator's root-cause analysis, by analyzing a failure that an
+//! injected bug caused. For an injected bug, the correct result is known: which faults the bug
+//! requires, and at which event the bug triggered.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,8 @@ use super::{BugTarget, Detection, written};
 use crate::cause::{Cause, needs};
 use crate::shrink::{Failing, Shrinker, run_case};
 
-/// The cause analysis of a failure from an injected bug, together with the ground truth.
+/// The cause analysis of a failure that an injected bug produced. It also records when the bug
+/// really triggered, so that the analysis can be verified.
 #[derive(Debug)]
 pub struct Diagnosis {
     /// The size of the run before it was minimized: (number of faults, number of events).
@@ -20,10 +21,12 @@ pub struct Diagnosis {
     pub small: Failing,
     /// The cause that the analysis reports for the minimized run.
     pub cause: Cause,
-    /// The number of the event at which the injected bug actually triggered and caused the failure.
+    /// The number of the simulation event at which the injected bug actually caused the failure, if
+    /// known. The analysis is accurate if it blames this event.
     pub struck: Option<u64>,
-    /// The event count of a small scenario that was written specifically to expose this bug, if
-    /// there is one. The minimized run is compared with it.
+    /// The number of events in a run of the small scenario that was written specifically to expose
+    /// this bug, if there is such a scenario. It is the baseline for the length of the
+    /// automatically minimized run.
     pub written: Option<u64>,
     /// The wall-clock durations of three phases: minimizing the run, finding the faults that the
     /// failure requires, and the rest of the analysis.
@@ -31,8 +34,9 @@ pub struct Diagnosis {
 }
 
 impl BugTarget {
-    /// Shrinks a failing run within a budget of `events_max` events and analyzes its cause, with
-    /// the bug injected on this thread. Returns `None` if the failure does not recur.
+    /// Shrinks a failing run and analyzes the cause of the failure, with the bug injected on this
+    /// thread. Shrinking has a budget of `events_max` simulated events. Returns `None` if the
+    /// failure does not recur.
     pub fn diagnose(&self, detection: &Detection, events_max: u64) -> Option<Diagnosis> {
         self.with_bug(|| self.diagnose_injected(detection, events_max))
     }
@@ -75,9 +79,11 @@ impl BugTarget {
     }
 }
 
-/// Returns the number of the event at which the injected bug caused the failure. The buggy code may
-/// run (trigger) many times, mostly without harm. A binary search finds the smallest N for which
-/// the run still fails if the bug is disabled after N triggers. The Nth trigger is the cause.
+/// Returns the number of the event at which the injected bug caused the failure.
+///
+/// The buggy code can run many times, mostly without harm. Each execution is called a trigger. A
+/// binary search reruns the case with the bug disabled after N triggers, and finds the smallest N
+/// for which the run still fails. The Nth trigger is the cause.
 fn trigger_event(failing: &Failing) -> Option<u64> {
     let fails = |triggers_max: usize| {
         let run = || run_case(&failing.case, u64::MAX);
@@ -85,8 +91,9 @@ fn trigger_event(failing: &Failing) -> Option<u64> {
         (trial.fails_like(&failing.failure), triggers)
     };
     let (_, trigger_events) = fails(usize::MAX);
-    // Invariant: the run passes if the bug may trigger `passing_limit` times, and fails if it may
-    // trigger `failing_limit` times.
+    // Binary search for the number of times that the injected bug must trigger to cause the
+    // failure. Invariant: the run passes with a limit of `passing_limit` triggers, and fails with a
+    // limit of `failing_limit`.
     let (mut passing_limit, mut failing_limit) = (0, trigger_events.len());
     while passing_limit + 1 < failing_limit {
         let middle = passing_limit + (failing_limit - passing_limit) / 2;
@@ -106,7 +113,8 @@ impl Diagnosis {
         self.before.1 as f64 / self.small.events.max(1) as f64
     }
 
-    /// Returns whether the analysis reported exactly the faults that the bug is known to require.
+    /// Returns whether the root-cause analysis of the failure reported exactly the faults that are
+    /// known to be needed to trigger the injected bug.
     pub fn has_expected_faults(&self, bug_info: &BugInfo) -> bool {
         let (property, step_kind) = (&self.small.failure.checker, self.cause.origin.occasion);
         match_requirements(&self.cause.needed(), bug_info.bug, property, step_kind)
@@ -117,8 +125,9 @@ impl Diagnosis {
         self.cause.origin.event
     }
 
-    /// Returns the number of events between the event that the analysis blames and the event at
-    /// which the bug actually triggered, if the latter is known.
+    /// Returns the distance, in events, between the reported origin of the failure and the event at
+    /// which the injected bug actually triggered. Returns `None` if the triggering event is
+    /// unknown.
     pub fn distance(&self) -> Option<u64> {
         Some(self.reported_event().abs_diff(self.struck?))
     }

@@ -16,8 +16,9 @@ pub struct Grouping {
 }
 
 impl Grouping {
-    /// Collects up to `failures` failures of each bug and groups them all together. Calls
-    /// `on_progress` with the number collected so far.
+    /// Finds up to `failures` failing runs for each bug in `targets`. Then pools the failures of
+    /// all bugs, and groups them by diagnosed cause. Calls `on_progress` with the number of
+    /// failures found so far.
     pub fn find(
         targets: &[BugTarget],
         failures: u64,
@@ -43,7 +44,8 @@ impl Grouping {
         Self { groups, bugs }
     }
 
-    /// Returns the ID and failure count of each bug in `group`, the most frequent first.
+    /// Returns the ID of each injected bug that caused failures in `group`, with the number of
+    /// those failures. The bug with the most failures comes first.
     pub fn bugs_of(&self, group: usize) -> Vec<(&'static str, usize)> {
         let mut counts: Vec<(&'static str, usize)> = Vec::new();
         for failure in &self.groups[group].failures {
@@ -57,10 +59,11 @@ impl Grouping {
         counts
     }
 
-    /// Returns the number of correctly grouped failures. Each group is attributed to the bug that
-    /// caused most of its failures. If several groups are attributed to one bug, only the group
-    /// with the most failures of that bug counts. A failure is grouped correctly if it is in the
-    /// group that counts for its bug.
+    /// Returns the number of failures that were put in the correct group.
+    ///
+    /// Each group is attributed to the bug that caused most of the group's failures. Among the
+    /// groups attributed to a bug, the correct group is the one with the most failures from that
+    /// bug. Only that bug's failures in that group are counted.
     pub fn correct_count(&self) -> usize {
         let mut assigned = Vec::new();
         let mut groups: Vec<_> = (0..self.groups.len())

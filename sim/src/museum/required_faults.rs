@@ -5,7 +5,8 @@ use quorate_core::museum::Bug;
 
 use crate::world::StepKind;
 
-/// Kinds of fault that have similar effects on a cluster, by their names in scenario files.
+/// A group of fault kinds that have similar effects on a cluster. Each kind is given by the name
+/// that scenario files use for it.
 type FaultKinds = &'static [&'static str];
 
 /// Faults that restart a member's process.
@@ -33,8 +34,8 @@ const LAG: FaultKinds = &[
 /// Faults that change the cluster's membership.
 const MEMBERSHIP_CHANGE: FaultKinds = &["lost-disk", "replace-member"];
 
-/// One fault that a bug requires. A fault satisfies the requirement if its kind appears in any of
-/// the inner lists.
+/// A fault that must be injected for a bug to show, given as groups of fault kinds. A fault of any
+/// kind in any of the groups satisfies the requirement.
 type Requirement = &'static [FaultKinds];
 
 /// A fault that loses unsynced writes: a power loss or a failed fsync.
@@ -53,8 +54,9 @@ fn requirements(bug: Bug, property: &str, step_kind: StepKind) -> &'static [Requ
         Bug::FailedSyncRepeated if property == "durable.recovered" => {
             &[&[&["failed-sync"]], UNSYNCED_LOSS]
         }
-        // This bug usually shows after a restart. If it shows while a checkpoint is written, no
-        // fault is needed, because the simulator loads each new checkpoint to verify it.
+        // This bug is usually detected after a restart, which takes a fault. It can also be
+        // detected without any fault when a member writes a checkpoint (`StepKind::Image`), because
+        // the simulator loads each new checkpoint to verify it.
         Bug::RevisionFromRows if step_kind == StepKind::Image => &[],
         Bug::EarlierTermsCommitted
         | Bug::SnapshotsShareFile
@@ -82,8 +84,9 @@ fn requirements(bug: Bug, property: &str, step_kind: StepKind) -> &'static [Requ
     }
 }
 
-/// Returns whether the faults in `kinds` are exactly those that `bug` requires: each fault
-/// satisfies a different requirement, and no requirement is left over.
+/// Returns whether `kinds` lists exactly the faults that are needed to trigger the injected `bug`.
+/// The faults must match the bug's requirements one to one, with no extra fault and no unmet
+/// requirement.
 pub(super) fn match_requirements(
     kinds: &[&str],
     bug: Bug,

@@ -9,12 +9,12 @@ use crate::parallel::parallel_for_each;
 use crate::run::{SeedReport, run_at_most};
 use crate::scenario::{self, Scenario, ScenarioError};
 
-/// The distance between the first seeds of independent searches for the same bug. Each search tries
-/// consecutive seeds from its first seed on.
+/// The spacing of starting seeds when several independent searches look for the same injected bug.
+/// Each search tries consecutive seeds, beginning with its starting seed.
 pub const SEARCH_SEED_STRIDE: u64 = 1_000_000;
 
-/// The bugs that random runs rarely trigger, each with the name of the scenario that is run instead
-/// to expose it.
+/// The bugs that random runs rarely trigger. Each is paired with the name of a scenario that
+/// exposes it. The search for such a bug runs that scenario instead of random runs.
 const SCENARIOS: &[(Bug, &str)] = &[
     (Bug::SingleVoterCommitsUnsynced, "single-member-power-loss"),
     (Bug::ReadContextUsedAgain, "reads-over-long-ways"),
@@ -52,7 +52,7 @@ pub struct BugTarget {
     pub scenario: Option<Scenario>,
 }
 
-/// The limits of a search for injected bugs.
+/// The limits and the parallelism of the searches for injected bugs.
 #[derive(Clone, Copy, Debug)]
 pub struct Search {
     /// The number of independent searches per bug. Each search tries a different range of seeds
@@ -86,7 +86,8 @@ pub struct Detection {
     pub property: String,
     /// The number of events up to the failure.
     pub events: u64,
-    /// Whether the seed passes without the bug. If it does not, the failure has another cause.
+    /// Whether the same seed passes when the bug is not injected. If the seed still fails, the bug
+    /// did not cause the failure.
     pub holds_without: bool,
 }
 
@@ -135,7 +136,8 @@ impl BugTarget {
 }
 
 impl Search {
-    /// Runs all searches for all `targets`, and calls `on_result` as each search finishes.
+    /// For each injected bug in `targets`, runs several searches for a seed that exposes the bug.
+    /// Each search tries a different range of seeds. Calls `on_result` as each search finishes.
     pub fn run(&self, targets: &[BugTarget], mut on_result: impl FnMut(SearchResult)) {
         let run_search = |number: usize| {
             let (attempt, target) = (number / targets.len(), number % targets.len());

@@ -1,5 +1,6 @@
-//! Small scenarios that were each written to expose one injected bug. Comparing their event counts
-//! with those of automatically minimized runs shows how well the shrinker works.
+//! Small reference scenarios, each written to expose one injected bug. They are the baseline for
+//! the shrinker, which minimizes failing runs automatically: the number of events in a minimized
+//! run is compared with the number in the reference scenario for the same bug.
 
 use quorate_core::museum::BugInfo;
 

@@ -32,9 +32,9 @@ use quorate_proto::raftpb::{Message, MessageType};
 pub use crate::compat::network::*;
 use crate::random::{Purpose, Stream};
 
-/// The cap on a message's queueing delay and on its transmission time under a bandwidth limit. A
-/// message that would queue for longer is rejected. Without the cap, a backlog could delay a link
-/// for minutes after the limit is lifted.
+/// The maximum for each of the two delays on a link with limited bandwidth: a message's queueing
+/// time and its transmission time. A message that would queue for longer is rejected. Without this
+/// maximum, a backlog could delay messages for minutes after the bandwidth limit is removed.
 const WAIT_NS_MAX: u64 = 1_000_000_000;
 
 /// The baseline network behavior for a run.
@@ -46,8 +46,8 @@ pub struct NetworkOptions {
     pub loss_ppm: u32,
     /// The probability that a message is duplicated, in parts per million.
     pub repeat_ppm: u32,
-    /// The probability that a message may overtake earlier messages in the same send queue, in
-    /// parts per million.
+    /// The probability that a message is exempt from FIFO ordering, in parts per million. Such a
+    /// message can arrive before earlier messages from the same send queue.
     pub overtake_ppm: u32,
     /// Whether a cut link buffers messages until it heals, instead of dropping them.
     pub hold: bool,
@@ -174,8 +174,8 @@ pub struct Network {
 #[derive(Debug)]
 struct Link {
     stream: Stream,
-    /// The link's active faults, each with the index in the run's fault plan of the fault that
-    /// caused it.
+    /// The link's active faults. Each is paired with the index of the scheduled fault that caused
+    /// it, in the run's fault schedule.
     faults: Vec<(usize, LinkFault)>,
     /// This field and the next three cache the combined effect of `faults`.
     is_cut: bool,
@@ -226,7 +226,9 @@ impl Network {
         }
     }
 
-    /// Sends a message and returns the deliveries to schedule: none, one or two.
+    /// Sends a message and returns the deliveries to schedule. There is normally one delivery.
+    /// There is none if the message is dropped or held back by a partition, and there are two if it
+    /// is duplicated.
     pub fn send(&mut self, now_ns: u64, from: MemberId, to: MemberId, message: &Message) -> Sent {
         let options = self.options;
         let (link, counts) = self.link(from, to);
@@ -302,8 +304,9 @@ impl Network {
 
     /// Completes a delivery and returns the decoded message.
     ///
-    /// Returns `None` if the link was cut or reset while the message was in flight. With
-    /// [`NetworkOptions::hold`], a cut link delivers the message after it heals.
+    /// Returns `None` if the link is cut, or if it was reset while the message was in flight. The
+    /// message is then lost, with one exception: if [`NetworkOptions::hold`] is set, a cut link
+    /// keeps the message and delivers it after the link heals.
     pub fn arrive(&mut self, delivery: Delivery) -> Option<Message> {
         let options = self.options;
         let (link, counts) = self.link(delivery.from, delivery.to);
@@ -376,8 +379,8 @@ impl Network {
         !self.is_cut(one, other) && !self.is_cut(other, one)
     }
 
-    /// Removes the link faults added under the index `fault`. Returns the buffered messages that
-    /// can now be delivered.
+    /// Ends the fault with index `fault` on every link that it affects. Returns the buffered
+    /// messages that can now be delivered.
     pub fn end_fault(&mut self, now_ns: u64, fault: usize) -> Vec<Delivery> {
         self.retain_faults(now_ns, |(by, _)| *by != fault)
     }

@@ -55,8 +55,8 @@ impl StringTable {
     }
 }
 
-/// The rows (swimlanes) of the timeline, from top to bottom: members first, then clients and other
-/// actors.
+/// The rows (swimlanes) of the event chart in the HTML report, from top to bottom: members first,
+/// then clients and other actors.
 struct Lanes(Vec<EventLocation>);
 
 impl Lanes {
@@ -255,8 +255,9 @@ fn entries(record: &Record, selected: &[EventIndex], texts: &mut StringTable) ->
     entries.into_iter().filter_map(row).collect()
 }
 
-/// Encodes the intervals of faults, downtime, pauses and leadership as (lane, kind, start, end,
-/// label). A lane is a row of the report's timeline, and times are in microseconds.
+/// Encodes the time spans that the report's chart shows: faults, downtime, pauses and leadership.
+/// Each span is a tuple (lane, kind, start, end, label). A lane is a row of the chart, and times
+/// are in microseconds.
 fn spans(record: &Record, lanes: &Lanes) -> Vec<Value> {
     let end_us = record.events.last().map_or(0, |event| event.at_ns / 1000);
     let mut spans = Vec::new();
@@ -353,8 +354,11 @@ fn status_spans(record: &Record, member: MemberId, end_us: u64) -> Vec<StatusSpa
     spans
 }
 
-/// Encodes each change of a member's state as a row of three columns: the position in `selected` of
-/// the first event that shows the change, the member's timeline lane, and the new state.
+/// Encodes each change of a member's state as a row of three columns:
+///
+/// - The position in `selected` of the first event at or after the change.
+/// - The lane in which the HTML report draws the member's events.
+/// - The new state.
 fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value> {
     let mut rows = Vec::new();
     let lane =
@@ -384,8 +388,9 @@ fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value>
                     it.compacted,
                 ])
             });
-            // The report can only show the state at selected events. If the state changed several
-            // times since the previous selected event, keep only the last change.
+            // The report includes only the events in `selected`, and shows a member's state only at
+            // those events. If the state changed several times between two of them, keep only the
+            // last change.
             if last == Some(position) {
                 rows.pop();
             }
@@ -396,9 +401,13 @@ fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value>
     rows
 }
 
-/// Encodes each change of a stored key as a row of five columns: the position in `selected` of the
-/// first event that shows the change, the member's timeline lane, the key, the value and the mod
-/// revision. A deletion omits the last two columns.
+/// Encodes each change of a stored key as a row with these columns:
+///
+/// - The position in `selected` of the first event that shows the change.
+/// - The member's swimlane in the report's diagram.
+/// - The key.
+/// - The value, omitted for a deletion.
+/// - The mod revision, omitted for a deletion.
 fn content(
     record: &Record,
     selected: &[EventIndex],
@@ -429,8 +438,8 @@ fn content(
     rows
 }
 
-/// Returns the lines of the simulator's text trace that belong to the selected events, by event
-/// number. `LINE_MAX` limits each line, and `TRACE_BYTES_MAX` their total size.
+/// Returns the simulator's trace line for each event in `selected`, keyed by event number. Each
+/// line is truncated to `LINE_MAX` characters, and the total size is limited to `TRACE_BYTES_MAX`.
 fn lines(record: &Record, selected: &[EventIndex]) -> BTreeMap<u64, String> {
     let mut remaining = TRACE_BYTES_MAX;
     let mut lines = BTreeMap::new();

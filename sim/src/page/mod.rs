@@ -1,7 +1,8 @@
 //! Renders a recorded run as a self-contained HTML report, which needs no network access.
 //!
-//! The report embeds the run as JSON. The viewer is written in TypeScript in `web`, and compiled to
-//! `web/page.js`. It inserts user-controlled strings as text, never as markup.
+//! The report contains the run as JSON, and a script that displays it. The script is written in
+//! TypeScript in the `web` directory, and compiled to `web/page.js`. The script inserts
+//! user-controlled strings as text, never as markup.
 
 mod encode;
 mod select;
@@ -51,7 +52,8 @@ pub struct Findings<'a> {
     /// The event at which a member's state first became incorrect, if that happened before the
     /// failure was detected.
     pub origin: Option<&'a Origin>,
-    /// The run's faults, each with whether the failure depends on it.
+    /// The faults that were injected in the run. Each records whether the failure depends on that
+    /// fault.
     pub faults: Vec<Fault>,
     /// The smallest scenario or test that fails in the same way, as source text.
     pub shrunk: Option<String>,
@@ -86,8 +88,9 @@ pub struct PassingRun<'a> {
     pub change: String,
     /// The record of the passing run.
     pub record: &'a Record,
-    /// The first event at which the failing and the passing run diverge, not counting the
-    /// difference that `change` describes, as (index in the failing run, index in the passing run).
+    /// The first event at which the two runs diverge, as (index in the failing run, index in the
+    /// passing run). The deliberate difference that `change` describes does not count as a
+    /// divergence.
     pub differs: Option<(usize, usize)>,
     /// A description of the first state that differs between the two runs.
     pub first_difference: String,
@@ -98,8 +101,8 @@ pub fn html(report: &HtmlReport<'_>) -> String {
     render(report, default_headline(report).as_ref())
 }
 
-/// Builds the five-line summary that starts the report of a failed run, from `report.findings`.
-/// Returns `None` if the run passed.
+/// Builds a five-line summary from `report.findings`, for the top of a failed run's report. Returns
+/// `None` if the run passed.
 fn default_headline(report: &HtmlReport<'_>) -> Option<Headline> {
     let mut headline = Headline::new(report.failure?, report.record, report.command);
     let Findings { origin, faults, .. } = &report.findings;

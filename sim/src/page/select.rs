@@ -7,8 +7,9 @@ use quorate_proto::raftpb::MessageType;
 /// Maximum number of events in a report.
 const EVENTS_MAX: usize = 10_000;
 
-/// A report can show a similar passing run next to the failing run. This is the number of events
-/// shown from the passing run, centered on the event at which the two runs diverge.
+/// An HTML report can show a similar passing run next to the failing run. This constant is the
+/// number of events shown from the passing run. They are centered on the event at which the two
+/// runs diverge.
 const COMPARISON_EVENTS: usize = 1_000;
 
 /// Returns the indexes of up to `COMPARISON_EVENTS` consecutive events centered on the given event.
@@ -34,9 +35,12 @@ pub(super) fn select_events(record: &Record, marked: &[EventIndex]) -> Vec<Event
     selected
 }
 
-/// Ranks an event by relevance; lower ranks are kept first. The rank is the distance from the end
-/// of the run, weighted so that routine events such as heartbeats are dropped sooner. A message's
-/// send and arrival have the same rank.
+/// Ranks an event by relevance. If the report cannot hold all events, it keeps those with the
+/// lowest ranks.
+///
+/// The rank is the event's distance from the end of the run, weighted so that routine events such
+/// as heartbeats are dropped first. Events in `marked` have rank 0. The sending and the arrival of
+/// a message have the same rank.
 fn rank(record: &Record, event_index: EventIndex, marked: &[EventIndex]) -> usize {
     let age = |event_index: EventIndex| record.events.len() - event_index;
     if marked.contains(&event_index) {

@@ -12,18 +12,18 @@ use crate::units::{Number, Unit};
 /// that the cluster detects the corruption.
 pub const ALTERED: &str = "altered-data";
 
-/// The name of the quorum loss fault, which tests disaster recovery on copies of the disks. Only
-/// scenarios use it.
+/// The name of the quorum loss fault, which tests disaster recovery on copies of the disks. Random
+/// runs never inject this fault; a scenario file must request it.
 pub const LOST_QUORUM: &str = "lost-quorum";
 
-/// Returns whether the fault or property `name` belongs to the quorum loss recovery test, which
-/// only scenarios run.
+/// Returns whether the fault or property `name` belongs to the test of recovery from quorum loss.
+/// That test runs only from scenario files, never in random runs.
 pub fn is_recovery_test(name: &str) -> bool {
     name == LOST_QUORUM || name.starts_with("recover.")
 }
 
-/// The upper bound on the number of disk operations that a random [`Kind::Fuse`] fault lets
-/// complete before it cuts power.
+/// A [`Kind::Fuse`] fault cuts power after a given number of disk operations. When such a fault is
+/// generated randomly, that number is below this limit.
 const CRASH_POINT_OPERATIONS_MAX: u64 = 30;
 
 /// The specification of one fault kind.
@@ -58,7 +58,7 @@ pub(crate) struct Parameter {
     pub(crate) get: fn(&Kind) -> Option<i64>,
 }
 
-/// The non-numeric settings that a scenario file can give for a fault kind.
+/// Selects the extra, non-numeric settings that a fault of a given kind accepts in a scenario file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExtraKeys {
     None,
@@ -74,11 +74,11 @@ pub(crate) enum FaultDuration {
     Instant,
     /// The affected machines restart on their own, each after a random delay.
     Outage,
-    /// The fault lasts until its `until` trigger fires. By default, that is when the run stops
-    /// injecting faults.
+    /// The fault lasts until its end condition (`until`) is met. By default, the fault lasts until
+    /// the end of the run's fault injection phase.
     Interval,
-    /// Like `Interval`, for a fault that stops a member. A scenario file can also give the duration
-    /// with the `restart_after` setting.
+    /// Like `Interval`, but for a fault that stops a member. In a scenario file, the
+    /// `restart_after` setting is another way to specify how long the member stays down.
     Downtime,
 }
 
@@ -118,7 +118,8 @@ impl FaultDuration {
     }
 }
 
-/// Creates a specification with the defaults that most fault kinds use.
+/// Creates the `KindSpec` that describes one kind of fault. Fields that are not arguments get the
+/// values that most fault kinds use.
 const fn row(
     name: &'static str,
     matches: fn(&Kind) -> bool,
@@ -364,7 +365,8 @@ pub(crate) const KIND_SPECS: &[KindSpec] = &[
     },
 ];
 
-/// The names of the fault kinds that random fault mixes choose from, as written in scenario files.
+/// The names of the fault kinds that can be chosen at random for a run. The names are spelled as in
+/// scenario files.
 pub const KINDS: &[&str] = &{
     let mut names = [""; KIND_SPECS.len() - 2];
     let (mut row, mut name) = (0, 0);
@@ -396,7 +398,7 @@ impl Kind {
         self.spec().name
     }
 
-    /// Returns whether the fault is instantaneous, so that it has no end trigger.
+    /// Returns whether the fault is instantaneous. Such a fault needs no condition that ends it.
     pub fn is_momentary(&self) -> bool {
         self.spec().duration == FaultDuration::Instant
     }

@@ -61,8 +61,8 @@ pub enum Target {
     Member(u64),
     /// The same member as the fault at this index in the run's list of faults.
     SameAs(usize),
-    /// A random member other than the one hit by the fault at this index in the run's list of
-    /// faults.
+    /// A random member, excluding the target of another fault. The field is that fault's index in
+    /// the run's list of faults.
     NotSameAs(usize),
 }
 
@@ -166,7 +166,8 @@ impl Alteration {
 pub enum Shape {
     /// Isolates the fault's target member from all other members.
     Isolate,
-    /// Separates a group of this size, which includes the target, from the other members.
+    /// Splits off a group of this many members from the rest. The group includes the fault's target
+    /// member.
     Split(u64),
     /// Splits the members into two random groups.
     Halves,
@@ -182,9 +183,11 @@ pub enum Shape {
 pub enum Direction {
     /// Blocks both directions.
     Both,
-    /// Blocks only the messages that leave the side of the partition that holds the fault's target.
+    /// Blocks only outgoing messages: those sent from the fault target's side of the partition to
+    /// the other side.
     Out,
-    /// Blocks only the messages that enter the side of the partition that holds the fault's target.
+    /// Blocks only inbound messages: those sent across the partition to the side that contains the
+    /// fault's target member.
     In,
 }
 
@@ -213,9 +216,11 @@ pub struct Comparison {
 /// term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Term {
-    /// The state variable to read, or `None` if the operand is a constant.
+    /// The variable of the cluster's state to read, such as `m1.term`, or `None` if the operand is
+    /// a constant.
     pub shown: Option<(Subject, Field)>,
-    /// The constant to add.
+    /// The constant that is added to the state variable. If there is no state variable, the
+    /// constant is the operand's value.
     pub plus: i64,
 }
 
@@ -231,7 +236,8 @@ pub enum Relation {
     More,
 }
 
-/// The cluster, member or fault whose state an operand ([`Term`]) reads.
+/// The cluster, member or fault that a trigger condition inspects. Each operand ([`Term`]) of the
+/// condition can read the state of one subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// The cluster as a whole, as defined by the committed Raft log.
@@ -240,8 +246,9 @@ pub enum Subject {
     Leader,
     /// The member with this 1-based number.
     Member(u64),
-    /// The fault at this index in the run's list of faults, or the member that it hit, depending on
-    /// the [`Field`].
+    /// Refers to a fault by its index in the run's list of faults. With `Field::Begun` or
+    /// `Field::Over`, the subject is the fault itself. With any other [`Field`], the subject is the
+    /// member that the fault was injected into.
     TargetOf(usize),
 }
 
@@ -309,7 +316,7 @@ impl Swarm {
         }
     }
 
-    /// Generates a plan whose faults all start before `end_ns`.
+    /// Generates a random schedule of faults, all of which start before `end_ns`.
     pub fn plan(&self, stream: &mut Stream, members: u64, end_ns: u64) -> Vec<Fault> {
         let mut faults = Vec::new();
         let mut at_ns = stream.with_tail(self.interval_ns);

@@ -14,8 +14,8 @@ use super::{
 };
 
 impl Operation {
-    /// Creates the recorded form of a request that `client` has sent and `member` has not yet
-    /// received.
+    /// Creates the recording's entry for a request that `client` has just sent to `member`. The
+    /// request has not arrived yet.
     pub(crate) fn new(client: EventLocation, member: MemberId, summary: summary::Summary) -> Self {
         Self {
             by: client,

@@ -93,8 +93,9 @@ impl Record {
             EventKind::Begins(index) => {
                 let operation = operation(index);
                 match operation.member {
-                    // The member ID is 0 if the simulator only sees the cluster from outside, and
-                    // no response has revealed which member received the request.
+                    // The member ID is 0 if the receiving member is unknown. That happens when the
+                    // simulator observes the cluster only from outside, and no response has
+                    // identified the member.
                     MemberId(0) => format!("sends a request: {}", operation.text),
                     member => format!(
                         "sends a request to {}: {}",

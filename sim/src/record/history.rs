@@ -102,7 +102,8 @@ impl<K, T> Default for Table<K, T> {
 }
 
 impl<T: PartialEq> History<T> {
-    /// Returns the value as of the given event, or `None` if the item did not exist then.
+    /// Returns the value that the tracked item, such as a key or a lease, had just after the given
+    /// event. Returns `None` if the item did not exist then.
     pub fn at(&self, event_index: EventIndex) -> Option<&T> {
         let after = self.0.partition_point(|(since, _)| *since <= event_index);
         self.0[..after].last().and_then(|(_, value)| value.as_ref())

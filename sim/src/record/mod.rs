@@ -61,16 +61,17 @@ pub struct Record {
     pub histories: Histories,
     /// Latency in nanoseconds above which a message counts as late.
     pub late_ns: u64,
-    /// The requests and responses of the `register` workload, whose clients read and write keys
-    /// that no other workload uses. They are the input for black-box linearizability checkers.
+    /// The requests and responses of the `register` workload, which are the input for black-box
+    /// linearizability checkers. No other workload uses that workload's keys.
     pub registers: History,
     /// The run's random choices. Empty unless the run was wrapped in `decisions::record`.
     pub draws: Vec<RandomChoice>,
     /// The simulator's text trace, which has one line per event number. The line at index `n`
     /// belongs to event number `n + 1`.
     lines: Vec<Box<str>>,
-    /// Index into `messages` by (sender, receiver, message number). The next two maps index
-    /// `operations` by (client, call number) and by ticket.
+    /// Maps (sender, receiver, message number) to a position in `messages`. The next two fields
+    /// give positions in `operations`: one by (client, call number), the other by request ID
+    /// (ticket).
     message_indexes: BTreeMap<(MemberId, MemberId, u64), usize>,
     operation_indexes: BTreeMap<(EventLocation, u64), usize>,
     ticket_operations: BTreeMap<u64, usize>,
@@ -483,7 +484,8 @@ impl Record {
         position
     }
 
-    /// Records a message's arrival or, if `lost` gives a reason, that it was dropped on arrival.
+    /// Records that a message reached its receiver. If `lost` is `Some`, the message was dropped on
+    /// arrival, and `lost` gives the reason.
     pub(crate) fn record_arrival(
         &mut self,
         link: (MemberId, MemberId, u64),

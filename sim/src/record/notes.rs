@@ -1,19 +1,20 @@
 //! Display text for miscellaneous member events, such as restarts and checkpoints.
 //!
-//! The `kind` string of such an event must not change, because it feeds the hash that shows whether
-//! two runs are identical. This module therefore maps it to separate text for users.
+//! Each such event is identified by a `kind` string. These strings must not change, because they
+//! are inputs to the hash that shows whether two runs are identical. This module therefore maps
+//! each string to a separate text for users.
 
 use quorate_core::types::MemberId;
 
 use crate::initial_members::name;
 use crate::labels::{fault_label, is_fault};
 
-/// Returns the display text of an event as (description, details), where the details may be empty.
-/// An unknown `kind` is used as its own description.
+/// Returns two strings to display for an event: its description and its details. The details can be
+/// empty. If `kind` is not recognized, the description is `kind` itself.
 pub(crate) fn note(kind: &'static str, detail: u64) -> (&'static str, String) {
     let plain = |text| (text, String::new());
-    // Appends `detail`, such as a log index, to the text. It is omitted if it is 0, which is what a
-    // simulator passes when it does not track that number.
+    // Returns `text` together with the number `detail`, such as a log index. A `detail` of 0 is
+    // omitted, because a simulator passes 0 when it does not track the number.
     let with = |text, unit: &str| match detail {
         0 => plain(text),
         _ => (text, format!("{unit} {detail}").trim_start().to_owned()),

@@ -8,7 +8,8 @@ use quorate_core::types::MemberId;
 use super::{EventIndex, EventKind, EventLocation, Operation, Record};
 pub use crate::compat::record_path::*;
 
-/// An item that [`Record::path`] can trace.
+/// An operation, Raft entry or key to look up with [`Record::path`], which returns all recorded
+/// events that involve it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PathSubject {
     /// A client operation, identified by its index in [`Record::operations`].

@@ -4,7 +4,8 @@ use super::Record;
 
 /// Suffixes of `Debug` fields that have a default value. Such fields are omitted.
 const UNSET: &[&str] = &[": None", ": false", ": []", ": b\"\"", ": \"\""];
-/// Wrappers, such as newtypes, that are replaced by their inner value.
+/// Prefixes of wrapper types, such as newtypes, in `Debug` output. The wrapper is removed, so
+/// `Index(5)` is shown as `5`.
 const WRAPPERS: &[&str] = &[
     "Some(",
     "Index(",

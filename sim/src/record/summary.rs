@@ -140,8 +140,9 @@ pub fn proposal(request: &pb::InternalRaftRequest) -> Summary {
             name.unwrap_or_default()
         )
     } else {
-        // For any other request, search its `Debug` output for the one field besides the header
-        // that is set, and use the name of that field's type, such as `AuthUserAddRequest`.
+        // For any other request, find the request type in the `Debug` output. Apart from the
+        // header, only one field is `Some`. Use the name of that field's type, such as
+        // `AuthUserAddRequest`.
         let all = format!("{request:?}");
         let mut set = all.split("Some(").skip(1);
         let set = set.find(|it| !it.starts_with("RequestHeader"));

@@ -13,12 +13,12 @@ use super::table::Table;
 use crate::check::{Facts, PROPERTIES};
 use crate::points::POINTS;
 
-/// The coverage that a scenario requires: properties that must be checked, situations that must
-/// occur and faults that must be injected, each in at least one of its runs.
+/// The coverage that a scenario requires: the properties to check, the situations to reach and the
+/// faults to inject. Each requirement must be met in at least one run of the scenario.
 #[derive(Clone, Debug, Default)]
 pub struct Expectations {
-    /// Properties that must be checked at least once, as written in the file: property IDs, or
-    /// prefixes followed by `*`.
+    /// The properties that must be checked at least once. Each element is the text from the
+    /// scenario file: a property ID, or an ID prefix followed by `*`.
     pub pass: Vec<String>,
     /// Names of coverage points, which are situations such as `leader.changed`. Each must occur
     /// with at least one seed.
@@ -32,7 +32,8 @@ pub struct Expectations {
 pub struct ObservedCoverage<'a> {
     /// How many times each property was checked.
     pub facts: &'a Facts,
-    /// How many times each fault kind and coverage point occurred.
+    /// How many times each kind of fault was injected, and how many times each named situation,
+    /// such as `leader.changed`, occurred.
     pub counts: &'a BTreeMap<&'static str, u64>,
 }
 

@@ -11,8 +11,9 @@ use crate::units::{Number, Unit};
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;
 
-/// A parsed `[[fault]]` table, whose ranges and `one_of` lists have not yet been resolved from a
-/// seed. References to other faults are indexes into the file's list of faults.
+/// A parsed `[[fault]]` table of a scenario file. Its values can still be ranges or `one_of` lists,
+/// from which each seed later picks concrete values. References to other faults are indexes into
+/// the file's list of faults.
 #[derive(Clone, Debug)]
 pub(super) struct FaultSpec {
     pub(super) id: String,
@@ -59,8 +60,9 @@ pub(super) enum Until {
 /// The parts of a scenario that are needed to validate a fault.
 pub(super) struct FaultContext<'a> {
     pub(super) names: Names<'a>,
-    /// The longest that the phase with workload and faults can last, over all seeds. A fault whose
-    /// earliest start is not within this time is rejected, because it would never occur.
+    /// The maximum duration, for any seed, of the phase in which the workload runs and faults are
+    /// injected. A fault that cannot start within this time is rejected, because it would never
+    /// occur.
     pub(super) safety_ns: i64,
 }
 
@@ -258,8 +260,8 @@ fn read_node(
     Ok(node.unwrap_or(Choice(vec![Target::Any])))
 }
 
-/// Parses a fault's start or end when it is given as a condition with an optional timeout:
-/// `{ when = "..", at_most = ".." }`.
+/// Parses the start or end trigger of a fault, in the form that has a condition and an optional
+/// timeout: `{ when = "..", at_most = ".." }`.
 fn read_when(value: Value<'_>, names: &Names<'_>) -> Parsed<(Predicate, Option<Number>)> {
     let mut table = value.table("the trigger".to_owned())?;
     let condition = table.require("when", "a condition such as \"leader.last > 20\"")?;

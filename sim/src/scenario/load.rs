@@ -9,8 +9,9 @@ use crate::units::{Number, Unit};
 
 const SECOND: i64 = 1_000_000_000;
 
-/// A parsed `[[load]]` table, which describes one group of clients. Its ranges and `one_of` lists
-/// have not yet been resolved from a seed.
+/// A parsed `[[load]]` table from a scenario file, which describes one group of clients. A setting
+/// can still be a numeric range or a `one_of` list of alternatives. Each run's seed later selects
+/// the actual value.
 #[derive(Clone, Debug)]
 pub(super) struct LoadSpec {
     work: Work,
@@ -19,7 +20,8 @@ pub(super) struct LoadSpec {
     value_bytes: Number,
     pace: Pace,
     target: Choice<Target>,
-    /// The settings that only this kind of workload has, such as `ttl` for leases, by name.
+    /// The (name, value) pairs of the settings that are specific to this kind of workload, such as
+    /// `ttl` for the lease workload.
     extra: Vec<(&'static str, Number)>,
     start: Option<WatchStart>,
 }
@@ -101,8 +103,8 @@ impl LoadSpec {
         })
     }
 
-    /// Resolves this table into a concrete group of clients for one seed. Each setting is sampled
-    /// from its own random stream, which is called `{name}.{setting}`.
+    /// Builds the group of clients that this table of the scenario file describes, for one seed.
+    /// Each setting is sampled from its own random stream, named `{name}.{setting}`.
     pub(super) fn group(&self, sampler: Sampler, name: &str) -> Group {
         let sample = |key: &str, number: &Number| sampler.number(&format!("{name}.{key}"), number);
         let mut work = self.work.clone();
@@ -177,8 +179,8 @@ fn read_start(value: Value<'_>) -> Parsed<Option<WatchStart>> {
     start.map(Some)
 }
 
-/// Returns the field of `work` that stores the setting named `key`, which must be one of the names
-/// that [`extra_keys`] returns.
+/// Returns the field of `work` that stores a setting from a scenario file. `key` is the setting's
+/// name, and must be one of the names that [`extra_keys`] returns.
 pub(super) fn extra_field<'a>(work: &'a mut Work, key: &str) -> FieldRef<'a> {
     match (work, key) {
         (Work::Mixed { compaction_ppm, .. }, "compactions") => FieldRef::U32(compaction_ppm),

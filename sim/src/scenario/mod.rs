@@ -1,11 +1,11 @@
-//! Parser for scenario files, which are TOML files that describe a simulated cluster, its workload,
-//! its faults and the situations that its runs must reach.
+//! Parser for scenario files. A scenario is a TOML file that describes a simulated cluster, its
+//! workload and its faults. It also lists the situations that must occur when the scenario is run.
 //!
 //! A run's options are a pure function of the scenario and the seed. The seed decides everything
-//! that the file leaves open: a range `[first, last]`, a list `{ one_of = [..] }`, and whether a
-//! fault with probability `p` occurs. Parsing is strict: an unknown setting, an invalid value or an
-//! impossible combination is an error with a file, line and column. `scenarios/README.md` describes
-//! the format.
+//! that the file leaves open: it picks a value from each range `[first, last]` and each list
+//! `{ one_of = [..] }`, and decides whether a fault with probability `p` occurs. Parsing is strict:
+//! an unknown setting, an invalid value or an impossible combination is an error with a file, line
+//! and column. `scenarios/README.md` describes the format.
 //!
 //! [`Scenario::parse`] validates a file once. [`Scenario::options`] then turns the result into the
 //! options of a run, once per seed.
@@ -60,16 +60,16 @@ pub struct Scenario {
     pub file: String,
     /// The file's opening comment, which describes what the scenario tests.
     pub about: String,
-    /// The reason that `cargo sim`, which simulates the Raft and store state machine, must skip
-    /// this scenario, if any.
+    /// If set, `cargo sim` skips this scenario, and the string gives the reason. `cargo sim`
+    /// simulates Raft and the store, as opposed to the whole server.
     pub skipped_in_simulation: Option<String>,
     /// The reason that `cargo sim-shell`, which simulates the whole server, must skip this
     /// scenario, if any.
     pub skipped_in_shell: Option<String>,
     /// The seed to run unless the command line specifies seeds.
     pub seed: Option<u64>,
-    /// The properties that must be checked and the situations that must occur, in at least one of
-    /// the scenario's runs each.
+    /// The coverage that the scenario requires: properties to check, situations to reach and faults
+    /// to inject. Each requirement must be met by at least one run of the scenario.
     pub expectations: Expectations,
     random_sources: RandomSources,
     settings: Settings,
@@ -83,8 +83,9 @@ pub struct Scenario {
 pub struct ResolvedScenario {
     /// The options of the run.
     pub options: Options,
-    /// IDs of the scenario's faults that do not occur with this seed, because of their probability
-    /// `p` or because they refer to another fault that does not occur.
+    /// IDs of the scenario's faults that do not occur with this seed. A fault is absent if the
+    /// random choice based on its probability `p` excluded it, or if it refers to another absent
+    /// fault.
     pub absent: Vec<String>,
 }
 

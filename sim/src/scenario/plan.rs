@@ -14,8 +14,9 @@ use crate::units::{Number, Unit};
 
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;
-/// Timeout for a fault that starts or ends on a `when` condition without an `at_most` limit. No run
-/// lasts this long, so the timeout never expires.
+/// The timeout that stands for "no limit". In a scenario file, a fault can wait for a `when`
+/// condition to start or end. This timeout applies to such a wait if the file sets no `at_most`
+/// limit. No run lasts this long, so the timeout never expires.
 pub(super) const FOREVER_NS: i64 = 30 * 24 * 3600 * SECOND;
 
 /// The `[swarm]` table of a scenario, which adds randomly generated faults to those in its
@@ -87,8 +88,10 @@ pub(super) fn plan(
 }
 
 impl FaultSpec {
-    /// Appends each repetition of this fault to `plan`, the list of faults to inject. Appends
-    /// nothing and returns `None` if this fault refers to another fault that this seed omits.
+    /// Appends each repetition of this fault to `plan`, the list of faults to inject.
+    ///
+    /// A scenario can define a fault relative to another fault, and the run's seed can omit that
+    /// other fault. In that case, appends nothing and returns `None`.
     fn add(
         &self,
         sampler: Sampler,
@@ -107,8 +110,9 @@ impl FaultSpec {
             };
             let previous = (round > 0).then(|| plan.len() + added.len() - 1);
             let from = self.from(sampler, &name, plan_indexes, previous, shift_ns)?;
-            // The `until` condition may refer to this fault itself, so extend `plan_indexes`, which
-            // covers only earlier faults, with the index that this repetition will have in `plan`.
+            // The `until` condition may refer to this fault itself, but `plan_indexes` covers only
+            // the earlier faults. Append the index that this repetition of the fault will have in
+            // the fault schedule `plan`.
             let own_index = Some(plan.len() + added.len());
             let with_own: Vec<_> = plan_indexes.iter().copied().chain([own_index]).collect();
             let until = self.until(sampler, &name, &with_own, &from, safety_ns)?;
@@ -147,8 +151,8 @@ impl FaultSpec {
     ) -> Option<Trigger> {
         let name = format!("{name}.from");
         Some(match &self.from {
-            // The first repetition of a fault starts at the sampled time. Each later repetition
-            // starts `shift_ns` after that same time.
+            // The first repetition of a fault starts at a time that is sampled from `at`. Each
+            // later repetition starts `shift_ns` after the first repetition.
             Start::At(at) if previous.is_none() => Trigger::At(sampler.number(&name, at) as u64),
             Start::At(at) => {
                 let first = sampler.number(&format!("fault.{}.from", self.id), at);
@@ -250,9 +254,10 @@ fn has_ended(fault: usize) -> Comparison {
     }
 }
 
-/// The parser identifies a fault by its position in the scenario file. This function returns a copy
-/// of `predicate` that uses positions in the list of injected faults instead, which differ because
-/// faults can be repeated or omitted. Returns `None` if `predicate` refers to an omitted fault.
+/// Returns a copy of `predicate` with its references to faults renumbered. The parser identifies a
+/// fault by its position in the scenario file. The copy uses the fault's position in the list of
+/// injected faults instead. The two positions can differ, because a run can repeat or omit faults.
+/// Returns `None` if `predicate` refers to an omitted fault.
 fn remap_faults(predicate: &Predicate, plan_indexes: &[Option<usize>]) -> Option<Predicate> {
     let mut predicate = predicate.clone();
     for comparison in &mut predicate.comparisons {

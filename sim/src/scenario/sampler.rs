@@ -22,7 +22,8 @@ impl Sampler {
         Self { seed }
     }
 
-    /// Returns the random stream for `name`, keyed by the name's FNV-1a hash.
+    /// Returns the random number stream for the scenario setting `name`. The stream is derived from
+    /// the seed and the FNV-1a hash of the name.
     pub(super) fn stream(self, name: &str) -> Stream {
         let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)

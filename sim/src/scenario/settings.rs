@@ -1,10 +1,12 @@
-//! Parses and writes a scenario's cluster and environment settings: `[cluster]`, `[storage]`,
-//! `[disk]`, `[network]`, `[comparisons]` (corruption checks), `[clocks]` and `[time]`.
+//! Parses and writes the cluster and environment settings in a scenario file: `[cluster]`,
+//! `[storage]`, `[disk]`, `[network]`, `[comparisons]` (corruption checks), `[clocks]` and
+//! `[time]`.
 //!
-//! The scenario's `base` decides the value of a setting that the file omits. With
-//! `base = "steady"`, it is a fixed, fault-free default. With `base = "swarm"`, it is the random
-//! value that the seed would choose without a scenario. In both cases, omitted storage thresholds
-//! are random; only `base = "plain"` fixes them too.
+//! The file's `base` setting determines the values of the settings that the file omits:
+//!
+//! - `"steady"`: fixed, fault-free defaults, except that storage thresholds are random.
+//! - `"plain"`: the same defaults, with fixed storage thresholds too.
+//! - `"swarm"`: the random values that the seed would choose without a scenario file.
 
 use std::time::Duration;
 
@@ -28,16 +30,16 @@ const SECOND: u64 = 1000 * MILLISECOND;
 pub(super) enum Base {
     /// Three members, with a reliable network, disks and clocks.
     Steady,
-    /// Like `Steady`, but with fixed storage thresholds that are too high to trigger message
-    /// splitting, checkpoints or log cache eviction.
+    /// Like `Steady`, but the storage thresholds are fixed at high values, so that a run never
+    /// splits a message, writes a checkpoint or evicts entries from the log cache.
     Plain,
-    /// The random settings that the seed chooses without a scenario, excluding its faults and
-    /// workload.
+    /// The seed chooses the settings at random, as in a run without a scenario file. The random
+    /// faults and workload of such a run are not included.
     Swarm,
 }
 
-/// The settings that a scenario file specifies, by name. A name does not include its TOML table,
-/// because no two tables have a setting of the same name.
+/// The settings that a scenario file specifies, keyed by name. A name is not qualified with its
+/// TOML table, because setting names are unique across all tables.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     base: Base,
@@ -158,8 +160,8 @@ impl Settings {
         }
     }
 
-    /// Returns the longest that the workload and faults can run with any seed. The scenario's
-    /// `safety` setting is the length of that phase.
+    /// Returns the maximum duration, over all seeds, of the phase in which the workload runs and
+    /// faults are injected. Scenario files call this duration `safety`.
     pub(super) fn max_safety_ns(&self) -> i64 {
         match (self.number("safety"), self.base) {
             (Some(number), _) => number.max(),
@@ -168,7 +170,8 @@ impl Settings {
         }
     }
 
-    /// Returns the automatic membership management policies for one seed.
+    /// Returns the policies for automatic membership management, with the values that `sampler`
+    /// chooses for this run's seed.
     pub(super) fn policies(&self, sampler: Sampler) -> Policies {
         let after = |key| {
             let number = self.number(key).map(|number| sampler.number(key, number));
@@ -240,8 +243,9 @@ fn steady(options: &mut Options) {
     options.comparisons = ComparisonOptions::NEVER;
 }
 
-/// Returns the defaults of a scenario with `base = "plain"`: three members in a reliable
-/// environment, with storage thresholds so high that a run never reaches them.
+/// Returns the default options for a scenario file that sets `base = "plain"`: three members in a
+/// reliable environment. The thresholds for writing a checkpoint and for evicting Raft entries from
+/// memory are so high that a run never reaches them.
 pub(crate) fn plain() -> Options {
     let mut options = Options::sample_without_faults(0);
     options.load = Load::of(Vec::new());
@@ -263,8 +267,8 @@ fn default_request_timeout(options: &Options) -> Duration {
     Duration::from_secs(2) + 2 * options.election()
 }
 
-/// Formats `options` and `policies` as settings tables, omitting values that equal the
-/// `base = "plain"` defaults.
+/// Formats `options` and `policies` as the TOML settings tables of a scenario file. A setting is
+/// omitted if it has the default value of a scenario with `base = "plain"`.
 pub(super) fn write(options: &Options, policies: &Policies) -> String {
     let (mut options, mut policies) = (options.clone(), *policies);
     let (mut plain, mut no_policies) = (plain(), Policies::default());
@@ -306,8 +310,8 @@ fn flag_field<'a>(options: &'a mut Options, key: &str) -> &'a mut bool {
     }
 }
 
-/// Returns the field of `options` or `policies` that stores the numeric scenario setting named
-/// `key`.
+/// Returns the field of `options` or `policies` that stores a numeric setting. `key` is the name of
+/// the setting in a scenario file.
 fn number_field<'a>(
     options: &'a mut Options,
     policies: &'a mut Policies,

@@ -1,10 +1,11 @@
-//! A reference to a numeric field of any type. With it, a single mapping from the names of scenario
-//! settings to option fields serves both to parse and to write scenario files.
+//! A reference to a numeric field of any type. The code that parses scenario files and the code
+//! that writes them both use such references, so they can share one table that maps setting names
+//! to option fields.
 
 use std::time::Duration;
 
-/// A mutable reference to the numeric field that stores a scenario setting. Durations are read and
-/// written in nanoseconds.
+/// A mutable reference to the numeric field that stores one setting from a scenario file. Durations
+/// are read and written in nanoseconds.
 pub(super) enum FieldRef<'a> {
     U32(&'a mut u32),
     U64(&'a mut u64),

@@ -49,7 +49,8 @@ impl<'s> Table<'s> {
         }
     }
 
-    /// Marks `key` as known and returns its value, if present.
+    /// Returns the value of the TOML key `key`, if the table has it. Also marks the key as known,
+    /// so that `finish` does not reject it.
     pub(super) fn take(&mut self, key: &'static str) -> Option<Value<'s>> {
         if !self.known_keys.contains(&key) {
             self.known_keys.push(key);
@@ -71,7 +72,8 @@ impl<'s> Table<'s> {
         self.source.error(self.span.clone(), message)
     }
 
-    /// Returns an error if the table has a key that was never requested.
+    /// Returns an error if the TOML table contains an unknown key, that is, a key that the parser
+    /// never looked up.
     pub(super) fn finish(self) -> Parsed<()> {
         let mut entries = self.entries.iter();
         let unknown = entries.find(|(name, ..)| !self.known_keys.contains(name));
@@ -85,17 +87,20 @@ impl<'s> Table<'s> {
         Err(self.source.error(span.clone(), message))
     }
 
-    /// Parses an optional numeric key: a fixed number, a range or a `one_of` list.
+    /// Parses the optional numeric setting named `key`. Its value is a fixed number, a range or a
+    /// `one_of` list.
     pub(super) fn number(&mut self, key: &'static str, unit: Unit) -> Parsed<Option<Number>> {
         self.take(key).map(|value| value.number(unit)).transpose()
     }
 
-    /// Parses an optional boolean key: a fixed value or a `one_of` list.
+    /// Parses the optional boolean setting `key` of a scenario file. The setting holds either a
+    /// single value or a `{ one_of = [..] }` list, from which the seed chooses.
     pub(super) fn flag(&mut self, key: &'static str) -> Parsed<Option<Choice<bool>>> {
         self.named(key, |value| value.boolean())
     }
 
-    /// Parses an optional key that holds one of `names`, or a `one_of` list of them.
+    /// Parses an optional TOML key. Its value must be a name from `names`, or a `{ one_of = [..] }`
+    /// list of such names.
     pub(super) fn one_of<T: Clone>(
         &mut self,
         key: &'static str,
@@ -214,7 +219,8 @@ impl<'s> Value<'s> {
         Err(self.unexpected(&format!("one of {}", known.join(", "))))
     }
 
-    /// Parses a number: `n`, `[first, last]` or `{ one_of = [..] }`.
+    /// Parses a numeric setting: a constant `n`, a range `[first, last]`, or a list of choices
+    /// `{ one_of = [..] }`.
     pub(super) fn number(&self, unit: Unit) -> Parsed<Number> {
         match self.value.get_ref() {
             DeValue::Array(_) => {

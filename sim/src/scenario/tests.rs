@@ -1,5 +1,5 @@
-//! Tests of the scenario parser: invalid files produce precise, located errors, and valid files
-//! resolve deterministically.
+//! Tests of the scenario parser. An invalid file must produce a precise error with its position in
+//! the file. A valid file must always give the same options for the same seed.
 
 use expect_test::expect;
 
@@ -29,8 +29,9 @@ fn errors_of_lines(lines: &[&str]) -> String {
     lines.iter().map(error).collect()
 }
 
-/// Parses each condition as the start of a fault, and returns the concatenated error messages. The
-/// scenario also defines an earlier fault with the ID `a`, which the conditions can refer to.
+/// For each condition, parses a scenario in which that condition triggers a fault. Returns the
+/// concatenated error messages. Each scenario also defines an earlier fault with the ID `a`, which
+/// the condition can refer to.
 fn errors_of_conditions(conditions: &[&str]) -> String {
     let head = "[[fault]]\nid = \"a\"\ndo = \"pause\"\nfrom = \"1s\"\n[[fault]]\ndo = \"pause\"\n";
     let error = |it| error(&format!("{VALID}{head}from = {{ when = \"{it}\" }}\n"));

@@ -1,8 +1,8 @@
 //! Serializes a run as a scenario file, for example to save the result of shrinking.
 //!
-//! Parsing the output yields the same options, except for details that scenarios cannot express and
-//! that do not affect the run: fault names, and the end times of instantaneous faults. Settings
-//! that equal the `base = "plain"` defaults are omitted.
+//! Parsing the output yields the same options, with two exceptions: fault names, and the end times
+//! of instantaneous faults. Scenario files cannot express these details, and they do not affect the
+//! run. A setting is omitted if it has the default value for a scenario file with `base = "plain"`.
 
 use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, ShapeSpec};
 use super::load::{TARGETS, extra_field, extra_keys};

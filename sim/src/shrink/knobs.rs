@@ -17,8 +17,8 @@ pub(super) enum Knob {
     /// The network latency.
     Latency,
     Duration,
-    /// The number of clients in a workload group. In this variant and the next four, the field is
-    /// the group's index in `Load::groups`.
+    /// The number of clients in a workload group. In the variants from `Clients` to `HoldTime`, the
+    /// `usize` is the group's index in `Load::groups`.
     Clients(usize),
     Keys(usize),
     ValueBytes(usize),
@@ -48,8 +48,8 @@ impl Knob {
         knobs
     }
 
-    /// Returns the value of this setting in `options`, or `None` if it has none. For example, a
-    /// fault that starts on a condition has no start time.
+    /// Returns the value of this setting in `options`, or `None` if the setting does not apply. For
+    /// example, a fault that is triggered by a condition has no start time.
     pub(super) fn get(self, options: &Options) -> Option<u64> {
         let time = |trigger: &Trigger| match trigger {
             Trigger::At(at_ns) => Some(*at_ns).filter(|it| *it > 0),
@@ -77,8 +77,8 @@ impl Knob {
         })
     }
 
-    /// Changes this setting in `options` to `number`. If that changes the election timeout, also
-    /// updates the request timeout, which is derived from it.
+    /// Sets this setting in `options` to `number`. If the setting affects the election timeout,
+    /// also recomputes the request timeout, which is derived from the election timeout.
     pub(super) fn set(self, options: &mut Options, number: u64) {
         match self {
             Self::Heartbeat => options.tick = Duration::from_nanos(number),
@@ -121,8 +121,8 @@ impl Knob {
         }
     }
 
-    /// Returns the values to try in place of the setting's current value `number`, the largest
-    /// reduction first.
+    /// Returns the values that the shrinker tries for this setting, whose current value is
+    /// `number`. The value that reduces the setting the most comes first.
     pub(super) fn candidates(self, number: u64) -> Vec<u64> {
         let min = self.min();
         let mut candidates = vec![min, number / 8, number / 4, number / 2, number / 4 * 3];
@@ -139,8 +139,8 @@ impl Knob {
             it if it == number => it,
             it => round(it, 2),
         });
-        // Also try the current value rounded to one to four digits, in case the failure needs a
-        // value close to it.
+        // Also try the current value rounded to 1, 2, 3 and 4 significant digits, in case the
+        // failure occurs only near that value.
         let rounded = (1..=4).map(|digits| round(number, digits));
         let mut seen = Vec::new();
         for it in candidates.chain(rounded) {

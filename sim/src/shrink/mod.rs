@@ -35,26 +35,26 @@ use crate::scenario;
 pub use crate::parallel::parallel_map;
 pub use passes::{normalize, without_faults};
 
-/// The approximate number of events to spend on running one candidate (a simplified test case) with
-/// different seeds.
+/// The approximate budget of simulated events for one candidate (a simplified test case). A
+/// candidate is run with several seeds, and those runs share the budget.
 const EVENTS_PER_CASE: u64 = 200_000;
 /// The minimum number of seeds with which each candidate is run. `SEEDS_MAX` is the maximum.
 const SEEDS_MIN: u64 = 4;
 const SEEDS_MAX: u64 = 64;
-/// The factor by which the number of seeds per candidate grows when a full round of shrinking
-/// passes has not made the case smaller.
+/// The number of seeds per candidate is multiplied by this factor when no shrinking pass in a full
+/// round has made the failing test case smaller.
 const SEEDS_GROWTH: u64 = 4;
-/// The maximum number of seeds that are run to estimate the fraction of seeds with which a case
-/// fails.
+/// The maximum number of seeds that are run to estimate a test case's failure rate.
 const SAMPLE_SEEDS: u64 = 30;
-/// The number of events to spend on running a case with other seeds, in the hope that one of them
-/// fails sooner.
+/// The budget, in simulated events, for rerunning a failing test case with other seeds to find a
+/// seed that fails sooner.
 const EVENTS_PER_SEARCH: u64 = 3_000_000;
-/// The number of other seeds to try if the original seed no longer fails once its options have been
-/// adjusted to what a scenario file can express.
+/// The number of other seeds to try when reproducing a failure. The shrinker first adjusts the
+/// run's options to values that a scenario file can express, and the original seed might no longer
+/// fail after that.
 const REPRODUCTION_SEEDS: u64 = 300;
-/// When the shrinker tries to reproduce a failure without any faults, the run may take this many
-/// times the events of the original failing run.
+/// Limits the length of the runs in which the shrinker tries to reproduce a failure without any
+/// faults. The limit is about this factor times the number of events in the original failing run.
 const FAULT_FREE_EVENTS_FACTOR: u64 = 3;
 /// The maximum number of rounds of shrinking. Each round applies every pass in `passes::PASSES`
 /// once.
@@ -132,11 +132,11 @@ impl Failing {
     fn matching(case: Case, trial: Trial, failure: &Failure) -> Option<Self> {
         Self::new(case, trial).filter(|it| it.failure.is_equivalent(failure))
     }
-    /// Adjusts `case` to settings that a scenario file can express (see [`normalize`]), and
-    /// reproduces `failure` with the adjusted case.
+    /// Normalizes the settings of `case` so that it can be written as a scenario file (see
+    /// [`normalize`]), and then reproduces `failure` with the normalized case.
     ///
-    /// The adjustment can shift the run's timing, so other seeds are tried if the original seed
-    /// passes. Returns `None` if no seed reproduces the failure.
+    /// Normalizing can shift the run's timing, so other seeds are tried if the original seed no
+    /// longer reproduces the failure. Returns `None` if no seed reproduces it.
     pub fn find(mut case: Case, failure: &Failure) -> Option<Self> {
         normalize(&mut case.options);
         let mut seeds = [case.seed].into_iter().chain(0..REPRODUCTION_SEEDS);
@@ -148,10 +148,11 @@ impl Failing {
     }
 }
 
-/// Returns the length in bytes of `case` as a scenario file, which serves as a measure of its
-/// complexity. A case with all sources of randomness enabled gets extra bytes. Otherwise, disabling
-/// one source would look like a step backward, because the file then has to list the remaining
-/// sources.
+/// Measures the complexity of `case` as the length in bytes of its scenario file.
+///
+/// The file lists the enabled sources of randomness only if some source is disabled, so disabling
+/// the first source makes the file longer. To count that step as a simplification, a case with all
+/// sources enabled gets a penalty.
 fn text_bytes(case: &Case) -> usize {
     let penalty = match case.chance {
         RandomSources::ALL => 120,
@@ -177,17 +178,21 @@ impl Shrinker<'_> {
 /// The state of one call to [`Shrinker::shrink`].
 struct Search<'s, 'a> {
     shrinker: &'s mut Shrinker<'a>,
-    /// The lowest event count of any accepted case.
+    /// The smallest number of simulator events in any failing run that the search has accepted so
+    /// far.
     events_min: u64,
-    /// The value of [`budget::spent`] at which the search must stop.
+    /// The search must stop when the number of simulated events ([`budget::spent`]) reaches this
+    /// value.
     budget_end: u64,
 }
 
 impl Search<'_, '_> {
     fn run(mut self, found: Failing) -> Failing {
         let mut best = self.try_without_faults(found);
-        // If most seeds reproduce the failure, start with few seeds per candidate. That is enough
-        // for most reductions, and trying more seeds is cheap later, when the case is smaller.
+        // Each candidate (a simplified version of the failing case) is run with up to `seeds_max`
+        // seeds. If most seeds reproduce the failure, start with a low limit, which is enough for
+        // most simplifications. Raising the limit later is cheap, because the case is smaller by
+        // then.
         let mut seeds_max = match self.seeds_per_candidate(&best) <= 2 * SEEDS_MIN {
             true => SEEDS_MIN,
             false => SEEDS_MAX,
@@ -215,9 +220,9 @@ impl Search<'_, '_> {
 
     /// Tries to reproduce the failure without any faults, even if that takes a longer run.
     ///
-    /// This must be the first step of shrinking. Once a case is small, a fault may be the only way
-    /// to reach the failure in so few events. The fault could then no longer be removed, although
-    /// the failure does not require it.
+    /// This must be the first step of shrinking. The other steps shorten the run, and a short run
+    /// might reach the failure only with the help of a fault. That fault could then no longer be
+    /// removed, even though a longer run fails without it.
     fn try_without_faults(&mut self, found: Failing) -> Failing {
         let Some(fault_free) = passes::fault_free(&found) else {
             return found;
@@ -233,8 +238,8 @@ impl Search<'_, '_> {
             failing_runs.into_iter().flatten().collect::<Vec<_>>()
         };
         let fault_free = failing_runs(&fault_free);
-        // Keep the faults if fewer than half as many seeds fail without them as with them, because
-        // rare failures are hard to shrink.
+        // Keep the faults if removing them cuts the number of failing seeds by more than half,
+        // because rare failures are hard to shrink.
         if fault_free.is_empty() || fault_free.len() * 2 < failing_runs(&found.case).len() {
             return found;
         }
@@ -245,8 +250,9 @@ impl Search<'_, '_> {
         shortest
     }
 
-    /// Calls `pass` to propose simpler variants of `best`, and adopts the first variant that still
-    /// fails in the same way. Repeats until no variant is adopted, and returns the smallest case.
+    /// Shrinks the failing case `best`. `pass` proposes simpler variants, and the first variant
+    /// that fails in the same way becomes the new `best`. Repeats until no variant fails in that
+    /// way, and returns `best`.
     fn apply_pass(&mut self, mut best: Failing, pass: passes::Pass, seeds_max: u64) -> Failing {
         if self.should_stop() {
             return best;
@@ -258,8 +264,9 @@ impl Search<'_, '_> {
         let mut next = 0;
         loop {
             let mut candidates = pass(&best);
-            // The candidates before the last accepted one were just rejected. Rotate them to the
-            // end of the new list, so that the untried candidates come first.
+            // `next` is the position of the candidate that the previous iteration accepted, so the
+            // candidates before it were just rejected. Rotate those to the end of the new list, so
+            // that the untried candidates come first.
             let first = next % candidates.len().max(1);
             candidates.rotate_left(first);
             let Some((index, smaller)) =
@@ -278,8 +285,9 @@ impl Search<'_, '_> {
         smaller
     }
 
-    /// Returns the number of seeds with which to run each candidate. The smaller the fraction of
-    /// seeds with which `best` fails, the more seeds are needed.
+    /// Returns how many seeds to try for each candidate (a simplified test case). `best` is the
+    /// smallest failing case so far. The more rarely `best` fails, the more seeds a candidate
+    /// needs.
     fn seeds_per_candidate(&self, best: &Failing) -> u64 {
         let seeds = (EVENTS_PER_CASE / best.events.max(1)).clamp(SEEDS_MIN, SAMPLE_SEEDS);
         let failed = parallel_map(self.shrinker.jobs, seeds, |seed| {
@@ -291,8 +299,8 @@ impl Search<'_, '_> {
         (3 * seeds / (failed + 1)).clamp(SEEDS_MIN, seeds_max.clamp(SEEDS_MIN, SEEDS_MAX))
     }
 
-    /// Runs `best`, and variants of it with fewer faults, with many other seeds. Adopts a run only
-    /// if it fails in far fewer events.
+    /// Tries many other seeds on `best`, the smallest failing run so far, and on variants of it
+    /// with fewer faults. A new run replaces `best` only if it fails in far fewer events.
     fn try_other_seeds(&mut self, mut best: Failing, seeds_max: u64) -> Failing {
         let events_max = EVENTS_PER_SEARCH * seeds_max / SEEDS_MAX;
         let seeds = |events: u64| (events_max / events.max(1)).clamp(20, 400);
@@ -307,9 +315,9 @@ impl Search<'_, '_> {
         best
     }
 
-    /// Returns the index and result of the first candidate that fails in the same way as `best` and
-    /// is simpler. Each candidate is run with the seed of `best`, then with the seeds in
-    /// `0..seeds`.
+    /// Finds the first candidate that is simpler than `best` and fails in the same way. Returns the
+    /// candidate's index and its failing run. Each candidate is run with the seed of `best`, and
+    /// then with the seeds in `0..seeds`.
     fn try_candidates(
         &self,
         best: &Failing,
@@ -336,9 +344,10 @@ impl Search<'_, '_> {
         found.map(|(number, failing)| (number / seeds.len(), failing))
     }
 
-    /// Returns the lowest number in `0..end` for which `find` returns `Some`, with that value.
-    /// Gives up when the shrinker's limit on simulated events is reached. Calls `find` in parallel,
-    /// and starts no higher number after a success.
+    /// Calls `find` in parallel for the numbers in `0..end`. Returns the lowest number for which
+    /// `find` returns `Some`, together with the returned value. Once a call has succeeded, no call
+    /// for a higher number is started. Gives up when the shrinker has reached its limit on
+    /// simulated events.
     fn find_first<T: Send>(
         &self,
         end: usize,
@@ -349,9 +358,9 @@ impl Search<'_, '_> {
         let spent = AtomicU64::new(0);
         let tried = Mutex::new(BTreeMap::new());
         let work = || loop {
-            // `spent` counts the events of finished calls, all of which had lower numbers than the
-            // one claimed next. If they have used up the budget, a sequential search would not
-            // reach that number either.
+            // `spent` is the number of simulated events that finished `find` calls have used. All
+            // those calls had lower numbers than the `number` claimed below. So if `spent` has
+            // reached the budget, a sequential search would also stop before `number`.
             let should_stop =
                 spent.load(Ordering::Acquire) >= remaining || (self.shrinker.is_stopped)();
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -375,8 +384,9 @@ impl Search<'_, '_> {
                 }
             });
         }
-        // Count the events of each call in order of its number, up to the first success, as a
-        // sequential search would. The result then does not depend on the number of threads.
+        // Charge the simulated events of each `find` call to the budget, in ascending order of
+        // `number`, and stop at the first success. A sequential search would charge the same
+        // events, so the result does not depend on the number of threads.
         let tried = tried.into_inner().expect("no worker panicked");
         for (number, (found, cost)) in tried {
             if budget::spent() >= self.budget_end {

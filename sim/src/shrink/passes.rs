@@ -1,5 +1,5 @@
-//! The shrinker's passes. Each pass proposes simpler variants of a failing case, the most
-//! aggressive first.
+//! The passes of the shrinker, which minimizes a failing test case. Each pass proposes simpler
+//! variants of the case, starting with the variant that simplifies the most.
 
 use super::knobs::Knob;
 use super::{Failing, speedups};
@@ -9,8 +9,8 @@ use crate::options::{Case, Options};
 use crate::plan::{Direction, Fault, Kind, Shape, Subject, Target, Trigger};
 use crate::scenario::plain;
 
-/// The minimum of `Options::safety_ns`, which is the time for which a run's workload and faults
-/// last.
+/// The lower bound for `Options::safety_ns`. That option sets how long a run's workload and fault
+/// injection last.
 pub(super) const SAFETY_NS_MIN: u64 = 100_000_000;
 
 /// A shrinking pass: a function that returns simpler variants (candidates) of the current failing
@@ -136,8 +136,9 @@ fn chunks(count: usize) -> Vec<std::ops::Range<usize>> {
     chunks
 }
 
-/// Applies `change` to a copy of the case and normalizes it. Returns `None` if the result equals
-/// the original.
+/// Returns a copy of the failing test case with `change` applied to its options. The options are
+/// then normalized, which drops faults that cannot occur and resets unused settings. Returns `None`
+/// if the resulting case equals the original.
 pub(super) fn candidate(failing: &Failing, change: impl FnOnce(&mut Options)) -> Option<Case> {
     let mut case = failing.case.clone();
     change(&mut case.options);
@@ -164,9 +165,12 @@ fn fewer_faults(failing: &Failing) -> Vec<Case> {
         .collect()
 }
 
-/// Returns the unchanged case, the case without faults, and, for each kind of fault in the case, a
-/// variant that keeps only faults of that kind. The caller runs all of them with many seeds, to
-/// find a shorter run of a rare failure.
+/// Returns test cases that the caller runs with many seeds, to find a shorter run that reproduces a
+/// rare failure. The cases are:
+///
+/// - The failing case, unchanged.
+/// - The failing case without any faults.
+/// - For each kind of fault in the failing case, a variant that keeps only the faults of that kind.
 pub(super) fn aggressive_candidates(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
     let mut kinds: Vec<_> = plan.iter().map(|fault| fault.kind.name()).collect();
@@ -290,8 +294,12 @@ fn fewer_members(failing: &Failing) -> Vec<Case> {
     fewer.collect()
 }
 
-/// Proposes simpler client behavior: a single kind of operation instead of a mix, default settings,
-/// and requests to any member instead of a specific one.
+/// Proposes variants of the failing case with simpler clients. Each variant makes one change to one
+/// group of clients:
+///
+/// - Use a single kind of operation instead of a mix.
+/// - Reset some settings to their defaults.
+/// - Send requests to any member instead of a specific member.
 fn simpler_work(failing: &Failing) -> Vec<Case> {
     let mut simpler = Vec::new();
     for (index, group) in failing.case.options.load.groups.iter().enumerate() {

@@ -15,7 +15,7 @@ const VALUE_BYTES_MAX: u64 = 4000;
 /// The minimum size of a WAL segment, in bytes.
 const SEGMENT_BYTES_MIN: u64 = 4096;
 
-/// Changes to the options that make WAL segments fill up and checkpoints start after fewer events:
+/// Option changes that make a run reach a WAL rollover or a checkpoint in fewer events. They select
 /// small segments, large values and a low checkpoint threshold.
 const FILL_FASTER: &[fn(&mut Options)] = &[
     |options| {
@@ -32,7 +32,8 @@ const FILL_FASTER: &[fn(&mut Options)] = &[
     |options| options.storage.checkpoint_bytes_min = 1000,
 ];
 
-/// Proposes cases in which WAL segments rotate and checkpoints start after only a few operations.
+/// Proposes variants of the failing run in which WAL segments rotate and checkpoints start after
+/// only a few operations.
 pub(super) fn fill_storage_sooner(failing: &Failing) -> Vec<Case> {
     let subsets = (1_usize..1 << FILL_FASTER.len()).rev();
     let cases = subsets.filter_map(|subset| {
@@ -47,10 +48,12 @@ pub(super) fn fill_storage_sooner(failing: &Failing) -> Vec<Case> {
     cases.collect()
 }
 
-/// Proposes cases in which the run's duration and all fault start times and durations are scaled
-/// down by one factor. Some of the cases also scale the clients' waits between requests. Scaling
-/// everything together helps because one fault often cannot move earlier unless the events that it
-/// depends on move too.
+/// Proposes cases with compressed timing: the run's duration, each fault's start time and each
+/// fault's duration all shrink by the same factor. Some of the cases also shrink the clients' waits
+/// between requests.
+///
+/// The times are scaled together because a fault often depends on earlier events, and cannot move
+/// earlier unless those events move too.
 pub(super) fn scale_times_down(failing: &Failing) -> Vec<Case> {
     let mut sooner = Vec::new();
     for (numerator, denominator) in [(1, 8), (1, 4), (1, 2), (3, 4)] {
@@ -98,9 +101,11 @@ pub(super) fn shift_faults_earlier(failing: &Failing) -> Vec<Case> {
     earlier.collect()
 }
 
-/// If the failure occurred after the workload ended, proposes extending the workload past the time
-/// of the failure. The failure may then occur before the run's final checks, which query every
-/// member and so add many events.
+/// Proposes test cases in which the workload continues past the time of the failure. Proposes
+/// nothing unless the failure occurred after the workload ended.
+///
+/// A longer workload can reduce the number of events, because the failure may then occur before the
+/// run's final checks. Those checks query every member, which adds many events.
 pub(super) fn extend_workload(failing: &Failing) -> Vec<Case> {
     let end_ns = failing.simulated_ns;
     if end_ns < failing.case.options.safety_ns {
@@ -114,9 +119,12 @@ pub(super) fn extend_workload(failing: &Failing) -> Vec<Case> {
     later.collect()
 }
 
-/// Proposes two kinds of simpler case. The first replaces a group's clients with one client that
-/// sends requests at the same total rate. The second lengthens the heartbeat interval but keeps
-/// about the same election timeout, so that fewer heartbeats are sent.
+/// Returns simpler variants of the failing run for the shrinker to try. There are two kinds:
+///
+/// - One client replaces all clients of a workload group, and sends requests at the same total
+///   rate.
+/// - The heartbeat interval is longer, so fewer heartbeats are sent. The election timeout stays
+///   about the same.
 pub(super) fn merge_clients_and_ticks(failing: &Failing) -> Vec<Case> {
     let mut fewer = Vec::new();
     for (index, group) in failing.case.options.load.groups.iter().enumerate() {

@@ -27,8 +27,9 @@ fn failing(seed: u64) -> Failing {
     Failing::new(case, trial).unwrap()
 }
 
-/// A fake simulator run that fails if it has a crash followed by a leadership transfer, at least
-/// two clients and at least three members. Each fault, client and member adds to the event count.
+/// A fake simulator run. It fails if the case has all of the following: a crash followed by a
+/// leadership transfer, at least two clients, and at least three members. Each fault, client and
+/// member adds to the event count.
 fn fake_run(case: &Case, events_max: u64) -> Trial {
     let options = &case.options;
     let position = |kind: &Kind| options.plan.iter().position(|fault| fault.kind == *kind);

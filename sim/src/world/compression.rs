@@ -1,8 +1,9 @@
-//! Schedules two background jobs on simulated members: the compressor, which compresses stored
-//! values, and the offloader, which replaces incompressible values with references into files.
+//! Schedules two background jobs on simulated members. The compressor compresses stored values. The
+//! offloader replaces incompressible values with references into files.
 //!
-//! The schedule is derived from the seed without using a random stream. Where a value is stored is
-//! unobservable, except through bit rot.
+//! The schedule is computed by hashing the seed, and uses none of the simulator's random number
+//! streams. The jobs change only how and where a value is stored, which is unobservable unless the
+//! disk suffers bit rot.
 
 use quorate_core::mvcc::{Compressor, View};
 use quorate_core::replica::Offloader;
@@ -12,12 +13,14 @@ use super::machine::Process;
 use crate::disk::SimDisk;
 use crate::random::mix;
 
-/// The compressor runs once in this many steps of a member's node, on average.
+/// The average number of Raft node steps that a member takes between two runs of its value
+/// compressor.
 const STEPS_PER_COMPRESSION: u64 = 16;
-/// One in this many runs enables compression. Decompression takes a fifth of such a run's time.
+/// Compression is enabled in one out of this many runs. Such a run spends a fifth of its time on
+/// decompression.
 const RUNS_PER_COMPRESSION: u64 = 4;
-/// One in this many runs also treats half of the values as incompressible, so that they are read
-/// from a file instead of being held in memory.
+/// One in this many runs enables offloading in addition to compression. Such a run treats half of
+/// the values as incompressible, so that they are read from a file instead of being held in memory.
 const RUNS_PER_OFFLOAD: u64 = 2 * RUNS_PER_COMPRESSION;
 
 /// Creates the value compressor for a new process. In some runs, also creates an offloader, which
@@ -35,9 +38,9 @@ pub(super) fn workers(
     (view.compressor().eager_skipping_half(), Some(offloader))
 }
 
-/// Gives the background compressor and offloader a chance to run. It is called after every step of
-/// a node, and does work in a pseudorandom subset of the calls. `step_id` must differ for each
-/// call.
+/// Occasionally runs the background work that compresses values and offloads them to files. This
+/// function is called each time that a member processes a batch of inputs, and does work in a
+/// pseudorandom subset of the calls. `step_id` must differ for each call.
 pub(super) fn step(seed: u64, step_id: u64, process: &mut Process) {
     let is_enabled = mix(seed).is_multiple_of(RUNS_PER_COMPRESSION);
     if !is_enabled || !mix(seed ^ step_id).is_multiple_of(STEPS_PER_COMPRESSION) {
@@ -46,8 +49,9 @@ pub(super) fn step(seed: u64, step_id: u64, process: &mut Process) {
     process.compressor.step();
     if let Some(offloader) = &mut process.offloader {
         offloader.poll();
-        // Run several offloader steps per compressor step. Otherwise the offloader would never
-        // finish scanning the store before the next checkpoint.
+        // The offloader scans the store for values that it can read from files instead of keeping
+        // them in memory. Run several of its steps per compressor step, or the scan would never
+        // finish before the next checkpoint.
         for _ in 0..STEPS_PER_COMPRESSION {
             if !offloader.step() {
                 break;

@@ -40,11 +40,12 @@ pub(crate) enum Event {
     FaultEnds(usize),
     /// Notifies each member of the peer links that have gone up or down.
     PollLinks,
-    /// The simulated operator takes the next step of the member replacement with this index.
+    /// The simulated operator takes the next step in replacing a member. The field is an index into
+    /// the operator's list of replacements.
     Replace(usize),
     /// The simulated operator checks for NOSPACE alarms.
     OperatorStep,
-    /// A member's query for its peers' `HashKV` values takes its next step.
+    /// Runs the next step of a query in which a member collects the `HashKV` values of its peers.
     HashQuery(Box<HashQueryStep>),
     /// A member's corrupted disk is repaired. The event is dropped if the machine's incarnation
     /// (its count of process exits) no longer equals the given number.
@@ -68,10 +69,10 @@ pub(crate) enum ProcessEvent {
     Checkpoint,
     /// The watcher with this index reads from its watch stream.
     ReadWatchStream(usize),
-    /// A member's query for its peers' `HashKV` values takes its next step.
+    /// Runs the next step of a query in which a member collects the `HashKV` values of its peers.
     HashQuery(Box<HashQueryStep>),
-    /// A client finishes downloading a backup. The revision is the member's compact revision when
-    /// the backup started.
+    /// A client finishes downloading a backup. The `Revision` field holds the member's compact
+    /// revision at the time when the download started.
     Backup(SharedJob, Revision),
 }
 
@@ -84,7 +85,7 @@ pub(crate) enum WalStage {
     Finish,
 }
 
-/// The kind of a simulation step, which identifies the code that the step ran.
+/// The kind of a simulation step. Each kind corresponds to a different part of the code under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepKind {
     /// A process started and recovered from its disk.

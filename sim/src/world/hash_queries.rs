@@ -29,7 +29,8 @@ pub(crate) struct HashQueries {
     pending: BTreeMap<u64, HashQuery>,
     /// The ID of the latest query. IDs are the keys of `pending`.
     last_id: u64,
-    /// Randomness for hashing times and for the delay and loss of requests and responses.
+    /// The random stream that decides how long a member takes to compute a hash, and whether each
+    /// request or response is delayed or lost.
     stream: Stream,
 }
 
@@ -88,8 +89,8 @@ struct HashQuery {
     peers: Vec<PeerHash>,
 }
 
-/// One step of a member's query for its peers' hashes. The first field is the query's ID in
-/// [`HashQueries`].
+/// One step of a query in which a member fetches its peers' hashes. In every variant, the first
+/// field is the query's ID in [`HashQueries`].
 #[derive(Clone, Debug)]
 pub(crate) enum HashQueryStep {
     /// The requester sends the query to its peers.
@@ -161,7 +162,8 @@ impl World {
         self.schedule_after(0, send);
     }
 
-    /// Schedules `step` in the member's process, after the time that it takes to compute a hash.
+    /// Schedules `step` to run once `member` has computed a hash, which takes a random amount of
+    /// simulated time. The step is dropped if the member's process exits first.
     fn schedule_hashing(&mut self, member: MemberId, step: HashQueryStep) {
         let at_ns = self.now_ns + self.hash_queries.stream.with_tail(HASH_NS);
         self.schedule_in_process(at_ns, member, ProcessEvent::HashQuery(Box::new(step)));
@@ -180,7 +182,7 @@ impl World {
         query_id
     }
 
-    /// Executes one step of a hash query.
+    /// Executes one step of a corruption check's query for the peers' `HashKV` hashes.
     pub(super) fn advance_hash_query(&mut self, step: HashQueryStep) -> Result<(), Violation> {
         match step {
             HashQueryStep::Send(query_id) => self.send_hash_query(query_id),

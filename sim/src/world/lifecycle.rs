@@ -96,8 +96,8 @@ impl World {
         self.checks.on_start(&self.machines[&member])
     }
 
-    /// Recovers from the existing WAL and checkpoint, or creates a new WAL, as the server does at
-    /// startup.
+    /// Recovers the member's state from its WAL and checkpoint, as the server does at startup. If
+    /// the data directory is empty, creates a new WAL instead.
     fn open_data_directory(&self, member: MemberId) -> Result<StartupState, OpenError> {
         let machine = &self.machines[&member];
         let disk = machine.disk.clone();

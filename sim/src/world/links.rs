@@ -13,7 +13,7 @@ use super::machine::Machines;
 use crate::check::strict::{self, Voter};
 use crate::network::Network;
 
-/// The interval between polls of the link states.
+/// How often the simulator checks which links between members are up.
 pub(super) const LINK_POLL_NS: u64 = 100_000_000;
 /// A peer counts as connected once its link has been up for longer than this (etcd's
 /// `HealthInterval`).
@@ -27,7 +27,8 @@ pub(crate) struct PeerLinks {
 }
 
 impl PeerLinks {
-    /// Updates the active links if `input` reports peer activity.
+    /// If `input` reports that the link to a peer has gone up or down, adds that peer to `up` or
+    /// removes it.
     pub(super) fn on_input(&mut self, input: &Input, now: Time) {
         if let Input::PeerActivity { member, is_active } = input {
             match is_active {
@@ -37,8 +38,9 @@ impl PeerLinks {
         }
     }
 
-    /// Returns the error with which the strict reconfiguration check must reject `change`, if too
-    /// few voters are connected or started.
+    /// Predicts the result of the strict reconfiguration check for `change`. If too few voters are
+    /// connected or started, returns the error that the member must respond with. Otherwise returns
+    /// `None`.
     pub(super) fn expected_rejection(
         &self,
         member: MemberId,
@@ -62,8 +64,8 @@ impl PeerLinks {
     }
 }
 
-/// Returns a `PeerActivity` input, and the member to give it to, for each link that has gone up or
-/// down since that member was last notified.
+/// Finds the links that have gone up or down since the member at one end was last notified. For
+/// each such link, returns that member's ID and the `PeerActivity` input that reports the change.
 pub(super) fn link_changes(machines: &Machines, network: &Network) -> Vec<(MemberId, Input)> {
     let running = machines.members_where(|_, it| it.process.is_some() && !it.is_paused);
     let mut changes = Vec::new();

@@ -45,8 +45,8 @@ pub(crate) struct Machine {
     /// dropped.
     pub(super) incarnation: u64,
     pub(super) process: Option<Process>,
-    /// The state recovered from disk, held here while the member compares its hash with its peers'
-    /// hashes at startup.
+    /// The state that the member recovered from disk at startup. It is held here while the member
+    /// compares its KV hash with the hashes of its peers.
     pub(super) startup: Option<Box<StartupState>>,
     /// Whether the member's most recent startup failed because its hash differed from a peer's.
     pub(super) failed_initial_check: bool,
@@ -82,17 +82,18 @@ pub(crate) struct Process {
     pub(super) hub: Hub,
     /// Compresses the values in the member's store.
     pub(super) compressor: Compressor,
-    /// Replaces incompressible values with references into the member's files. Only some runs have
-    /// one.
+    /// Replaces incompressible values in memory with references into the member's WAL and
+    /// checkpoint files. `None` in runs that do not use this feature.
     pub(super) offloader: Option<Offloader<SimDisk>>,
-    /// Inputs waiting for the next node step.
+    /// The inputs that wait for the next step of the Raft state machine, `node`.
     pub(super) inbox: Vec<Input>,
     /// A reusable buffer for a node step's outputs. It is empty between steps.
     pub(super) outputs: Vec<Output>,
     /// The time of the next node step, if one is scheduled.
     pub(super) next_step_ns: Option<u64>,
-    /// The times of all node steps in the event queue. A step stays queued when an earlier one
-    /// replaces it, but then does nothing.
+    /// The times at which the event queue holds a step (one run of the Raft node) for this process.
+    /// If a step is rescheduled to an earlier time, the original event stays in the queue but does
+    /// nothing.
     pub(super) queued_steps_ns: Vec<u64>,
     /// Work queued for the WAL writer.
     pub(super) wal_work: Vec<Work>,
@@ -110,11 +111,11 @@ pub(crate) struct Process {
     pub(super) recovered_entries: Range<u64>,
     /// Client requests that have no response yet.
     pub(super) pending: BTreeMap<Ticket, PendingRequest>,
-    /// Learner promotions that wait for the member to apply everything that was committed when they
-    /// arrived.
+    /// Pending requests to promote a learner. Each request waits until this member has applied
+    /// every entry that was committed when the request arrived.
     pub(super) promotions: Vec<Promotion>,
     pub(super) links: PeerLinks,
-    /// Whether the node has taken a step.
+    /// Whether the simulator has run the Raft node at least once since this process started.
     pub(super) has_stepped: bool,
     /// The index of the watcher that owns each watch stream.
     pub(super) streams: BTreeMap<StreamId, usize>,
@@ -123,16 +124,18 @@ pub(crate) struct Process {
     pub(super) last_read_revision: i64,
     /// The applied index before the current node step.
     pub(super) applied_before: u64,
-    /// Whether the member was the leader before the current node step.
+    /// Whether the member was the leader before its Raft node handled the current batch of inputs.
     pub(super) was_leader: bool,
-    /// The database size before the current node step. It is tracked only in runs with a quota.
+    /// The database size before the Raft node started to process its current batch of inputs. It is
+    /// tracked only in runs with a storage quota.
     pub(super) size_before_step: SizeBeforeStep,
     /// Whether the disk was repaired while this process was running. The process may still hold
     /// corrupted data that it read earlier.
     pub(super) was_corrupted: bool,
 }
 
-/// A member's database size and compact revision before the current node step.
+/// A member's database size and compact revision, saved for the quota checks just before the
+/// simulator runs the member's node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SizeBeforeStep {
     pub(super) bytes: u64,
@@ -152,8 +155,8 @@ pub(crate) struct Promotion {
     pub(super) after: Index,
 }
 
-/// A client request that awaits a response, with the state that checkers need from the time of its
-/// arrival.
+/// A client request that awaits a response. It also records the cluster's state at the time the
+/// request arrived, which the checkers need in order to verify the response.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingRequest {
     pub(super) client: usize,
@@ -169,7 +172,8 @@ pub(crate) struct PendingRequest {
     pub(super) own_leader_term: Option<u64>,
     /// The simulation time at which the request arrived.
     pub(super) arrived_ns: u64,
-    /// The member's local time when its node handled the request, or zero until then.
+    /// The time on the member's own clock at which its Raft node handled the request. Zero while
+    /// the request has not been handled yet.
     pub(super) handled_at: Time,
     /// The member's database size when the request arrived, or 0 in runs without a quota.
     pub(super) size_bytes: u64,
@@ -191,7 +195,7 @@ impl PendingRequest {
 }
 
 impl Machines {
-    /// Returns the process of a member that must be running.
+    /// Returns the member's process. The member must be running.
     pub(super) fn process(&self, member: MemberId) -> &Process {
         self[&member].process()
     }
@@ -204,8 +208,8 @@ impl Machines {
         self[&member].process.is_some()
     }
 
-    /// Returns all members, except those whose machines are permanently gone or have not joined
-    /// yet.
+    /// Returns the cluster's members. Excludes machines that are permanently gone, and replacement
+    /// machines that have not been added yet.
     pub(super) fn members(&self) -> Vec<MemberId> {
         self.members_where(|_, _| true)
     }
@@ -235,8 +239,8 @@ impl Machines {
         found.map(|(member, _)| *member)
     }
 
-    /// Returns whether `member` is running and has responded to all of the simulator's own requests
-    /// (probes).
+    /// Returns whether `member` is running and has no probe pending. A probe is a request that the
+    /// simulator itself sends, rather than a simulated client.
     pub(super) fn can_be_probed(&self, member: MemberId) -> bool {
         let process = self[&member].process.as_ref();
         let is_probe = |pending: &PendingRequest| pending.client == PROBE;
@@ -246,8 +250,9 @@ impl Machines {
 
 impl Machine {
     pub(super) fn new(seed: u64, number: u64, options: &Options) -> Self {
-        // Crash-point runs all share one seed. Mix the crash point into the disk's random stream,
-        // so that different unsynced data survives in each run.
+        // A crash-point test runs the same seed many times, and cuts power at a different disk
+        // operation each time. Mix that operation's number into the seed of the disk's random
+        // stream, so that different unsynced data survives in each run.
         let point = options.crash_point.map_or(0, |point| point.operation + 1);
         let stream = Stream::new(seed, Purpose::Disk, number + (point << 8));
         let faults = DiskFaults {
@@ -282,7 +287,7 @@ impl Machine {
         }
     }
 
-    /// Returns the process of a machine that must be running.
+    /// Returns the machine's process. Panics if the process is not running.
     pub(super) fn process(&self) -> &Process {
         self.process.as_ref().expect("the member is running")
     }
@@ -299,8 +304,8 @@ impl Machine {
         self.disk.repair();
     }
 
-    /// Returns whether the process may encounter corrupted data, on its disk or from an earlier
-    /// read.
+    /// Returns whether the member's process could see corrupted data. That is possible if its disk
+    /// is corrupted now, or if the disk was corrupted earlier while this process was running.
     pub(super) fn may_see_corruption(&self) -> bool {
         let process = self.process.as_ref();
         process.is_some_and(|it| it.was_corrupted) || self.disk.is_corrupted()
@@ -352,8 +357,9 @@ impl Machine {
 }
 
 impl Process {
-    /// Passes the inbox to the node and flushes the node. Returns the node's outputs, and the
-    /// requests to promote a learner on which the node has now applied enough entries to decide.
+    /// Passes the queued inputs to the node and flushes the node. Returns the node's outputs, and
+    /// the learner promotion requests that can now be decided. A promotion can be decided once the
+    /// node has applied every entry that was committed when it handled the request.
     pub(super) fn step(&mut self, now: Time) -> (Vec<Output>, Vec<Promotion>) {
         self.applied_before = self.node.applied().0;
         self.was_leader = self.node.is_leader();
@@ -377,9 +383,12 @@ impl Process {
         (outputs, decided.collect())
     }
 
-    /// Saves what the checkers later need to know about the moment at which the node handles a
-    /// request: the time, whether a membership change must be rejected, and the commit index for a
-    /// promotion.
+    /// Records the state at the moment when the node handles a request, for later use by the
+    /// checkers:
+    ///
+    /// - The current time.
+    /// - For a membership change, whether the node must reject it.
+    /// - For a learner promotion, the commit index.
     fn on_request(&mut self, ticket: Ticket, request: &Request, now: Time) {
         let (links, node) = (&self.links, &self.node);
         if let Some(pending) = self.pending.get_mut(&ticket) {
@@ -408,8 +417,8 @@ impl Process {
         };
     }
 
-    /// Records whether the node step that produced `outputs` may have shrunk the database, through
-    /// a compaction or an installed snapshot.
+    /// Records whether the database may have shrunk while the node processed its latest batch of
+    /// inputs, which produced `outputs`. A compaction or a snapshot installation can shrink it.
     pub(super) fn track_shrinking(&mut self, outputs: &[Output]) {
         let view = self.node.view();
         let is_install =

@@ -97,9 +97,9 @@ pub struct Outcome {
 impl World {
     /// Creates the run for `seed` and `options`, without processing any event.
     pub fn new(seed: u64, options: Options, verbose: bool) -> Self {
-        // This setting belongs to `Setup`, but is sampled before everything else. The simulator's
-        // debugger numbers a run's random choices in the order in which they are made, so moving
-        // this line would renumber them.
+        // Keep this line first, although its value is used only by `Setup::new` below. The
+        // simulator's debugger numbers a run's random choices in the order in which they are made,
+        // so moving this line would renumber them.
         let lease_checkpoints = Stream::new(seed, Purpose::Options, 2).chance(500_000);
         let members = initial_members(options.members);
         let machine = |number| Machine::new(seed, number, &options);
@@ -168,8 +168,8 @@ impl World {
     pub(crate) fn finish(mut self, violation: Option<Violation>) -> Outcome {
         let coverage = &mut self.checks.coverage;
         coverage.add_fault_counts(&self.network, &self.machines);
-        // A failed run stops before the linearizability check, which normally saves the clients'
-        // operation history for the report, so save it here.
+        // The linearizability check normally saves the clients' operation history for the report. A
+        // failed run stops before that check, so save the history here.
         let unchecked = self.checks.history.take();
         if !unchecked.0.is_empty() {
             record::add(|record| record.registers = unchecked);
@@ -184,7 +184,7 @@ impl World {
         }
     }
 
-    /// Returns the number of trace events so far.
+    /// Returns the number of events that the simulation has logged so far.
     pub(crate) fn events(&self) -> u64 {
         self.recorder.events()
     }
@@ -201,8 +201,9 @@ impl World {
         self.machines.members()
     }
 
-    /// Checks a member's WAL, checkpoint and in-memory state, without changing the run. The files
-    /// are checked first, because an error in them may be the cause of an error in memory.
+    /// Checks a member's WAL, checkpoint and in-memory state, without affecting the simulation. The
+    /// files are checked first, because an error in a file can be the cause of an error in memory.
+    /// The later checks are skipped if deliberately injected corruption could make them fail.
     pub(crate) fn inspect(&mut self, member: MemberId) -> Result<(), Violation> {
         let machine = &self.machines[&member];
         self.checks.inspect_wal(member, &machine.disk)?;

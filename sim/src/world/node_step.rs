@@ -1,7 +1,8 @@
-//! The simulated driver loop: steps a member's node and executes its outputs.
+//! The simulated main loop of a member. It passes inputs to the member's node (its sans-IO state
+//! machine) and executes the node's outputs.
 //!
-//! A *node step* mirrors one iteration of the server's consensus thread. It passes the whole inbox
-//! to the node, flushes once, and executes the outputs in order.
+//! A *node step* mirrors one iteration of the server's consensus thread. The step passes all queued
+//! inputs to the node, calls the node's `flush` once, and executes the outputs in order.
 
 use quorate_core::boundary::{Input, Output};
 use quorate_core::policy::Step;
@@ -20,12 +21,13 @@ use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
 
-/// The probability that a sender is notified of an undelivered message, in parts per million.
+/// The probability, in parts per million, that the simulator tells a member that its Raft message
+/// could not be delivered.
 const UNREACHABLE_PPM: u32 = 300_000;
 
 impl World {
-    /// Adds `input` to the member's inbox and schedules a node step. The input is dropped if the
-    /// member is not running.
+    /// Adds `input` to the member's inbox, and schedules the simulation step in which the member's
+    /// Raft node processes the inbox. The input is dropped if the member is not running.
     pub(super) fn push_input(&mut self, member: MemberId, input: Input) {
         let step_ns = self.setup.options.storage.turn_ns;
         let machine = &mut self.machines[&member];
@@ -49,8 +51,8 @@ impl World {
         let process = self.machines.process_mut(member);
         if process.next_step_ns.is_none_or(|planned| at_ns < planned) {
             process.next_step_ns = Some(at_ns);
-            // Each node step schedules a step at the next timer deadline, which is often the same
-            // time as before. Queue only one event for that time.
+            // The member's timers request a step after every step, often for the same deadline. Do
+            // not queue a second event for a time that already has one.
             if !process.queued_steps_ns.contains(&at_ns) {
                 process.queued_steps_ns.push(at_ns);
                 self.schedule_in_process(at_ns, member, ProcessEvent::NodeStep);
@@ -96,8 +98,9 @@ impl World {
         self.checks.audit(machine, &mut self.recorder)
     }
 
-    /// Runs the checks on a node step and adds the step to the trace, before any of its outputs is
-    /// executed.
+    /// Runs the checkers on the result of one step of `member`'s Raft node, and adds the step to
+    /// the run's event trace. This happens before the simulator executes any of the step's
+    /// `outputs`.
     fn observe_step(
         &mut self,
         member: MemberId,
@@ -129,7 +132,8 @@ impl World {
         checks.check_leases_after_step(self.now_ns, machines, member)
     }
 
-    /// Counts and traces a decision made by the leader's automatic membership policies.
+    /// Records a decision that the leader's automatic membership management has made. The decision
+    /// is added to the run's statistics and to its event trace.
     fn trace_policy_decision(&mut self, leader: MemberId, step: Step) {
         let (count, subject) = match step {
             Step::Promote(id) => ("learner promoted by its leader", id),
@@ -227,7 +231,8 @@ impl World {
         self.push_input(to, Input::Receive { from, message });
     }
 
-    /// Completes a delivery. Returns `None` if the network drops it or the recipient is down.
+    /// Handles the arrival of a Raft message at its recipient, and returns the message. Returns
+    /// `None` if the network drops the message or the recipient is down.
     pub(super) fn arrive(&mut self, delivery: Delivery) -> Option<Message> {
         let link = (delivery.from, delivery.to, delivery.number);
         let is_up = self.machines.is_running(delivery.to);
@@ -247,8 +252,8 @@ impl World {
         }
     }
 
-    /// Schedules a node step for the earlier of two timer deadlines: that of the node, and that of
-    /// the member's watch server (`hub`).
+    /// Schedules the member to run again when its next timer expires. Both the Raft node and the
+    /// watch server (`hub`) have timers, so the earlier deadline is used.
     fn schedule_deadline_step(&mut self, member: MemberId) {
         let machine = &self.machines[&member];
         let process = machine.process();

@@ -25,10 +25,12 @@ use super::workload::client::OPERATOR;
 use crate::check::Violation;
 use crate::random::{Purpose, Stream};
 
-/// The typical interval between the operator's retries.
+/// The typical interval at which the simulated cluster administrator (the operator) retries a
+/// request.
 const RETRY_NS: u64 = 150_000_000;
-/// The probability that the operator shuts down a removed member, in parts per million. It applies
-/// at each step of a member replacement.
+/// The probability that the simulated operator shuts down a member that has been removed from the
+/// cluster, in parts per million. The operator makes this random choice again at each step of a
+/// member replacement.
 const SWITCHED_OFF_PPM: u32 = 100_000;
 /// The typical interval between the operator's alarm checks.
 const POLL_NS: u64 = 150_000_000;
@@ -40,7 +42,8 @@ const MIN_FREE_BYTES: u64 = 4_000;
 pub(crate) struct Operator {
     /// The member replacements that have started, including finished ones.
     replacements: Vec<Replacement>,
-    /// Randomness for the handling of NOSPACE alarms.
+    /// The random number generator for the simulated operator's choices when it handles a NOSPACE
+    /// alarm.
     stream: Stream,
 }
 
@@ -65,17 +68,20 @@ impl Operator {
         self.replacements.iter().all(|it| it.is_done)
     }
 
-    /// Returns whether a cluster with this many initial members can tolerate another replacement.
+    /// Returns whether another member can safely be replaced in a cluster with `members` initial
+    /// members.
     ///
-    /// The previous replacement must have finished, and a run may replace only a minority of the
-    /// members in total. The reason is that a lagging member may still use the configuration from
-    /// before the last change. In a three-member cluster, a second lost disk could then leave only
-    /// one of that configuration's two voters.
+    /// The previous replacement must have finished. In addition, a run replaces at most a minority
+    /// of the members in total, because a lagging member can still be using the Raft configuration
+    /// from before the last change. For example, in a three-member cluster, that configuration can
+    /// have just two voters. If a second replacement destroyed the disk of one of them, the other
+    /// would have no quorum.
     fn may_replace(&self, members: u64) -> bool {
         self.replacements_done() && (self.replacements.len() as u64) < (members - 1) / 2
     }
 
-    /// Notes that `new` replaces `old`, and returns the index of the replacement.
+    /// Records that member `new` replaces member `old`. Returns the index of that record in
+    /// `self.replacements`.
     fn add_replacement(&mut self, seed: u64, old: MemberId, new: MemberRecord) -> usize {
         let index = self.replacements.len();
         let stream = Stream::new(seed, Purpose::Heal, index as u64 + 1);
@@ -104,8 +110,9 @@ impl Operator {
 }
 
 impl World {
-    /// Starts replacing `member`, and destroys its machine first if `is_disk_lost` is set. Returns
-    /// `false` if the cluster could not tolerate the replacement.
+    /// Starts replacing `member` with a new member. If `is_disk_lost` is set, the old member's
+    /// machine is destroyed first. Returns `false` and does nothing if the cluster cannot safely
+    /// tolerate another replacement.
     pub(super) fn begin_replacement(&mut self, member: MemberId, is_disk_lost: bool) -> bool {
         if !self.operator.may_replace(self.setup.options.members) {
             return false;
@@ -127,7 +134,9 @@ impl World {
             .member_event("gives its place to", member, new.id.0);
         let mut machine = Machine::new(self.setup.seed, number, &self.setup.options);
         machine.joins = true;
-        // Keep the new machine off until its member has been added to the cluster.
+        // Keep the new machine powered off until its member has been added to the cluster.
+        // `is_lost` marks any machine that is outside the cluster, including one that has not
+        // joined yet.
         machine.is_lost = true;
         self.machines.insert(new.id, machine);
         self.checks.raft.add(new.id);
@@ -136,8 +145,8 @@ impl World {
         true
     }
 
-    /// Takes the next step of the replacement at `index`, and schedules another step unless the
-    /// replacement is complete.
+    /// Takes the next step in replacing a cluster member, and schedules another step unless the
+    /// replacement is complete. `index` is a position in `Operator::replacements`.
     pub(super) fn advance_replacement(&mut self, index: usize) -> Result<(), Violation> {
         let Replacement { old, new, .. } = &self.operator.replacements[index];
         let (old, new) = (*old, new.clone());
@@ -150,10 +159,10 @@ impl World {
                 self.switch_off(old);
             }
         }
-        // The operator leaves a removal or a promotion to the leader if the leader's automatic
-        // policies would perform it. Automatic removal requires the new learner to join first. The
-        // strict reconfiguration check forbids that while one of three voters is down, so in that
-        // case the operator removes the voter.
+        // The operator skips a removal or a promotion if the leader's automatic policies will
+        // perform it. The leader removes a voter automatically only after the replacement has
+        // joined as a learner. But the strict reconfiguration check rejects a new learner while one
+        // of three voters is down. In that case, the operator must remove the voter itself.
         let policies = self.setup.policies;
         let can_join_first = !self.setup.strict_reconfig_check || self.checks.voter_count() > 3;
         let leader_removes = can_join_first
@@ -249,8 +258,9 @@ impl World {
         self.probe(member, Call::ChangeMembers(change))
     }
 
-    /// Takes the operator's next step: while NOSPACE is raised, deletes keys or compacts, and
-    /// disarms the alarm once all members have free space.
+    /// Performs the next action of the simulated operator, who responds to NOSPACE alarms. While an
+    /// alarm is raised and a member is short of space, the operator deletes keys or compacts. Once
+    /// all running members have free space, the operator disarms the alarms.
     pub(super) fn run_operator(&mut self) -> Result<(), Violation> {
         let after_ns = self.operator.stream.with_tail(POLL_NS);
         self.schedule_after(after_ns, Event::OperatorStep);

@@ -1,7 +1,9 @@
-//! Writes simulation events to two destinations. The *trace* is a sequence of events that is hashed
-//! to verify determinism, and can be printed. The *record* ([`Record`]) is a structured history
-//! that reports and the debugger read, and exists only if recording is enabled. Nothing here
-//! affects the run.
+//! Writes simulation events to two destinations, neither of which affects the run:
+//!
+//! - The *trace* is a sequence of events that can be printed. Its hash is compared between runs to
+//!   verify determinism.
+//! - The [`Record`] is a structured history for reports and the debugger. It exists only if
+//!   recording is enabled.
 
 use prost::Message as _;
 use quorate_core::boundary::{Response, Write};
@@ -26,12 +28,15 @@ use crate::record::summary::{self, KeyRange};
 use crate::record::{self, EventKind, EventLocation, Operation, Record};
 use crate::trace::{Trace, TraceHash, line};
 
-/// A message is reported as late if it takes this many times the typical latency. Random jitter
-/// alone stays below that.
+/// Reports mark a message as late if its latency is this many times the typical latency. Random
+/// jitter alone never delays a message that much.
 const LATE_DELAY_FACTOR: u64 = 10;
 
-/// Writes a run's events to its trace, which is always hashed, and to the [`Record`] that reports
-/// read, if recording is enabled.
+/// Writes a run's events to two destinations:
+///
+/// - The trace, which hashes every event so that runs can be checked for determinism.
+/// - The [`Record`], a structured history from which reports are built. It is written only if
+///   recording is enabled.
 pub(crate) struct Recorder {
     trace: Trace,
     /// The timestamp for new events.
@@ -39,8 +44,9 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Starts the trace. If recording is enabled, also stores the initial members and the latency
-    /// above which reports call a message late.
+    /// Creates a recorder with an empty event trace. If the run is also being recorded for reports,
+    /// saves two things in that recording: the initial members, and the latency above which a
+    /// message counts as late.
     pub(super) fn new(setup: &Setup, verbose: bool) -> Self {
         record::add(|record| {
             let members = setup.initial_members.iter();
@@ -68,21 +74,24 @@ impl Recorder {
         self.trace.hash()
     }
 
-    /// Adds an event to the trace, but not to the [`Record`] that reports read. See
-    /// [`Trace::event`].
+    /// Adds an event to the trace, which is the rolling hash of all events that is used to check
+    /// determinism. See [`Trace::event`]. The event is not added to the [`Record`], the event log
+    /// from which reports are built.
     pub(super) fn trace(&mut self, words: &[u64], bytes: &[u8], line: impl FnOnce() -> String) {
         self.trace.event(self.now_ns, words, bytes, line);
     }
 
-    /// Calls `add` with the run's [`Record`], the history that reports read. Does nothing unless
-    /// recording is enabled.
+    /// Calls `add` with the run's [`Record`], the event log from which reports are built. Does
+    /// nothing unless recording is enabled.
     fn record(&self, add: impl FnOnce(&mut Record)) {
         if self.trace.is_recorded() {
             record::add(add);
         }
     }
 
-    /// Adds an event to the [`Record`] that reports read, but not to the trace.
+    /// Adds an event to the [`Record`], the structured history from which reports are built. The
+    /// event is not added to the trace, the separate event sequence that is hashed to check
+    /// determinism.
     pub(super) fn event(&self, location: EventLocation, kind: impl FnOnce() -> EventKind) {
         self.record(|record| {
             record.push(self.new_event(location, kind()));
@@ -98,14 +107,16 @@ impl Recorder {
         }
     }
 
-    /// Traces and records an event of the whole cluster. `tag` is the number that stands for this
-    /// type of event in the trace hash.
+    /// Adds a cluster-wide event to the trace, which is hashed to verify determinism, and to the
+    /// structured history that reports are built from. `tag` identifies the type of event in the
+    /// trace hash.
     pub(super) fn cluster_event(&mut self, tag: u64, description: &str, kind: &'static str) {
         self.trace(&[tag], &[], || line("all", description, ""));
         self.event(EventLocation::Everywhere, || EventKind::Happens(kind, 0));
     }
 
-    /// Traces and records an event at `member`.
+    /// Adds an event at `member` to both outputs: the trace, which is hashed to check determinism,
+    /// and the `Record`, from which reports are built.
     pub(super) fn member_event(&mut self, kind: &'static str, member: MemberId, detail: u64) {
         self.trace_member_event(kind, member, detail);
         self.event(EventLocation::Member(member), || match kind {
@@ -127,7 +138,8 @@ impl Recorder {
         });
     }
 
-    /// Traces and records a WAL write that a node has requested.
+    /// Logs a WAL write that a node has requested. The write is added to the run's event trace and,
+    /// if recording is enabled, to the structured history that reports and the debugger read.
     pub(super) fn write(&mut self, member: MemberId, write: &Write) {
         let entries: u64 = write.entries.iter().map(|entry| entry.index).sum();
         self.trace_member_event("wants a write", member, write.number.0 << 32 | entries);
@@ -137,7 +149,8 @@ impl Recorder {
         });
     }
 
-    /// Traces a Raft message that has been passed to the network.
+    /// Adds the sending of a Raft message to the trace, the event sequence that is hashed to verify
+    /// determinism.
     pub(super) fn trace_send(
         &mut self,
         from: MemberId,
@@ -202,8 +215,9 @@ impl Recorder {
         });
     }
 
-    /// Traces a node step. `position` is the node's Raft state after the step, and `outputs` is the
-    /// number of outputs that the step produced.
+    /// Adds one step of a Raft node to the trace, the event sequence that is hashed to verify
+    /// determinism. `position` is the node's Raft state after the step, and `outputs` is the number
+    /// of outputs that the step produced.
     pub(super) fn trace_step(&mut self, member: MemberId, position: Position, outputs: usize) {
         let Position {
             term,
@@ -220,7 +234,8 @@ impl Recorder {
         });
     }
 
-    /// Records the state of the member and the cluster after a node step.
+    /// Records the state of the member and of the cluster, after the member's Raft node has
+    /// processed a batch of inputs.
     pub(super) fn node_step(
         &self,
         machine: &Machine,
@@ -315,9 +330,9 @@ impl Recorder {
         record.begin_operation(id.number, event, operation)
     }
 
-    /// Traces and records that a request has reached a member. Requests from the simulator itself
-    /// or from the simulated operator have no earlier start event, so this also records their
-    /// start.
+    /// Adds the arrival of a request at `member` to the event trace and, if recording is enabled,
+    /// to the history that reports use. If the simulator itself or the simulated operator sent the
+    /// request, the history has no start event for it yet, so this function adds one.
     pub(super) fn request(
         &mut self,
         id: OperationId,
@@ -346,7 +361,8 @@ impl Recorder {
         self.record(|record| record.set_ticket(client_location(id.client), id.number, ticket.0));
     }
 
-    /// Traces and records a member's response to a request.
+    /// Adds a member's response to the event trace and, if recording is enabled, to the structured
+    /// history that reports and the debugger read.
     pub(super) fn response(&mut self, member: MemberId, ticket: Ticket, result: &Reply) {
         let words = [5, member.0, ticket.0, u64::from(result.is_ok())];
         self.trace(&words, &digest(result), || {
@@ -382,7 +398,9 @@ impl Recorder {
         });
     }
 
-    /// Traces and records a watch response that `member` has sent to a watcher.
+    /// Logs a watch response that `member` has sent to a watcher. The response goes both to the
+    /// trace (the hashed event sequence that verifies determinism) and to the `Record` (the history
+    /// that reports read).
     pub(super) fn watch_response(
         &mut self,
         member: MemberId,
@@ -415,8 +433,8 @@ impl Recorder {
         });
     }
 
-    /// Traces a `HashKV` result that `member` has computed. `tag` is the number that stands for
-    /// this type of event in the trace hash.
+    /// Adds a `HashKV` result that `member` has computed to the run's event trace. The trace is
+    /// itself hashed to verify determinism, and `tag` identifies the type of event in that hash.
     pub(super) fn trace_hash(&mut self, tag: u64, member: MemberId, event: &str, hash: HashKv) {
         let words = [tag, member.0, u64::from(hash.hash)];
         self.trace(&words, &[], || line(&name(member), event, show::hash(hash)));
@@ -457,7 +475,7 @@ fn client_name(client: usize) -> String {
     }
 }
 
-/// Encodes a response as bytes for the trace hash.
+/// Encodes a response as bytes, to be added to the hash of all events in the run.
 fn digest(result: &Reply) -> Vec<u8> {
     match result {
         Ok(Response::Put(response)) => response.encode_to_vec(),

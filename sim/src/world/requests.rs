@@ -20,8 +20,8 @@ use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
 use crate::check::{Violation, contract};
 use crate::load::Work;
 
-/// The `expect` message for submitting one of the simulator's own requests (a probe), where the
-/// submission runs no check that can fail.
+/// The `expect` message for submitting a probe, which is a request that the simulator itself sends.
+/// Use it only where submitting the request runs no check that can fail.
 pub(super) const PROBES_PASS: &str = "submitting a probe cannot violate a property";
 
 impl World {
@@ -67,8 +67,9 @@ impl World {
         }
     }
 
-    /// Returns the leader to which `member` forwards a leader-only request, as the server does.
-    /// Returns `None` if the member is down, knows no leader or cannot reach it.
+    /// Returns the leader, to which `member` forwards the requests that only a leader can serve.
+    /// The real server forwards them in the same way. Returns `None` if `member` is down, knows no
+    /// leader or cannot reach the leader.
     fn forward_to_leader(&self, member: MemberId) -> Option<MemberId> {
         let process = self.machines[&member].process.as_ref()?;
         let leader = process.node.status().leader?;
@@ -95,7 +96,7 @@ impl World {
         result: &ClientResult<'_>,
     ) -> Result<(), Violation> {
         let Some(client) = self.workload.clients.get_mut(number) else {
-            return Ok(()); // Requests from the simulator itself or from the operator have no `Client` to update.
+            return Ok(()); // The simulator's own requests and those of the simulated operator have no `Client` to update.
         };
         client.current = None;
         self.checks
@@ -117,8 +118,8 @@ impl World {
         self.submit_as(PROBE, member, call)
     }
 
-    /// Submits a request to a running member on behalf of the simulator itself (`PROBE`) or the
-    /// simulated operator (`OPERATOR`).
+    /// Submits a request to a running member. `client` is `PROBE` for the simulator's own requests,
+    /// or `OPERATOR` for those of the simulated operator.
     pub(super) fn submit_as(
         &mut self,
         client: usize,
@@ -129,8 +130,9 @@ impl World {
         self.submit(member, OperationId { client, number }, call)
     }
 
-    /// Submits a request to a running member. Serializable reads are served immediately; other
-    /// requests go to the node's inbox.
+    /// Submits a request to a running member. A serializable read is served immediately. Any other
+    /// request is queued as an input for the member's node, unless the quota check rejects it
+    /// first.
     fn submit(&mut self, member: MemberId, id: OperationId, call: Call) -> Result<(), Violation> {
         let (client, operation) = (id.client, id.number);
         let mut encoded = call.digest();

@@ -13,8 +13,8 @@ use super::machine::Machine;
 use crate::options::Options;
 use crate::random::{Purpose, Stream, mix};
 
-/// The fraction of runs that enable the strict reconfiguration check (the server's default), in
-/// parts per million.
+/// The fraction of runs that enable `--strict-reconfig-check`, in parts per million. The real
+/// server enables it by default.
 const STRICT_RECONFIG_PPM: u32 = 600_000;
 
 /// The settings of a run.
@@ -66,8 +66,8 @@ impl Setup {
         30_000_000_000 + 30 * self.election_ns() + 4 * self.request_timeout_ns()
     }
 
-    /// Returns whether the Raft log up to `index` includes all of the bootstrap entries, of which
-    /// there is one per initial member.
+    /// Returns whether the Raft log up to `index` includes all bootstrap entries. A new cluster's
+    /// log starts with one such entry per initial member.
     pub(super) fn is_bootstrapped_at(&self, index: u64) -> bool {
         index >= self.options.members
     }
@@ -95,8 +95,8 @@ impl Setup {
         lease::Config::new(options.tick, options.election_ticks, self.lease_checkpoints)
     }
 
-    /// Returns the state of a member without any Raft log entries. A member that joins an existing
-    /// cluster starts empty, and any other member starts with the initial membership.
+    /// Returns the starting state of a member that has no Raft log entries yet. If the member joins
+    /// an existing cluster, the state is empty. Otherwise, the state holds the initial membership.
     pub(super) fn initial_state(&self, machine: &Machine) -> Recovered {
         if machine.joins {
             return Recovered::joining(self.lease_config());

@@ -1,13 +1,15 @@
 //! Simulates the two ways in which a member sends a full copy of its data: snapshot transfers and
 //! backups.
 //!
-//! In a transfer, a Raft snapshot message travels together with the checkpoint file. As in the
-//! server, the receiver durably stores the file next to its own checkpoint before its node sees the
-//! message. The sender then learns whether the transfer succeeded.
+//! In a snapshot transfer, a Raft snapshot message travels together with the sender's checkpoint
+//! (its `db` file). As in the real server, the receiver first stores the file durably, next to its
+//! own checkpoint, and then passes the message to its Raft node. The sender then learns whether the
+//! transfer succeeded.
 //!
-//! A backup is a slow download of a point-in-time view of the store, which the simulator encodes at
-//! the end of the download. Despite any writes and compactions in between, the backup must match
-//! the committed Raft log at its index. If the process exits first, the client receives nothing.
+//! A backup is a slow download of a point-in-time view of the store. The simulator encodes that
+//! view only at the end of the download. The result must still match the state that the committed
+//! Raft log produces at the backup's index, despite any writes and compactions during the download.
+//! If the member's process exits during the download, the client receives nothing.
 
 use bytes::Bytes;
 use quorate_core::boundary::Input;
@@ -24,12 +26,15 @@ use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
 
-/// Controls two faults in snapshot transfers, each of which hits one in this many snapshots: the
-/// Raft message first arrives without its file, or its index does not match the file.
+/// On average, each of these two faults is injected into one of this many snapshot transfers:
+///
+/// - An extra copy of the Raft message arrives first, without the snapshot file.
+/// - The index in the Raft message does not match the snapshot file.
 const SNAPSHOTS_PER_ANOMALY: u64 = 12;
 /// The typical time that a client takes to download a backup.
 const DOWNLOAD_NS: u64 = 100_000_000;
-/// The maximum number of bytes of WAL entries that are read to accompany a backup.
+/// After a simulated backup takes its snapshot, it also copies the WAL entries that follow the
+/// snapshot. This is the size limit for those entries, in bytes.
 const COPY_BYTES: u64 = 4_096;
 
 /// A snapshot in flight.
@@ -39,8 +44,8 @@ pub(crate) struct SnapshotTransfer {
     snapshot_file: Bytes,
     /// Whether the sender's disk had corrupted sectors when the file was read.
     may_be_corrupted: bool,
-    /// The network delivery of the snapshot message, which decides whether and when the whole
-    /// snapshot arrives.
+    /// The snapshot message as scheduled by the simulated network. The whole snapshot arrives if
+    /// and when this message does.
     delivery: Delivery,
 }
 
@@ -248,7 +253,8 @@ fn snapshot_index(message: &Message) -> Index {
     Index(snapshot.map_or(0, |snapshot| snapshot.metadata.index))
 }
 
-/// Encodes the job's snapshot. Returns its bytes and the size that the job announced in advance.
+/// Encodes the snapshot of `job`. Returns the encoded bytes, and the size that `stream_header`
+/// predicted for them.
 pub(super) fn stream_snapshot(job: &SharedJob) -> Result<(Bytes, u64), CheckpointError> {
     let header = job.stream_header()?;
     let mut snapshot = Vec::new();

@@ -201,8 +201,8 @@ impl World {
         Ok(())
     }
 
-    /// Handles a WAL error. The member exits if an injected fault explains the error; otherwise the
-    /// error is a violation.
+    /// Handles a WAL error. If an injected fault explains the error, the simulated member exits.
+    /// Otherwise the error indicates a bug, and is returned as a property violation.
     pub(super) fn on_wal_error(
         &mut self,
         member: MemberId,

@@ -12,8 +12,8 @@ use super::workload::watcher::watcher_on;
 use crate::check::watch::WatchOutcome;
 use crate::check::{Violation, show};
 
-/// The maximum number of responses that a watcher reads in one event, before the member does other
-/// work.
+/// The maximum number of responses that a watcher reads in one simulation event. The limit lets the
+/// member do other work between reads.
 const RESPONSES_PER_READ: usize = 8;
 
 impl World {
@@ -48,8 +48,9 @@ impl World {
         self.schedule_after(after_ns, Event::WatcherConnects(number));
     }
 
-    /// Lets the member's watch server (`hub`) process new revisions and timers after a node step.
-    /// Then schedules a read for each watch stream that has responses ready.
+    /// Runs after the member's node has processed its inputs. Lets the member's watch server
+    /// (`hub`) handle new revisions and expired timers. Then, for each watch stream that has
+    /// responses ready, schedules the client's read of that stream.
     pub(super) fn serve_watches(&mut self, member: MemberId, advanced: bool) {
         let machine = &mut self.machines[&member];
         let now = machine.clock.read(self.now_ns);

@@ -1,5 +1,6 @@
-//! The requests of the authorization matrix, one per row. Every RPC has a row, and an RPC whose
-//! result depends on the keys that it accesses has several.
+//! The requests of the authorization matrix, a test that sends every request as every kind of
+//! caller. Each request is one row of the matrix. Every RPC has at least one row. An RPC has
+//! several rows if its result depends on which keys it accesses.
 //!
 //! The test users' roles cover the key prefix `k/`. Only root may access `x/`.
 
@@ -16,8 +17,8 @@ use crate::requests::{
     user_add, user_grant, watch,
 };
 
-/// ID of the lease used by requests that need one. [`Row::with_lease`] grants it before the
-/// request.
+/// The lease ID for all requests that need a lease. [`Row::with_lease`] adds a setup call that
+/// grants this lease.
 const LEASE: i64 = 700;
 /// An ID that matches no member and no lease.
 const UNKNOWN_ID: i64 = 4711;
@@ -54,8 +55,8 @@ impl Row {
         self
     }
 
-    /// Makes the row's setup grant [`LEASE`] and its cleanup revoke it. If `key` is not empty, the
-    /// setup also attaches `key` to the lease.
+    /// Adds a setup call that grants [`LEASE`], and a cleanup call that revokes it. If `key` is not
+    /// empty, also adds a setup call that attaches `key` to the lease.
     fn with_lease(self, key: &str) -> Self {
         let leased_row = self
             .before(call("Lease/LeaseGrant", lease_grant(LEASE)))

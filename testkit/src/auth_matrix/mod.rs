@@ -33,7 +33,8 @@ use crate::ports::free_address;
 use crate::requests;
 use crate::tls::{CertificateAuthority, tls_channel};
 
-/// The rendered responses of etcd 3.7.4, recorded with `quorate-bench auth-matrix`.
+/// The expected results: a text table of the responses of etcd 3.7.4, recorded with
+/// `quorate-bench auth-matrix`.
 pub const ETCD_TABLE: &str = include_str!("table.txt");
 
 /// Timeout for one call, including the wait for a stream's first message.

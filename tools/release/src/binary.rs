@@ -1,4 +1,5 @@
-//! Reads an ELF binary and the shared libraries that it needs in an otherwise empty container.
+//! Reads an ELF binary and its shared libraries, so that the binary can run in a container that has
+//! no other files.
 
 use std::fs;
 use std::path::Path;

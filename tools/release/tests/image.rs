@@ -1,5 +1,5 @@
-//! Tests that read the generated OCI image as a container engine would. An arbitrary executable
-//! replaces the release binaries.
+//! Tests that read the generated OCI image as a container engine would. The tests build the image
+//! from copies of `/bin/sh` instead of the real release binaries.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -116,8 +116,8 @@ fn container_has_the_paths_ports_and_command_of_etcd() {
     let trusted = rootfs["etc/ssl/certs/ca-certificates.crt"].split(|byte| *byte == b'\n');
     let certificates = trusted.filter(|line| *line == b"-----BEGIN CERTIFICATE-----");
     assert!(certificates.count() > 100);
-    // `/bin/sh`, which the test packages in place of the release binaries, is dynamically linked,
-    // so the root filesystem must include the dynamic loader.
+    // This test puts `/bin/sh` into the image instead of the release binaries. `/bin/sh` is
+    // dynamically linked, so the root filesystem must include the dynamic loader.
     assert!(rootfs.keys().any(|path| path.contains("/ld-")));
 
     let docker = parse_json(&image["manifest.json"]);

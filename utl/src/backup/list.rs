@@ -51,7 +51,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The output row for one timeline, which is the continuous backup of one Raft log.
+/// One row of the output. It describes one timeline: the snapshots and log segments that back up
+/// one Raft log.
 struct Row<'a> {
     cluster: u64,
     name: &'a str,
@@ -64,8 +65,9 @@ struct Row<'a> {
 }
 
 impl<'a> Row<'a> {
-    /// Returns `None` if the timeline has no snapshot or log segment left, but only a head object,
-    /// in which a leader recorded its upload progress.
+    /// Creates the row for one timeline, which is the backup of one Raft log. Returns `None` if the
+    /// timeline has no snapshots or log segments left. Only a leader's record of its upload
+    /// progress then remains.
     fn new(cluster: u64, summary: &'a Summary) -> Option<Self> {
         let timeline = &summary.timeline;
         let (from, to) = (timeline.images.first(), timeline.newest()?);

@@ -96,8 +96,8 @@ impl BackupSource {
     }
 }
 
-/// Builds the inventory of a cluster's backups from the list of its objects and from its head
-/// objects, in which leaders record how far they have uploaded.
+/// Builds the inventory of a cluster's backups from two sources: the list of the cluster's objects,
+/// and the progress records ("heads") in which its leaders note how far they have uploaded.
 async fn load_inventory(storage: &BackupTarget, cluster: Cluster) -> Result<Inventory, Failure> {
     let id = cluster.id;
     let heads = storage.heads(id).await.map_err(Failure::general)?;
@@ -106,15 +106,16 @@ async fn load_inventory(storage: &BackupTarget, cluster: Cluster) -> Result<Inve
     if inventory.timelines().iter().all(is_complete) {
         return Ok(inventory);
     }
-    // A snapshot or log segment seems to be missing, but it may have been uploaded after the
-    // objects were listed and before `heads` was read. List the objects again.
+    // A snapshot or log segment seems to be missing. That can be a race: the object may have been
+    // uploaded after the objects were listed, but before the leaders' progress records (`heads`)
+    // were read. List the objects again.
     let catalog = storage.catalog(Some(id)).await.map_err(Failure::general)?;
     let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
     Ok(cluster.map_or(inventory, |cluster| Inventory::new(cluster, &heads)))
 }
 
-/// Selects the full snapshot and the Raft log segments that are needed to restore the revision or
-/// time `target`.
+/// Selects the full snapshot and the Raft log segments that a restore needs. `target` is the
+/// revision or time to restore to.
 fn plan(cluster: &Inventory, target: RestorePoint, arguments: &Arguments) -> Result<Plan, Failure> {
     let timeline = Some(arguments.text("timeline")).filter(|name| !name.is_empty());
     let mut plan = cluster.plan(target, timeline).map_err(Failure::general)?;

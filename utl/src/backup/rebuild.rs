@@ -109,8 +109,8 @@ pub(super) async fn rebuild(
     })
 }
 
-/// Returns whether `target` is a revision that the replay has reached. The replay stops at the
-/// first entry that reaches it.
+/// Returns whether the replay has reached the revision in `target`, or `false` if `target` is not a
+/// revision. The replay stops at the first Raft entry that reaches that revision.
 fn has_reached(replay: &Replay, target: RestorePoint) -> bool {
     matches!(target, RestorePoint::Revision(revision) if replay.revision().0 >= revision)
 }

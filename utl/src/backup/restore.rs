@@ -1,5 +1,5 @@
-//! `backup restore`: restores a revision or point in time as the data directory of a member of a
-//! new cluster.
+//! The `backup restore` command. It restores a backup to a given revision or point in time, and
+//! writes the result as the data directory for one member of a new cluster.
 
 use std::path::Path;
 use std::time::Instant;

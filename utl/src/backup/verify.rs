@@ -1,5 +1,6 @@
-//! `backup verify`: restores a backup to a temporary directory, then reloads the result as a member
-//! would and compares its KV hash.
+//! `backup verify`: restores a backup to a temporary directory, then loads that directory as a
+//! starting member would. The KV hash of the loaded data must match the hash of the state that was
+//! rebuilt from the backup.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -90,11 +91,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     })
 }
 
-/// Reports problems in the backup that did not affect this restore:
+/// Checks the backup for problems that did not affect this restore:
 ///
-/// - A damaged head object, in which a leader records its upload progress.
-/// - A missing segment in a timeline, which is the continuous backup of one Raft log.
-/// - No full snapshot in the newest timeline.
+/// - A leader's upload progress record (its head object) is damaged.
+/// - A log segment is missing from a timeline. A timeline is the continuous backup of one Raft log.
+/// - The newest timeline has no full snapshot.
 fn check_inventory(
     cluster: &Inventory,
     chosen: &str,

@@ -141,7 +141,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Probes the other members, and treats unreachable members in `--assume-down` as down.
+/// Checks whether each of the other members is running. An unreachable member counts as down if
+/// `--assume-down` names it. Fails if a process is listening on the surviving member's own peer
+/// URL.
 fn probe(
     prober: &Prober,
     survivor: &Survivor,

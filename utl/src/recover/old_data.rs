@@ -1,4 +1,4 @@
-//! Preserves a member's old data during `recover`, using hard links, and rolls it back if the
+//! Preserves a member's old data as hard links while `recover` runs, and restores that data if the
 //! recovery was interrupted.
 
 use std::io;
@@ -13,9 +13,11 @@ use crate::files::segments;
 /// The name prefix of the archive, a subdirectory of the data directory that holds the old data.
 const DIRECTORY_PREFIX: &str = "before-recovery";
 
-/// The name of a marker file in the directory that archives the old data. The file exists until the
-/// recovery finishes, and contains the WAL directory's path. Without the marker, a later run with
-/// the wrong `--wal-dir` would find no WAL, assume that the recovery was interrupted, and overwrite
+/// The name of the file that marks a recovery as unfinished. The file is in the archive directory
+/// with the old data, contains the WAL directory's path, and is removed when the recovery finishes.
+///
+/// A missing WAL alone does not prove that a recovery was interrupted, because a later run with the
+/// wrong `--wal-dir` also finds no WAL. Without the marker, such a run would roll back, overwriting
 /// the new database with the old one.
 const UNFINISHED_MARKER: &str = "unfinished";
 
@@ -62,8 +64,8 @@ impl OldData {
         std::fs::metadata(checkpoint).map_or(0, |checkpoint| checkpoint.len())
     }
 
-    /// Moves the old data to the archive directory. Afterward, the data directory still has its
-    /// `member/snap/db`, but no WAL.
+    /// Moves the old data to the archive directory, except that `member/snap/db` also stays in the
+    /// data directory. Afterward, the data directory has no WAL.
     pub(super) fn preserve(&self) -> Result<(), Failure> {
         let failed = |error: io::Error| {
             Failure::general(format!(
@@ -179,9 +181,9 @@ impl OldData {
         sync(&self.data)
     }
 
-    /// Returns the two possible locations of the archived WAL segments. The first is inside the
-    /// archive directory. The second is a subdirectory of the WAL directory, for a WAL on a
-    /// separate mount, which hard links cannot cross.
+    /// Returns the two directories that can hold the archived WAL segments. The first is inside the
+    /// archive directory. The second is inside the WAL directory, and is used if the WAL is on a
+    /// separate mount, because hard links cannot cross mounts.
     fn archived_wal_dirs(&self) -> [PathBuf; 2] {
         let name = self.archive.file_name().unwrap_or_default();
         [self.archive.join("member/wal"), self.wal.join(name)]

@@ -1,7 +1,8 @@
-//! Probes the old cluster's members to find out which are still running.
+//! Probes the members of the cluster that is being recovered, to find out which are still running.
 //!
 //! Each probe starts with a plain socket connection, which needs no credentials. A member that
-//! accepts it is running, even if TLS, authentication or a stall prevents reading its status.
+//! accepts the connection counts as running, even if its status cannot be read because of TLS,
+//! authentication or a stall.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -29,7 +30,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct ProbeResult {
     pub(super) record: MemberRecord,
     pub(super) evidence: Evidence,
-    /// The address and error that support `evidence`, shown to the operator.
+    /// The address that was probed and the error that occurred, which show the operator how
+    /// `evidence` was determined.
     pub(super) detail: String,
 }
 

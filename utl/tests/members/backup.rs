@@ -221,8 +221,8 @@ async fn defrag_and_migrate_preserve_the_data() {
     member.put("key", "value").await;
     let data = member.data_dir.clone();
     let data = data.to_str().unwrap();
-    // Restart the member: the clean shutdown writes `member/snap/db`, which `defrag` needs, and the
-    // restarted member holds the data directory's lock.
+    // Stop the member cleanly so that it writes `member/snap/db`, which `defrag` needs. Then start
+    // the member again so that it holds the data directory's lock.
     member.terminate();
     member.start();
     let defrag = ["--timeout", "100ms", "defrag", "--data-dir", data];

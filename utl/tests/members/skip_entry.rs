@@ -1,4 +1,4 @@
-//! Tests `skip-entry` on a cluster whose Raft log contains an entry that it cannot apply.
+//! Tests `skip-entry` on a cluster whose Raft log contains an entry that the members cannot apply.
 
 use bytes::Bytes;
 use quorate_server::disk::MmapDisk;

@@ -29,21 +29,22 @@ use crate::stats::{Latencies, median};
 /// The number of normal clients: low-volume clients whose latency is measured.
 const CLIENTS: u64 = 8;
 
-/// A normal client sends one request per interval, at a random time within the interval. The greedy
-/// client sends one burst per interval.
+/// The request interval of all clients. Each normal client sends one request per interval, at a
+/// random time within it. The greedy (high-volume) client sends one burst of requests per interval.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The number of keys in the store.
 const KEYS: u64 = 10_000;
 
-/// The greedy client's workloads, each measured separately.
+/// The workloads that the high-volume ("greedy") client runs. Each workload is measured separately.
 const GREEDY_WORKLOADS: [Workload; 3] = [
     Workload::Put,
     Workload::LinearizableGet,
     Workload::Range(100),
 ];
 
-/// The greedy client skips a burst while this many bursts' worth of requests are in flight.
+/// Limits the requests that the greedy (high-volume) client has in flight, as a multiple of its
+/// burst size. While the client is at the limit, it skips its bursts.
 const BURSTS_IN_FLIGHT_MAX: usize = 20;
 
 /// Options of the `greedy` subcommand.
@@ -79,8 +80,8 @@ pub(crate) struct Options {
     extra: Vec<String>,
 }
 
-/// The p99 latency of the normal clients without and with the greedy client, and the greedy
-/// client's throughput.
+/// The results of one round: the p99 latency of the normal clients when they run alone, their p99
+/// latency when they compete with the greedy client, and the greedy client's throughput.
 #[derive(Clone, Copy)]
 struct Round {
     p99_alone_ms: f64,
@@ -183,8 +184,8 @@ fn run_normal_client(address: &str, number: u64, end: Instant) -> Result<Latenci
     Ok(latencies)
 }
 
-/// Sends a burst of `times` requests per interval until `end`. Returns the number of completed
-/// requests.
+/// Sends a burst of `times` requests once every `REQUEST_INTERVAL`, until `end`. Skips a burst if
+/// too many requests are in flight. Returns the number of completed requests.
 fn run_greedy_client(
     address: &str,
     work: Workload,

@@ -64,7 +64,7 @@ pub(crate) struct Options {
     directory: Option<PathBuf>,
 }
 
-/// The throughput, latency and server CPU time per request of one round.
+/// The results of one benchmark round: throughput, latency, and the server's CPU time per request.
 #[derive(Clone, Copy, Debug)]
 struct Figures {
     per_second: f64,
@@ -257,8 +257,8 @@ impl<'a> Comparison<'a> {
         self.rows.push(Row::cost(label, "MB", megabytes));
     }
 
-    /// Kills and restarts all members of each cluster, and measures the time until its first member
-    /// serves a linearizable read.
+    /// Measures the restart time of each cluster. Kills and restarts all members, and then measures
+    /// the time until the cluster's first member serves a linearizable read.
     fn restart(&mut self, rounds: usize) -> Result<(), String> {
         let seconds = self.alternate(rounds, |server| {
             server.kill();

@@ -1,5 +1,5 @@
-//! The `upkeep` benchmark: compares the time and peak memory of backup, restore, restart and adding
-//! a member on a large store.
+//! The `upkeep` benchmark: compares the time and peak memory of four operations on a large store.
+//! The operations are backup, restore, restart, and adding a member.
 //!
 //! Rounds alternate between the servers, and each result is the median of its rounds.
 
@@ -99,8 +99,9 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Discards all history. The preceding put benchmark ran for a fixed time, so the faster server
-/// accepted more puts, and would otherwise have more data to back up.
+/// Discards all history, so that both servers back up a comparable amount of data. The preceding
+/// put benchmark ran for a fixed time, so the faster server accepted more puts and has a longer
+/// history.
 async fn compact_and_defragment(server: &Server) -> Result<(), String> {
     let compact = requests::physical_compaction(server.revision()?);
     let client = server.client()?;
@@ -139,8 +140,8 @@ const BACKGROUND_WORK: [(BackgroundWork, &str); 3] = [
     (BackgroundWork::Backups, " during backups"),
 ];
 
-/// Measures puts with each kind of background work. Each round covers all kinds on both servers, so
-/// that they are equally affected by disk performance, which varies from minute to minute.
+/// Measures puts with each kind of background work. Disk performance varies from minute to minute,
+/// so each round runs every kind on both servers. The variation then affects all results equally.
 fn measure_puts(run: &mut Comparison<'_>) -> Result<(), String> {
     let mut figures = BACKGROUND_WORK.map(|_| [Vec::new(), Vec::new()]);
     for _ in 0..run.options.rounds {

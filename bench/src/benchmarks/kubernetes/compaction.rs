@@ -20,8 +20,9 @@ const WRITERS: usize = 16;
 /// The number of writes before each compaction. This corresponds to ten seconds of a cluster that
 /// makes 1,000 updates per second.
 const WRITES_PER_COMPACTION: usize = 10_000;
-/// The minimum length of the interval in which write throughput is measured. That interval runs
-/// from the start of a compaction to its end, and is extended if it is shorter than this.
+/// The minimum duration over which write throughput is measured. The measurement normally lasts
+/// from the start of a compaction to its end. If the compaction is shorter than this minimum, the
+/// measurement continues after it.
 const MIN_WINDOW: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -46,7 +46,7 @@ const WRITES: [(RequestKind, u32); 3] = [(Update, 90), (Create, 5), (Delete, 5)]
 
 pub(super) struct Mixture {
     time: Duration,
-    /// The number of rounds so far. Each round uses its own key prefixes.
+    /// The number of benchmark rounds run so far. Each round uses its own key prefixes.
     rounds: usize,
 }
 

@@ -1,5 +1,5 @@
-//! The `kubernetes` benchmark: runs nine workloads against Quorate and etcd with kube-apiserver's
-//! requests, and compares Quorate's results with fixed targets.
+//! The `kubernetes` benchmark. It runs nine workloads of kube-apiserver requests against Quorate
+//! and etcd, and compares Quorate's results with fixed performance targets.
 //!
 //! All clients run in this process and use the minimal HTTP/2 client in `crate::http2`. The report
 //! includes the clients' CPU usage.
@@ -109,8 +109,8 @@ struct Scale {
     round_duration: Duration,
 }
 
-/// A workload that runs against one server. The same value runs every round, so it can keep state
-/// between rounds.
+/// A workload that runs against one server. One instance runs all rounds of the benchmark, so it
+/// can keep state between rounds.
 trait Benchmark: Sized {
     const NAME: &'static str;
     /// The metrics that this workload measures. [`Benchmark::round`] returns one value per metric,
@@ -239,8 +239,8 @@ async fn measure_memory(options: &Options) -> Result<Vec<Row>, String> {
     ])
 }
 
-/// Returns the first 10 KB of an encoded pod object. The truncated value compresses as well as a
-/// whole pod, and it differs for each `version`.
+/// Returns the first 10 KB of an encoded pod object. The truncated value has the same compression
+/// ratio as a whole pod, and is different for each `version`.
 fn pod_10kb(pod: usize, version: u64) -> Vec<u8> {
     let mut value = OBJECTS.pod(pod as u64, version).1;
     value.truncate(10_000);

@@ -1,6 +1,6 @@
-//! Workload that emulates kube-apiserver's consistent lists from its watch cache. The cache reads
-//! the store's current revision, then requests progress notifications until its watch has reached
-//! that revision.
+//! Workload that emulates how kube-apiserver serves a consistent list from its watch cache.
+//! kube-apiserver reads the store's current revision, then requests progress notifications until
+//! the cache's watch has reached that revision.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -19,7 +19,8 @@ const EVENTS_PER_SECOND: u32 = 5_000;
 /// The number of watches. Only the watch on the nodes' Lease objects receives events.
 const WATCHES: usize = 10;
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The timeout for all watches to reach their target revisions after the round has ended.
+/// How long the watches have to reach their target revisions after the measurement period has
+/// ended.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Progress {
@@ -59,8 +60,9 @@ impl Benchmark for Progress {
     }
 }
 
-/// The progress of one watch. `progress` is the revision of its latest progress notification.
-/// `pending` holds each revision that it must still reach, with the time at which the wait began.
+/// The progress of one watch. `progress` is the revision of the watch's latest progress
+/// notification. `pending` holds the revisions that the watch has yet to reach, each with the time
+/// at which the benchmark started to wait for it.
 #[derive(Default)]
 struct WatchProgress {
     progress: i64,

@@ -28,9 +28,10 @@ pub(super) fn get(key: &Bytes, revision: i64) -> pb::RangeRequest {
     }
 }
 
-/// Lists the objects under `prefix`, starting at key `from`. For the first page, `from` is the
-/// prefix itself. For later pages, it is [`next_key`] of the previous page's last key.
-/// `RangeStream` uses the same request without a limit.
+/// Builds a request that lists the objects under `prefix`, starting at key `from`. For the first
+/// page, `from` is the prefix itself. For a later page, `from` is the result of calling
+/// [`next_key`] on the last key of the previous page. A `RangeStream` call uses the same request
+/// without a limit.
 pub(super) fn list(prefix: &str, from: Bytes, limit: i64, revision: i64) -> pb::RangeRequest {
     pb::RangeRequest {
         key: from,
@@ -41,7 +42,8 @@ pub(super) fn list(prefix: &str, from: Bytes, limit: i64, revision: i64) -> pb::
     }
 }
 
-/// Returns the smallest key greater than `key`, where the next page starts.
+/// Returns the smallest key that is greater than `key`. If one page of a range ends at `key`, the
+/// next page starts at the returned key.
 pub(super) fn next_key(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }

@@ -115,9 +115,9 @@ impl Watcher {
         }
     }
 
-    /// Records the events of watch 0 until it reaches the revision in `last`. Another thread sets
-    /// `last` once the writes have finished. The other watches cover keys that are never written,
-    /// so an event on one of them is an error.
+    /// Records the events of the first watch (number 0), until an event reaches the revision in
+    /// `last`. Another thread sets `last` once the writes have finished. An event on any other
+    /// watch is an error, because the other watches cover keys that are never written.
     fn collect_arrivals(mut self, last: &OnceLock<i64>) -> Result<Vec<Arrival>, String> {
         let mut arrivals = Vec::new();
         let mut newest = 0;

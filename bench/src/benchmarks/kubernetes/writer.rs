@@ -45,7 +45,7 @@ struct Object {
     is_in_flight: bool,
 }
 
-/// Writes a fixed set of objects over one connection.
+/// Writes a fixed set of Kubernetes objects to the server over one connection.
 pub(super) struct Writer {
     connection: Connection,
     txn: Method,

@@ -125,7 +125,7 @@ struct PodStore {
     client: KvClient<Channel>,
     peak: PeakSampler,
     pod: PodFn,
-    /// The revision of each write, indexed by pod and then by version.
+    /// `revisions[pod][version]` is the revision that wrote that version of that Kubernetes pod.
     revisions: Vec<Vec<i64>>,
 }
 
@@ -142,8 +142,8 @@ pub(crate) struct CostPerByte {
     pub(crate) disk: f64,
 }
 
-/// Loads `pods` pods with five updates each, and returns the cost per stored byte of Quorate and
-/// etcd, in that order.
+/// Stores `pods` Kubernetes pod objects and updates each five times. Returns the memory and disk
+/// space used per stored byte, first for Quorate and then for etcd.
 pub(crate) async fn cost_per_byte(
     ours: &Path,
     etcd: &Path,
@@ -285,8 +285,8 @@ impl PodStore {
                     for pod in pods.filter(|pod| pod % WRITERS == writer) {
                         let (revision, mut bytes) =
                             put(&mut client, make(objects, pod, version)).await?;
-                        // Add the traffic that accompanies pods: one Event object per pod, and node
-                        // heartbeats.
+                        // Add the writes that Kubernetes makes in addition to pod updates: one
+                        // Event object when a pod is created, and one heartbeat per node.
                         if version == 0 {
                             bytes += put(&mut client, objects.event(pod)).await?.1;
                         }

@@ -15,7 +15,7 @@ use crate::http2::Connection;
 use crate::scheduling::lower_priority;
 use crate::server::Server;
 
-/// The timeout for one kind of background work.
+/// The timeout for each RPC that runs as background work, such as a defragmentation or a backup.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The duration of the measurement without background work.
 const IDLE_DURATION: Duration = Duration::from_secs(3);
@@ -70,8 +70,9 @@ impl BackgroundWork {
         }
     }
 
-    /// Does the work on `server`. If the work adds a learner, returns that learner. Dropping it
-    /// deletes its data, which the caller should do after the measurement has ended.
+    /// Runs this background work on `server`. If the work adds a learner, returns that learner.
+    /// Dropping the learner deletes its data, so the caller should keep it until the measurement
+    /// has ended.
     pub(super) fn run(self, server: &Server) -> Result<Option<Server>, String> {
         match self {
             Self::Rest => thread::sleep(IDLE_DURATION),

@@ -2,13 +2,15 @@
 //! of its data.
 //!
 //! A client sends puts at a fixed rate, and measures each latency from the put's scheduled send
-//! time. Meanwhile, the server does one kind of background work at a time, such as a list of all
-//! keys, `HashKV` or a compaction.
+//! time. Meanwhile, the server does one kind of background work at a time, such as listing all
+//! keys, computing `HashKV` or compacting.
+//!
+//! Every put waits for a WAL fsync, so a slow fsync also shows up in the results. `--no-sync`
+//! disables fsync, which leaves only the latency that the server itself adds.
 //!
 //! Servers and clients share the machine, and only the thread that sends puts has raised priority.
-//! Every put waits for a WAL fsync, so the results also show the slowest fsync. `--no-sync`
-//! disables fsync, which leaves only the latency that the server itself adds. The last two columns
-//! show how long the whole machine was stalled, and the maximum latency without those stalls.
+//! The last two columns of the output show how long the whole machine was stalled, and the maximum
+//! latency excluding those stalls.
 
 mod background;
 mod fsyncs;

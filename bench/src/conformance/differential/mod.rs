@@ -60,8 +60,9 @@ struct Run {
     response_bytes: usize,
     /// The time at which the test last created a watch with an explicit start revision.
     last_historical_watch: Option<Instant>,
-    /// IDs of watches that etcd canceled but Quorate did not, because a compaction ran before they
-    /// had caught up on etcd. These watches are not compared.
+    /// IDs of the watches that etcd canceled but Quorate did not. On etcd, each of these watches
+    /// was still catching up when a compaction removed revisions that it needed. The test does not
+    /// compare these watches.
     compacted_watches: BTreeSet<i64>,
 }
 
@@ -213,7 +214,8 @@ impl Run {
         self.compare_watch_messages(number);
     }
 
-    /// Whether both servers have delivered the same number of messages to each watch.
+    /// Whether both servers have delivered the same number of messages to each watch. Ignores the
+    /// watches that only etcd canceled because of a compaction.
     fn watch_counts_agree(&self) -> bool {
         let counts_of = |server: &Server| {
             let mut counts = server.watches.counts();
@@ -266,12 +268,13 @@ impl Run {
         }
     }
 
-    /// Whether etcd canceled watch `id` because of a compaction, after delivering a prefix of the
-    /// messages that Quorate delivered.
+    /// Returns whether watch `id` differs between the two servers only because etcd canceled it
+    /// after a compaction. The messages that etcd delivered before the cancellation must be a
+    /// prefix of those that Quorate delivered.
     ///
-    /// etcd sends past events to a watch on a timer, so a compaction can overtake the watch. That
-    /// is a race and not a difference. The watch is added to `compacted_watches`, which excludes it
-    /// from later comparisons.
+    /// etcd sends past events on a timer, so a compaction can remove events before etcd has sent
+    /// them. Such a cancellation depends on timing, and is not reported as a difference. This
+    /// method then adds the watch to `compacted_watches`, which excludes it from later comparisons.
     fn is_compacted_on_etcd_only(
         &mut self,
         id: i64,

@@ -179,16 +179,18 @@ impl Server {
     }
 }
 
-/// Makes a sorted range response comparable between servers. Keys with an equal value of the sort
-/// target may come in any order, so such ties are sorted by key. If the limit truncated the result,
-/// the keys that tie for last place are dropped, because each server may have returned a different
-/// subset of them.
+/// Makes a sorted range response comparable between servers.
+///
+/// Servers can return keys in any order if the keys are equal in the field being sorted on. This
+/// function sorts such tied keys by key. If the limit truncated the result, it also drops the keys
+/// that tie with the last key, because each server might have returned a different subset of them.
 fn normalize_range(request: &pb::RangeRequest, response: &mut pb::RangeResponse) {
     use pb::range_request::SortTarget;
     let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
     if target == SortTarget::Key || response.kvs.len() < 2 {
-        // Drop the only key of a truncated result that is not sorted by key. It may tie with keys
-        // that the limit cut off, and then each server may return a different one.
+        // If the sort target is not the key and the limit truncated the result to one key, drop
+        // that key. It may tie with keys that the limit cut off, and each server can then return a
+        // different one of the tied keys.
         if target != SortTarget::Key && response.more {
             response.kvs.clear();
         }

@@ -121,9 +121,9 @@ impl Watches {
         }
     }
 
-    /// Waits up to five seconds until the server has sent more than `before` responses that create
-    /// or cancel a watch. A timeout is ignored, because the next comparison of watch messages
-    /// reports the missing response.
+    /// Waits up to five seconds for the number of "watch created" and "watch canceled" responses to
+    /// exceed `before`. A timeout is ignored, because the next comparison of the two servers' watch
+    /// messages reports the missing response.
     async fn wait_for_ack(&self, before: u64) {
         let mut record = self.record.subscribe();
         let wait = record.wait_for(|record| record.acks > before || record.close_reason.is_some());

@@ -1,5 +1,6 @@
-//! Generates canonically encoded requests with boundary values. It uses few keys, leases, users and
-//! roles, so requests often touch the same objects.
+//! Generates requests in canonical protobuf encoding, with boundary values in their fields. The
+//! generator uses only a few keys, leases, users and roles, so that requests often touch the same
+//! objects.
 
 use std::fmt;
 
@@ -24,7 +25,8 @@ pub(super) struct Call {
     /// The service and method name, such as `KV/Put`.
     pub(super) method: String,
     pub(super) message: Bytes,
-    /// The index of the member that receives the call, modulo the cluster size.
+    /// Selects the member that receives the call. The member's index is this value modulo the
+    /// cluster size.
     pub(super) member: usize,
     /// The index of the user whose auth token the call carries. If this is `None` for all calls
     /// that are replayed together, authentication stays disabled.

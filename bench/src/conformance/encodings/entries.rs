@@ -22,8 +22,8 @@ const HEADER_FIELD_NUMBER: u32 = 100;
 const TXN_OPERATIONS_MAX: usize = 128;
 
 /// Wraps a request in a Raft entry, and asserts that decoding the entry yields the same request.
-/// Two entries are tested: one as Quorate encodes it, and one as etcd does, with the client's
-/// unknown fields preserved. Returns `false` if the request fails validation.
+/// Tests both Quorate's encoding of the entry and etcd's, which preserves any unknown fields that
+/// the client sent. Returns `false` if the request fails validation.
 ///
 /// `number` is the request's field number in `InternalRaftRequest`, and `field` returns a reference
 /// to that field.

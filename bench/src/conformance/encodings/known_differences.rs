@@ -35,11 +35,12 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// An intentional difference between etcd and Quorate.
+/// Returns whether this known difference explains a difference that the test observed. The
+/// arguments are the call, the call's method, etcd's outcome and Quorate's outcome.
 struct KnownDifference {
     reason: &'static str,
-    /// Whether this known difference explains an observed one. The arguments are the call, its
-    /// method, etcd's outcome and Quorate's outcome.
+    /// Returns whether this known difference explains a mismatch that the test observed. The
+    /// arguments are the call, its method, etcd's outcome and Quorate's outcome.
     applies: fn(&Call, &Method, &Outcome, &Outcome) -> bool,
 }
 
@@ -191,12 +192,14 @@ mod tests {
         let rejected = Outcome::Rejected(Code::InvalidArgument, duplicate);
         let exited = Outcome::Exited("panicked".to_owned());
         // Both transactions delete a range and then put "a". The first deletes all keys from "a"
-        // on, which is a known difference. The second deletes only up to "b", which is not.
+        // onward, and Quorate and etcd are known to respond differently to it. The second deletes
+        // only up to "b", so a difference in the responses is not accepted.
         let open_ended = "KV/Txn=12081a060a0161120100120512030a0161";
         let bounded = "KV/Txn=12081a060a0161120162120512030a0161";
         assert!(reason(open_ended, &succeeded, &rejected).is_some());
         assert!(reason(bounded, &succeeded, &rejected).is_none());
-        // A range request that sorts by version but sets no sort order is a known difference.
+        // etcd and Quorate are known to respond differently to a range request that sorts by
+        // version but sets no sort order.
         assert!(reason("KV/Range=0a01613001", &succeeded, &succeeded).is_some());
         for call in [open_ended, bounded, "KV/Range=0a01613001", "KV/Put=0a0161"] {
             assert!(reason(call, &succeeded, &exited).is_none(), "{call}");

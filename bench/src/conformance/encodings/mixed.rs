@@ -82,8 +82,8 @@ impl<'a> MixedCluster<'a> {
         Ok(running)
     }
 
-    /// Handles the exit of `member` after `calls[index]`. Reports the exit as a difference, unless
-    /// a known etcd bug explains it.
+    /// Handles a `member` that exited after `calls[index]` was sent. Reports the exit as a test
+    /// failure (a `Difference`), unless a known etcd bug explains it.
     async fn classify_exit(
         &mut self,
         calls: &[Call],
@@ -101,8 +101,9 @@ impl<'a> MixedCluster<'a> {
                 known_differences::reason(call, &self.methods[&call.method], &exit, &alive)
             {
                 *self.stats.accepted.entry(reason).or_default() += 1;
-                // A known etcd bug explains the exit, but an earlier call to another member may be
-                // the real cause. To rule that out, replay the calls before this one.
+                // A known etcd bug in this call explains the exit. However, the real cause could be
+                // an earlier call that was sent to another member. To rule that out, replay only
+                // the earlier calls.
                 return Box::pin(self.replay(&calls[..index])).await;
             }
         }
@@ -146,8 +147,8 @@ impl Running {
     }
 
     /// Waits until all members have the same data, by comparing text dumps of their state. Returns
-    /// `None` once they do. On timeout, returns the first line that differs between two dumps, once
-    /// for each of the two members.
+    /// `None` once the dumps are equal. On timeout, finds the first line at which two members'
+    /// dumps differ, and returns both versions of that line.
     async fn wait_for_convergence(
         &mut self,
         methods: &BTreeMap<String, Method>,

@@ -93,10 +93,11 @@ trait Harness {
 /// Counters for the final report.
 #[derive(Debug, Default)]
 struct Stats {
-    /// The number of differences that `known_differences` accepted, by reason.
+    /// The number of differences between etcd and Quorate that were tolerated because
+    /// `known_differences` lists them. The key is the listed reason.
     accepted: BTreeMap<&'static str, u64>,
-    /// The number of rejected requests, by error message. [`ServerPair`] sends each request to both
-    /// servers, and counts only etcd's errors.
+    /// The number of rejected requests, by error message. When [`ServerPair`] sends a request to
+    /// both etcd and Quorate, only etcd's error is counted.
     rejections: BTreeMap<String, u64>,
 }
 
@@ -160,7 +161,8 @@ async fn run_on(
     let mut counts = BTreeMap::<String, u64>::new();
     let mut sent = 0;
     let mut rounds = rounds_from_args(options)?;
-    // The number of occurrences of each difference, by signature.
+    // How often each kind of difference between the servers has occurred, keyed by
+    // `Difference::signature`.
     let mut differences = BTreeMap::<String, u64>::new();
     while sent < options.requests && differences.len() < options.differences_max {
         let calls = match &mut rounds {
@@ -282,8 +284,8 @@ fn report(
     text + "\n"
 }
 
-/// Shortens a server's response or data dump for the report. Most of a long one is the same on both
-/// servers.
+/// Truncates a server's response or data dump for the report. Long outputs are mostly identical on
+/// both servers, so they are not printed in full.
 fn truncated(outcome: &str) -> String {
     const CHARS_MAX: usize = 2000;
     match outcome.char_indices().nth(CHARS_MAX) {

@@ -173,9 +173,9 @@ impl Mutator<'_> {
         }
     }
 
-    /// Inserts another occurrence of a field that the message type declares, usually at the front
-    /// and otherwise at a random position. If the field is part of a `oneof`, the message may then
-    /// hold two variants.
+    /// Inserts another occurrence of a field that the message type declares. The new field usually
+    /// goes first, and sometimes at a random position. If the field is part of a `oneof`, the
+    /// message can end up with two variants of that `oneof`.
     fn duplicate_field(&mut self, fields: &mut Vec<Field>, descriptor: &MessageDescriptor) {
         let Some(known) = self.known_field(descriptor) else {
             return;

@@ -13,8 +13,9 @@ use super::{Difference, Harness};
 /// restart the servers.
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Shrinks `calls` until nothing more can be removed or the time budget runs out. Returns the
-/// smallest reproducer and its difference.
+/// Minimizes `calls`, a sequence that makes two servers behave differently. Stops when nothing more
+/// can be removed or the time budget runs out. Returns the smallest such sequence and the
+/// difference that it causes.
 pub(super) async fn shrink(
     harness: &mut impl Harness,
     methods: &BTreeMap<String, Method>,
@@ -26,8 +27,8 @@ pub(super) async fn shrink(
         Ok(found) if Instant::now() < deadline => found,
         _ => None,
     };
-    // First try two shortcuts that usually reproduce the difference: the last call alone, and only
-    // the calls to the same gRPC service as the last call.
+    // First try two shortcuts that usually reproduce the difference. One sends only the last call.
+    // The other sends only the calls that use the same gRPC service as the last call.
     let last = calls[calls.len() - 1].clone();
     let of_service = calls.iter().filter(|call| call.service() == last.service());
     for candidate in [vec![last.clone()], of_service.cloned().collect()] {
@@ -80,12 +81,12 @@ pub(super) async fn shrink(
     (calls, difference)
 }
 
-/// Returns a copy of the message with one simplification applied, such as removing a field or
-/// shortening a value. `step` is an index into all possible simplifications. Returns `None` if
-/// `step` is out of range.
+/// Returns a copy of the message `fields` with one simplification applied, such as removing a field
+/// or shortening a value. The possible simplifications are numbered, and `step` selects one.
+/// Returns `None` if `step` is out of range.
 ///
-/// If the caller keeps the result, it passes the same `step` again, because on the simplified
-/// message that index selects the next simplification to try.
+/// A caller that keeps the simplified message should not increment `step`. In the simplified
+/// message, the same number selects the next simplification to try.
 fn simplified(fields: &[Field], mut step: usize) -> Option<Vec<Field>> {
     let mut fields = fields.to_vec();
     simplify(&mut fields, &mut step).then_some(fields)

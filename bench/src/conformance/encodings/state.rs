@@ -151,8 +151,8 @@ pub(super) async fn clear(client: &mut Client) -> Result<i64, String> {
     Ok(deleted.header.map_or(0, |header| header.revision))
 }
 
-/// Writes [`FILLER_KEY`] repeatedly until the store goes from `revision` to `target`, then deletes
-/// the key and compacts all history.
+/// Advances the store's revision from `revision` to `target` by writing [`FILLER_KEY`] repeatedly.
+/// Then deletes that key and compacts all history.
 pub(super) async fn advance_revision(
     client: &mut Client,
     mut revision: i64,

@@ -175,7 +175,8 @@ fn take<'a, const N: usize>(bytes: &mut &'a [u8]) -> Option<&'a [u8; N]> {
     Some(head)
 }
 
-/// Consumes a varint, and returns its value and its number of redundant bytes.
+/// Consumes a varint. Returns its value and its padding: the number of bytes by which it is longer
+/// than the shortest encoding of that value.
 fn take_varint(bytes: &mut &[u8]) -> Option<(u64, usize)> {
     let mut number = 0;
     for index in 0..VARINT_BYTES_MAX {

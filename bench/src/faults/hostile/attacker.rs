@@ -1,10 +1,11 @@
 //! Runs one attack in a child process, pinned to a core that the server does not use.
 //!
-//! The child is this binary, invoked with the hidden `hostile-attack` subcommand. Until it has
-//! pinned itself, it runs on the server's core for some milliseconds, which must not affect the
-//! measurement. The child therefore prints an empty line once it is pinned, and attacks only when
-//! the parent closes its stdin. At the end, it prints the number of connections that it opened and
-//! the number that the server closed.
+//! The child is this binary, invoked with the hidden `hostile-attack` subcommand. For its first few
+//! milliseconds, before it pins itself, the child runs on the server's core. To keep that time out
+//! of the measurement, the child prints an empty line once it is pinned, and starts the attack only
+//! when the parent closes the child's stdin.
+//!
+//! At the end, the child prints how many connections it opened and how many the server closed.
 
 use std::net::SocketAddr;
 use std::process::Stdio;

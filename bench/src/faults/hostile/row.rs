@@ -1,4 +1,5 @@
-//! Aggregates and formats the results of attacks.
+//! Aggregates and formats the results of the abuse test, which sends several kinds of hostile
+//! traffic (attacks) to a member.
 
 use std::fmt;
 
@@ -6,8 +7,8 @@ use super::attacks::ConnectionCounts;
 use super::victims::Measurement;
 use crate::stats::median;
 
-/// The final summary reports how many attacks raised the well-behaved clients' p99 latency by more
-/// than this factor.
+/// The threshold for the final summary, which counts the attacks that raised the p99 latency of
+/// well-behaved clients by more than this factor.
 const SLOWDOWN_MAX: f64 = 2.0;
 
 /// The results of running an attack once. `baseline` is measured just before the attack, and

@@ -74,9 +74,9 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Sets up network namespaces according to `mode`. Returns `None` if the members are to run on
-/// loopback instead. In `Auto` mode, that happens with a printed notice when namespaces are
-/// unavailable.
+/// Sets up network namespaces according to `mode`, or returns `None` if the members must use
+/// loopback instead. If namespaces are unavailable in `Auto` mode, prints a notice and falls back
+/// to loopback.
 fn set_up_network(mode: NetworkMode) -> Result<Option<Rc<Network>>, String> {
     if mode == NetworkMode::Loopback {
         return Ok(None);
@@ -126,9 +126,9 @@ async fn run_steps(
     steps::force_snapshot_catch_up(&mut runner, steps::Outage::Stopped).await?;
     if has_network {
         steps::partition(&mut runner).await?;
-        // Force a second snapshot only after the partition steps, which change the leader. The
-        // leader that sent the first snapshot keeps its Raft log for a while, so its followers
-        // would not need another snapshot.
+        // Force the second snapshot transfer only now, after the partition steps have changed the
+        // leader. A leader that has sent a snapshot keeps its Raft log for a while. Under the old
+        // leader, a lagging follower would therefore catch up from the log instead of a snapshot.
         steps::force_snapshot_catch_up(&mut runner, steps::Outage::Isolated).await?;
     } else {
         println!("  skipped the partition steps: they need one network namespace per member");

@@ -33,8 +33,9 @@ pub(super) async fn grow(
     Ok(())
 }
 
-/// Replaces every member with a new, empty one. Leadership is transferred beforehand, so that the
-/// first member is the leader when it is removed, and each later member is a follower.
+/// Replaces every member with a new, empty one. The first member is removed while it is the leader,
+/// and every later member while it is a follower. A leadership transfer before each removal ensures
+/// this.
 pub(super) async fn replace_all(runner: &mut StepRunner, server: &Server) -> Result<(), String> {
     for (index, name) in runner.fleet.names().into_iter().enumerate() {
         let is_leader = index == 0;
@@ -142,11 +143,11 @@ pub(super) async fn force_snapshot_catch_up(
 }
 
 /// Waits until an isolated member has dropped its peer connections. While those connections are
-/// open, TCP can still deliver the data queued on them once the partition heals.
+/// open, TCP can still deliver their queued data once the partition heals. The member could then
+/// catch up without the snapshot that the test expects.
 ///
-/// Callers skip this wait for etcd 3.7, which takes many minutes to drop the connections. That is
-/// safe, because the data queued for an etcd member is less than the test writes, so the member
-/// still needs a snapshot.
+/// Callers skip this wait for etcd 3.7, which takes many minutes to drop the connections. An etcd
+/// member needs a snapshot anyway, because the test writes more data than its connections queue.
 async fn wait_until_disconnected(fleet: &Fleet, name: &str) -> Result<(), String> {
     let member = fleet.member(name);
     let others = fleet.names_except(name);
@@ -160,12 +161,12 @@ async fn wait_until_disconnected(fleet: &Fleet, name: &str) -> Result<(), String
     .await
 }
 
-/// Makes a write that only the online members receive, and returns the commit index after it. An
-/// offline member's Raft log cannot extend past the returned index.
+/// Commits a write while a member is offline, and returns the resulting commit index. The offline
+/// member does not receive the write, so its Raft log cannot extend past the returned index.
 async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
     let urls = fleet.urls();
-    // Commit a new entry. It comes after every entry that may still have been in flight to the
-    // offline member.
+    // Commit a new entry. Its index is higher than that of any entry that the offline member could
+    // have received, including entries that were still in flight.
     let put = async || api::put(&urls[0], "filler", b"small").await;
     until("writing a value", put).await?;
     let status = async || api::status(&urls[0]).await;
@@ -177,8 +178,9 @@ async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
 /// Whether every online member has discarded the Raft log entries that follow `index`.
 async fn is_log_compacted(fleet: &Fleet, index: u64) -> Result<bool, String> {
     for member in fleet.online_members() {
-        // etcd sends entries to followers from its in-memory Raft log, whose start must be inferred
-        // from the applied index. Quorate sends them from its WAL files.
+        // Quorate sends entries to followers from its WAL files, so check where the WAL starts.
+        // etcd sends them from its in-memory Raft log, so infer where that log starts from the
+        // applied index.
         let is_compacted = if member.is_etcd {
             let label = format!("requesting the status of {}", member.process.name);
             let status = async || api::status(&member.process.client_url).await;
@@ -236,8 +238,8 @@ async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
     let leader = runner.fleet.leader().await?;
     let mut near = runner.fleet.names_except(&leader);
     let far = near.split_off(near.len() - (near.len() / 2));
-    // Leave one follower out of both groups. None of its links are blocked, so it can reach both
-    // sides.
+    // Remove one follower from `near`, so that it belongs to neither side of the partition. None of
+    // its links are blocked, so it can reach both sides.
     near.pop();
     near.push(leader);
     let set_partitioned = |fleet: &mut Fleet, is_partitioned| {
@@ -326,8 +328,9 @@ pub(super) async fn exhaust_quota(runner: &mut StepRunner) -> Result<(), String>
             for url in &urls {
                 api::defragment(url).await?;
             }
-            // Disarm and retry until a write succeeds. Each member raises its own NOSPACE alarm,
-            // and a member that reached its quota late may do so after the alarms were listed.
+            // Disarm the alarms and retry until a write succeeds. One attempt is not always enough:
+            // each member raises its own NOSPACE alarm, and a member that reached its quota late
+            // can raise its alarm after the alarms were listed.
             until("waiting for writes to succeed again", async || {
                 for alarm in api::alarms(&urls).await? {
                     api::disarm(&urls, alarm).await?;

@@ -84,8 +84,9 @@ pub(super) async fn follow(options: &Options, quoratectl: &Path) -> Result<bool,
     runner.finish().await
 }
 
-/// Executes the steps of a migration plan. Each restart is reported as one row of the results,
-/// which covers stopping the member, starting it, and the plan's next command.
+/// Executes the steps of a migration plan. A restart consists of three steps: stopping the member,
+/// starting it, and the command that follows. These are reported together as one row of the
+/// results.
 async fn execute(
     runner: &mut StepRunner,
     commands: &CommandRunner,
@@ -151,8 +152,8 @@ impl CommandRunner {
         }
     }
 
-    /// Runs a step's command, which must succeed. If the step has an expected text in `shows`, the
-    /// output must contain that text at least once per endpoint in the command.
+    /// Runs a step's command, which must succeed. If `step.shows` is set, the command's output must
+    /// contain that text at least once for each URL in the command's arguments.
     async fn run_and_check(&self, step: &Step) -> Result<(), String> {
         let output = self.run(step.command.clone()).await?;
         let text = String::from_utf8_lossy(&output.stdout);

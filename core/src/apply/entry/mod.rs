@@ -1,8 +1,9 @@
 //! Decodes the request in a Raft entry, and validates entries before they are proposed.
 //!
-//! An entry that cannot be applied stops every member, again on each restart. The last check before
-//! a proposal therefore decodes the encoded entry, as applying it will, and enforces the limits of
-//! etcd members, which may be in the same cluster.
+//! A committed entry that cannot be applied stops every member, and stops it again after each
+//! restart. The last check before a proposal therefore decodes the entry in the same way as the
+//! apply code will. The check also enforces etcd's limits, because the cluster may include etcd
+//! members.
 
 use bytes::Bytes;
 use prost::Message;
@@ -19,11 +20,12 @@ use crate::error::RequestError;
 /// crashes on a longer one.
 pub const NAME_BYTES_MAX: usize = KEY_BYTES_MAX;
 
-/// Decodes the request in a normal entry, as leniently as etcd and up to the same nesting depth.
-/// The caller's stack must be large enough for that depth.
+/// Decodes the request in a Raft entry of type `EntryNormal`. The decoder is as lenient as etcd's,
+/// and accepts the same nesting depth. The caller's stack must be large enough for that depth.
 ///
-/// Returns `None` for v2 requests that change no v3 data. These include the member attributes and
-/// cluster version written by etcd 3.5 and older, which are applied separately.
+/// Returns `None` for an etcd v2 request that changes no v3 data. For example, etcd 3.5 and older
+/// use v2 requests to publish member attributes and the cluster version. `State::apply_v2` applies
+/// those two kinds separately.
 pub fn read(entry: Bytes) -> Result<Option<pb::InternalRaftRequest>, ReadError> {
     if is_v2_without_effect(&entry) {
         return Ok(None);
@@ -34,14 +36,15 @@ pub fn read(entry: Bytes) -> Result<Option<pb::InternalRaftRequest>, ReadError> 
     }
 }
 
-/// Decodes an entry like [`read`] and passes the request to `visit` by reference.
-/// `InternalRaftRequest` has a field for every request type, which makes it so large that returning
-/// it by value costs more than decoding it.
+/// Decodes an entry like [`read`], and passes the request to `visit` by reference instead of
+/// returning it. `InternalRaftRequest` has a field for every request type, so the struct is very
+/// large. Returning it by value would cost more than decoding it.
 pub(crate) fn with_request<T>(
     entry: &Bytes,
     visit: impl FnOnce(&pb::InternalRaftRequest) -> T,
 ) -> Result<Option<T>, ReadError> {
-    // This strict decoding fails for every v2 request; those fall back to `read`.
+    // Fast path: decode the entry as a v3 request. This always fails for a request of etcd's v2
+    // API, which the fallback to `read` handles.
     let mut request = pb::InternalRaftRequest::default();
     match request.merge(entry.clone()) {
         Ok(()) => Ok(Some(visit(&request))),
@@ -49,8 +52,9 @@ pub(crate) fn with_request<T>(
     }
 }
 
-/// Returns the key of a put, or of a transaction's first compare, as a prefetch hint. Assumes the
-/// usual field order and does not decode the whole entry.
+/// Returns the key that the entry accesses first, as a prefetch hint: the key of a put, or the key
+/// of a transaction's first comparison. Assumes the usual protobuf field order, and does not decode
+/// the whole entry.
 pub(crate) fn first_key(entry: &[u8]) -> Option<&[u8]> {
     const PUT: u32 = 4;
     const TXN: u32 = 6;
@@ -157,7 +161,8 @@ fn is_unknown_kind(request: &pb::InternalRaftRequest) -> bool {
     *request == empty
 }
 
-/// Checks that every member can apply `entry`, before it is proposed. Stricter than [`read`].
+/// Checks, before `entry` is proposed, that every member will be able to apply it. This check
+/// rejects some entries that [`read`] accepts.
 ///
 /// # Errors
 /// Returns the error to send to the client.
@@ -179,8 +184,8 @@ pub fn check(entry: &Bytes) -> Result<(), RequestError> {
     }
 }
 
-/// Returns whether `request` has a password but no hash. Hashing needs a random salt, so it would
-/// make applying the entry nondeterministic.
+/// Returns whether `request` has a plaintext password but no password hash. Such a request cannot
+/// be applied deterministically, because hashing the password needs a random salt.
 pub(super) fn has_plain_password(request: &pb::InternalRaftRequest) -> bool {
     if let Some(add) = &request.auth_user_add {
         let no_password = add.options.is_some_and(|options| options.no_password);

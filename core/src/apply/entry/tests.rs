@@ -10,8 +10,9 @@ use crate::mvcc::Store;
 use crate::request;
 use crate::testing::requests::{compare_request, op, put_request, raft_request, txn_request};
 
-/// The maximum nesting depth of transactions. The entry, the outer transaction, the innermost
-/// operation and its put each use one protobuf level, and each nested transaction uses two.
+/// The maximum nesting depth of transactions, derived from the limit on nested protobuf messages.
+/// Each nested transaction takes two message levels. Four more levels go to the Raft entry's
+/// request, the outer transaction, the innermost operation and its put.
 const TXN_DEPTH_MAX: usize = (LEVELS_MAX as usize - 4) / 2;
 
 fn nested(depth: usize) -> pb::TxnRequest {

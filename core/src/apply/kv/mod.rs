@@ -1,9 +1,11 @@
 //! Applies key-value requests: puts, deletes, transactions, compactions and lease revocations.
 //!
-//! Each operation is a deterministic function of the store, the leases and the request. All checks
-//! run before the first write, so no rollback is needed. Only the member with the waiting client
-//! needs the response; [`ResponseMode::Unwanted`] lets the other members skip the reads for it, but
-//! never the checks.
+//! Each operation is a deterministic function of the store, the leases and the request. All
+//! validation runs before the first write, so no rollback is needed.
+//!
+//! Only the member that the client is waiting on needs a response. The other members pass
+//! [`ResponseMode::Unwanted`], which skips the reads that build the response. Validation is never
+//! skipped.
 
 pub use crate::compat::apply_kv::*;
 
@@ -59,8 +61,9 @@ pub fn delete_range(
 
 /// Applies a transaction.
 ///
-/// All compares, including nested ones, and all checks of the chosen branch are evaluated against
-/// the state before the transaction. Once they pass, execution cannot fail.
+/// All compares, including nested ones, are evaluated against the state before the transaction. The
+/// operations of the chosen branch are validated against that same state. Once they pass
+/// validation, executing them cannot fail.
 pub fn txn(
     store: &mut Store,
     lessor: &mut Lessor,
@@ -77,8 +80,8 @@ pub fn txn(
     Ok(response)
 }
 
-/// Applies a compaction. Reads below its revision fail immediately, and the rows are removed
-/// incrementally afterward.
+/// Applies a compaction. From now on, reads below the compaction revision fail. The compacted key
+/// versions are removed later, incrementally.
 pub fn compact(
     store: &mut Store,
     request: &pb::CompactionRequest,
@@ -105,7 +108,7 @@ pub fn delete_leased_keys(
     txn.end()
 }
 
-/// Validates a put. Returns the key's current version if the request needs it for `prev_kv`,
+/// Validates a put. Returns the key's current `KeyValue` if the request needs it for `prev_kv`,
 /// `ignore_value` or `ignore_lease`.
 fn check_put(
     store: &Store,
@@ -133,9 +136,9 @@ fn put_in_txn(
     request: &pb::PutRequest,
     previous: Option<KeyValue>,
 ) -> pb::PutResponse {
-    // `previous` can be `None` despite `ignore_value` or `ignore_lease`, if an earlier operation in
-    // the transaction deleted the key after the checks passed. etcd crashes in that case. Quorate
-    // uses an empty value or no lease.
+    // `ignore_value` and `ignore_lease` require the key to exist, but `previous` can still be
+    // `None`: an earlier operation in the transaction may have deleted the key after the request
+    // was validated. etcd crashes in that case. Quorate uses an empty value or no lease.
     let kept = previous.clone().unwrap_or_default();
     let value = if request.ignore_value {
         &kept.value
@@ -151,9 +154,10 @@ fn put_in_txn(
     if old_lease != lease {
         detach(lessor, old_lease, &request.key);
     }
-    // Attach even if the lease ID is unchanged: a key restored from a checkpoint is unattached if
-    // its lease did not exist then, and the lease may have been granted since. If the lease still
-    // does not exist, which is possible only with `ignore_lease`, `attach` does nothing.
+    // Attach the key to the lease even if the lease ID is unchanged, because the key may not be
+    // attached yet. That happens if the lease did not exist when the key was loaded from a
+    // checkpoint, and was granted later. With `ignore_lease`, the lease may still not exist, and
+    // then `attach` does nothing.
     if lease.0 != 0 {
         lessor.attach(lease, &request.key);
     }

@@ -148,8 +148,9 @@ fn grant_updates_only_the_first_permission_of_a_key() {
         grant("reader", Type::Read, b"a", b"c"),
         grant("reader", Type::Write, b"a", b"c"),
     ]);
-    // As in etcd 3.7.4, the second grant of [a, c) adds a duplicate, because only the first
-    // permission with key `a`, which is [a, b), is considered for an update.
+    // As in etcd 3.7.4, a grant compares its range only with the first permission that has the same
+    // start key, here [a, b). The second grant of [a, c) therefore adds a duplicate instead of
+    // updating the existing [a, c).
     let permissions = [
         permission(Type::Read, b"a", b"b"),
         permission(Type::Read, b"a", b"c"),
@@ -172,11 +173,14 @@ fn grant_that_leaves_a_stale_permission_is_detected() {
         auth.rules().grant_leaves_stale_permission(role, &granted)
     };
     assert!(leaves_stale("editor", Type::Read, b"c"));
-    // [a, b) is the first permission with key `a`, so the grant updates it in place.
+    // The role's first permission that starts at key `a` covers the range [a, b). Granting that
+    // range again updates the permission in place, so no stale permission remains.
     assert!(!leaves_stale("editor", Type::Read, b"b"));
-    // [a, c) is granted again with the same access type, so the duplicate gives no extra access.
+    // The role already has `Readwrite` on [a, c). Granting the same permission again adds a
+    // duplicate, but leaves the role with no more access than requested.
     assert!(!leaves_stale("editor", Type::Readwrite, b"c"));
-    // No existing permission has the range [a, d), so none can become stale.
+    // No existing permission has the range [a, d), so the grant cannot leave an outdated permission
+    // for that range behind.
     assert!(!leaves_stale("editor", Type::Read, b"d"));
     assert!(!leaves_stale("missing", Type::Read, b"c"));
 }

@@ -187,8 +187,9 @@ impl Model {
         roles.iter().any(|role| role == "root") || grants.flatten().any(covers)
     }
 
-    /// Returns whether `user` may access a whole range. It suffices to check the first key and
-    /// every key within the range at which a permission ends.
+    /// Returns whether `user` has access to every key in a range. A gap in the user's access can
+    /// begin only at the range's first key or where a permission ends, so only those keys are
+    /// checked.
     fn permits_range(&self, user: &str, key: &[u8], end: &[u8], access: Access) -> bool {
         let is_open = end == b"\0";
         let inside = |at: &[u8]| at > key && (is_open || at < end);
@@ -204,8 +205,9 @@ impl Model {
     }
 }
 
-/// Returns whether `step` grants a key that the role already has with a different range end. etcd
-/// may then add a duplicate permission instead of updating one, which the model does not reproduce.
+/// Returns whether `step` grants a permission with the same key as one that the role already has,
+/// but with a different range end. In that case, etcd can add a duplicate permission instead of
+/// updating an existing one. The model does not reproduce that behavior.
 fn is_ambiguous(model: &Model, step: &Step) -> bool {
     let Step::Grant(role, _, key, end) = step else {
         return false;

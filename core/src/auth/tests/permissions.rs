@@ -8,8 +8,8 @@ use crate::lease::Lessor;
 use crate::testing::requests::{compare_request, delete_request, op, put_request, txn_request};
 use crate::types::{LeaseId, Time};
 
-/// Returns an auth store in which alice may read [a, c) and [c, d) and write `k`, and a lessor with
-/// `k` attached to lease 1 and `x` to lease 2.
+/// Returns an auth store and a lessor. The user `alice` has permission to read `[a, c)` and
+/// `[c, d)`, and to write `k`. The key `k` is attached to lease 1, and the key `x` to lease 2.
 fn fixture() -> (Auth, Lessor) {
     let mut auth = enabled();
     let requests = [
@@ -43,8 +43,8 @@ fn put(key: &str, lease: i64, prev_kv: bool) -> pb::PutRequest {
     }
 }
 
-/// Returns a function that checks a watch's (key, range end) for a user who may read only the range
-/// given here.
+/// Creates a user who may read only the range from `key` to `range_end`. Returns a function that
+/// checks whether this user may watch a given (key, range end).
 fn watch_check(
     key: &[u8],
     range_end: &[u8],

@@ -1,5 +1,8 @@
-//! A consistency check with the rules of `bbolt check`: each page below the high water mark is
-//! either reachable or free, exactly once, keys are sorted, and page types are valid.
+//! Checks the consistency of a bbolt file, with the rules of `bbolt check`:
+//!
+//! - Each page below the high water mark appears exactly once, as either reachable or free.
+//! - Keys are sorted.
+//! - Page types are valid.
 
 use super::page::{PageLocation, to_usize, u16_at, u32_at, u64_at};
 use super::read::{Bucket, Database, Item};
@@ -37,9 +40,9 @@ impl PageSet {
         }
     }
 
-    /// Marks page `id` and the `overflow` pages after it as used, and fails if any is already
-    /// marked. The caller must have checked that all of them are below the high water mark, which
-    /// is the size of this set.
+    /// Marks page `id` and the following `overflow` pages as used. Fails if any of these pages is
+    /// already marked. The caller must have checked that their IDs are below bbolt's high water
+    /// mark, because the set has no bits for higher IDs.
     pub(super) fn claim(
         &mut self,
         id: u64,

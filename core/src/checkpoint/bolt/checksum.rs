@@ -1,9 +1,11 @@
 //! A whole-file CRC-32 checksum that detects silent disk corruption in a bbolt file.
 //!
 //! bbolt checksums only its two meta pages, so a bit flip anywhere else would be served as data.
-//! Quorate therefore stores a checksum of all other pages in both meta pages, after bbolt's own
-//! fields. If bbolt later modifies the file, its first write transaction erases one copy of the
-//! checksum and advances the transaction ID. Quorate recognizes such a file and skips verification.
+//! Quorate therefore computes one checksum over all other pages. A copy of this checksum is stored
+//! in each meta page, after bbolt's own fields.
+//!
+//! If bbolt later modifies the file, bbolt's first write transaction erases one copy and advances
+//! the transaction ID. Quorate recognizes such a file and skips verification.
 
 use super::read::Database;
 use super::{META_BYTES, Meta, PAGE_HEADER_BYTES, PAGE_SIZE, TXID};
@@ -36,8 +38,9 @@ impl FileChecksum {
 }
 
 impl Database {
-    /// Verifies the file's checksum. Accepts a file that has no checksum or that bbolt has
-    /// modified.
+    /// Verifies the whole-file checksum that Quorate adds to the bbolt files that it writes. Skips
+    /// the check if the file has no checksum, or if bbolt itself has since modified the file,
+    /// because bbolt does not update the checksum.
     pub fn verify_checksum(&self) -> Result<(), DatabaseError> {
         self.verify_checksum_with_progress(|_| {})
     }

@@ -128,7 +128,8 @@ impl Page {
         Self::parse(file.slice(start..end), location, overflow)
     }
 
-    /// Opens the leaf page embedded in the `value` of an inline bucket, which is at `location`.
+    /// Opens the leaf page of an inline bucket. bbolt stores that page inside the bucket's `value`,
+    /// after the bucket header. `location` is the position of `value` in the file.
     pub(super) fn inline(value: &Bytes, location: &PageLocation) -> Result<Self, DatabaseError> {
         if value.len() < BUCKET_HEADER_BYTES + PAGE_HEADER_BYTES {
             let problem = format!(

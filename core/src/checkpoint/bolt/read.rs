@@ -79,8 +79,8 @@ struct Frame {
 }
 
 impl Database {
-    /// Opens the bbolt file in `bytes`: selects the valid meta page with the highest transaction
-    /// ID, and checks it against the file's length.
+    /// Opens the bbolt file in `bytes`. Selects the valid meta page with the highest transaction
+    /// ID, and checks that the file is long enough for the page count in that meta page.
     pub fn open(bytes: Bytes) -> Result<Self, DatabaseError> {
         let meta = current_meta(&bytes)?;
         let location = PageLocation::new(meta.txid % 2, 0);
@@ -213,7 +213,8 @@ impl Bucket {
         }
     }
 
-    /// Returns an iterator over the bucket's items that records each page it enters in `visited`.
+    /// Returns an iterator over the bucket's items. If `visited` is `Some`, the iterator adds each
+    /// page that it enters to that set.
     pub(super) fn items_with_tracking(
         &self,
         visited: Option<PageSet>,

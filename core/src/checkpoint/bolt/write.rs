@@ -14,7 +14,7 @@ use super::{
 use super::{PAGE_HEADER_BYTES, PAGE_SIZE, TXID};
 use crate::disk::{Content, DiskError, DiskErrorKind, DiskFile};
 
-/// The approximate size of each write of finished pages.
+/// Finished pages are buffered, and are written to the file once the buffer reaches this size.
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// Pages are filled to 90%, like etcd's `key` bucket, so that later in-place updates by etcd do not
@@ -43,7 +43,8 @@ pub struct Writer<F> {
 pub struct Written {
     /// The file size in bytes.
     pub bytes: u64,
-    /// The CRC-32C of each bucket's name, keys and values, as shown by `etcdutl snapshot status`.
+    /// One CRC-32C over the names, keys and values of all buckets. `etcdutl snapshot status` shows
+    /// the same hash.
     pub hash: u32,
     /// The number of key-value pairs in all buckets.
     pub pairs: u64,
@@ -161,8 +162,9 @@ impl Tree {
         value: &[u8],
     ) -> Result<(), DiskError> {
         assert!(self.leaf.last_key() < key, "keys come in order");
-        // Start a new leaf only if the current one has at least two items. Otherwise a value
-        // slightly larger than half a page would waste the other half.
+        // Keep at least two items in a leaf, even if the leaf then overflows its page. Otherwise
+        // values slightly larger than half a page would each get their own page, and waste nearly
+        // half of it.
         if self.leaf.elements.len() >= 2 && !self.leaf.fits(key.len() + value.len()) {
             let page = pages.append(&self.leaf)?;
             let first = self.leaf.first_key().to_vec();

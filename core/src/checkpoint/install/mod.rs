@@ -132,15 +132,17 @@ impl<D: Disk> SnapshotFileWriter<D> {
     }
 }
 
-/// Returns the paths of a snapshot's file while it is being received, and once it is complete.
+/// Returns the two paths of an incoming snapshot file: its temporary path during the transfer, and
+/// its path once the transfer is complete.
 fn transfer_paths(index: Index, number: u64) -> (String, String) {
     let partial = format!("{DIRECTORY}/{UNFINISHED_PREFIX}.{number}");
     let complete = format!("{DIRECTORY}/{:016x}.{number}{RECEIVED_SUFFIX}", index.0);
     (partial, complete)
 }
 
-/// Returns the two parts of a snapshot to send to a follower: the bytes of the current `db` file,
-/// and the membership in etcd's v2 store format, which goes into the Raft snapshot message.
+/// Returns the two parts of a snapshot to send to a follower. The first is the content of the
+/// current `db` file. The second is the membership, encoded in etcd's v2 store format, for the Raft
+/// snapshot message.
 pub fn open_snapshot<D: Disk>(
     disk: &mut D,
     index: Index,
@@ -148,8 +150,8 @@ pub fn open_snapshot<D: Disk>(
 ) -> Result<(Bytes, Bytes), DiskError> {
     let database = disk.open(DATABASE)?.read()?;
     let snap = format!("{DIRECTORY}/{}", snap::name(term, index));
-    // A missing or corrupt `.snap` file is tolerated: only etcd older than 3.7 needs the
-    // membership.
+    // If the `.snap` file is missing or corrupt, send an empty membership. Only a follower that
+    // runs etcd older than 3.7 needs the membership from that file.
     let membership = disk.open(&snap).and_then(|file| file.read());
     let membership = membership.ok().and_then(|file| snap::membership(&file));
     Ok((database, membership.unwrap_or_default()))
@@ -163,8 +165,9 @@ pub fn remove_received<D: Disk>(disk: &mut D, path: &str) -> Result<(), DiskErro
 /// Cleans up the snapshot directory at startup, before the checkpoint is loaded. `wal_start` is the
 /// Raft index in the WAL's last snapshot record.
 ///
-/// Installs a snapshot that etcd received and recorded in its WAL but did not rename to `db`.
-/// Removes all other received snapshots and temporary files.
+/// etcd may have stopped after it received a snapshot and recorded it in the WAL, but before it
+/// renamed the file to `db`. This function installs such a snapshot. It removes all other received
+/// snapshots and temporary files.
 pub fn recover_snapshots<D: Disk>(
     disk: &mut D,
     wal_start: Index,
@@ -183,7 +186,8 @@ pub fn recover_snapshots<D: Disk>(
     Ok(())
 }
 
-/// Whether `member/snap` holds no received snapshot that could still replace the current `db` file.
+/// Returns `true` if no snapshot is pending. A pending snapshot is a received file in `member/snap`
+/// that could still replace the current `db` file.
 pub fn has_no_pending_snapshot<D: Disk>(disk: &D) -> Result<bool, DiskError> {
     let names = disk.list(DIRECTORY)?;
     Ok(!names.iter().any(|name| is_received_snapshot(name)))

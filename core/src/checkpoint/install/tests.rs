@@ -18,7 +18,8 @@ fn disk_with(index: u64) -> TestDisk {
     disk
 }
 
-/// Receives a snapshot at `index` in transfer `number`, without installing it.
+/// Receives a snapshot at Raft index `index`, without installing it. `number` identifies the
+/// transfer.
 fn download(disk: &TestDisk, index: u64, number: u64) -> Result<Install, DiskError> {
     let mut writer = SnapshotFileWriter::begin(disk.clone(), Index(index), number)?;
     for part in snapshot_bytes(index).chunks(1000) {

@@ -73,10 +73,11 @@ pub enum CheckpointError {
 }
 
 impl Job {
-    /// Creates a checkpoint job for `contents` and the rows that are currently in `view`.
+    /// Creates a job that writes a checkpoint. The checkpoint holds `contents` and all key versions
+    /// that are currently in `view`.
     ///
-    /// Members write identical files only if no compaction is in progress, because compaction
-    /// advances at a different pace on each member.
+    /// Different members write identical files only if no compaction is in progress, because
+    /// compaction advances at a different pace on each member.
     pub fn new(contents: Contents, view: &View) -> Self {
         Self {
             contents,
@@ -168,9 +169,9 @@ pub(crate) fn write_checkpoint<D: Disk, E: From<DiskError>>(
 /// Durably renames the file at path `next` to `db`, adds the matching `.snap` file, and removes the
 /// oldest `.snap` files.
 ///
-/// The `.snap` content is written to a temporary file before the rename, so that a full disk is
-/// detected while the old `db` is still in place. That matters because, after a failure, the node
-/// keeps offering the old checkpoint to followers.
+/// The content of the `.snap` file is written to a temporary file first. If the disk is full, this
+/// function therefore fails before it replaces the old `db`. The old `db` must survive such a
+/// failure, because the node keeps offering that checkpoint to followers.
 pub(super) fn replace_database<D: Disk>(
     disk: &mut D,
     next: &str,

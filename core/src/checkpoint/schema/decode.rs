@@ -47,7 +47,7 @@ pub(in crate::checkpoint) fn read(database: &Database) -> Result<(Contents, Rows
 }
 
 /// Decodes only the members, the cluster and storage versions, and the applied index and term. The
-/// size of these buckets does not depend on the number of stored keys.
+/// buckets that hold this metadata do not grow with the number of stored keys.
 pub(in crate::checkpoint) fn read_membership(
     database: &Database,
 ) -> Result<Contents, DatabaseError> {
@@ -67,8 +67,8 @@ fn read_buckets(
     let mut contents = Contents::default();
     let mut rows = Rows { items: None };
     for item in database.root().items()? {
-        // Skip top-level items that are not buckets and, in the `match` below, buckets that etcd
-        // 3.7 does not define. etcd ignores them too.
+        // As etcd does, skip top-level items that are not buckets. The `match` below likewise skips
+        // buckets that etcd 3.7 does not define.
         let Item::Bucket(bucket) = item? else {
             continue;
         };
@@ -211,8 +211,8 @@ fn id(bucket: &'static str, key: &[u8]) -> Result<MemberId, DatabaseError> {
     Ok(MemberId(id))
 }
 
-/// Decodes every value in a bucket as a protobuf message. `name` returns the key that a message
-/// belongs under, and a message stored under any other key is an error.
+/// Decodes every value in a bucket as a protobuf message. `name` computes the expected bucket key
+/// from a message. Fails if a message is stored under a different key.
 fn messages<M: Fields>(
     bucket_name: &'static str,
     bucket: &Bucket,

@@ -132,7 +132,8 @@ fn compact_value(revision: Revision) -> Vec<u8> {
     revision_bytes(revision.0, 0).to_vec()
 }
 
-/// Returns a buffer with the row's encoded revision key, and the key's length.
+/// Encodes the revision of `row` as a bbolt key. Returns a buffer that starts with the key, and the
+/// key's length, which is one byte greater for a tombstone.
 fn row_key(row: &Row) -> ([u8; 18], usize) {
     let mut key = [TOMBSTONE; 18];
     key[..17].copy_from_slice(&revision_bytes(row.main, row.sub));

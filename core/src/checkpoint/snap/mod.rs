@@ -100,7 +100,8 @@ struct Node {
     modified_index: u64,
     expire_time: &'static str,
     value: String,
-    /// The entries of a directory. `None` (JSON `null`) marks a leaf key.
+    /// The children of a directory node. `None` (JSON `null`) means that this node is a key rather
+    /// than a directory.
     children: Option<BTreeMap<String, Node>>,
 }
 
@@ -194,8 +195,8 @@ impl Node {
         }
     }
 
-    /// Returns the child called `name`. If it is missing, creates it as a directory whose v2
-    /// created and modified index is `index`.
+    /// Returns the child called `name`. If it is missing, creates it as a directory of the etcd v2
+    /// store, with `index` as both its created index and its modified index.
     fn child(&mut self, name: &str, index: u64) -> &mut Self {
         let path = format!("{}/{name}", self.path.trim_end_matches('/'));
         let children = self.children.as_mut().expect("the parent is a directory");

@@ -335,8 +335,8 @@ fn parse_ipv6(text: &str) -> Result<Vec<u8>, String> {
     if address.parse::<std::net::Ipv4Addr>().is_ok() {
         return Err("invalid IP-literal".to_owned());
     }
-    // Besides invalid addresses, reject a non-ASCII zone. Go accepts such a zone, but then formats
-    // it as a URL that it cannot parse again.
+    // Reject an invalid address, and also an IPv6 zone ID (the part after `%`) that is not ASCII.
+    // Go accepts such a zone ID, but then formats the URL in a way that Go itself cannot parse.
     if address.parse::<Ipv6Addr>().is_err() || !decoded.is_ascii() {
         return Err(invalid_host("unable to parse IP"));
     }

@@ -1,7 +1,8 @@
-//! Batches of history rows that can be read after the store's lock is released.
+//! Batches of rows (versions of keys) that can be read after the store's lock is released.
 //!
-//! Rows with consecutive revisions are mostly adjacent in the arena, so capturing a batch only
-//! copies headers and increments reference counts. A full scan therefore rarely blocks the writer.
+//! Rows with consecutive revisions are mostly adjacent in the arena's buffers. Creating a batch
+//! therefore only copies the rows' small headers and increments reference counts. As a result, a
+//! scan of the whole history rarely blocks the writer.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use super::{Arena, Data, Header, Location};
 use crate::mvcc::codec::Base;
 use crate::mvcc::stored_record::StoredRecord;
 
-/// A batch of rows, captured under the lock.
+/// A batch of history rows (stored key versions). The batch is captured while the store's lock is
+/// held, and can be read after the lock is released.
 #[derive(Debug)]
 pub(in crate::mvcc) struct RowBatch {
     rows: Vec<Location>,
@@ -24,12 +26,12 @@ pub(in crate::mvcc) struct RowBatch {
 struct Run {
     rows: usize,
     first_slot: usize,
-    /// The chunk's row headers from the run's first row to its last, including any rows in between
-    /// that are not part of the run.
+    /// The headers of all of the chunk's rows from the first row of this `Run` to its last. Some
+    /// rows in between may not belong to the `Run`.
     headers: Vec<Header>,
     bases: Vec<Option<Arc<Base>>>,
     main_base: i64,
-    /// The encoded `KeyValue`s of all rows in `headers`.
+    /// The encoded `KeyValue`s, one for each row that `headers` describes.
     bytes: Bytes,
     /// The offset of `bytes` within the chunk. `end` is the offset just past the last record.
     start: usize,
@@ -46,7 +48,8 @@ pub(in crate::mvcc) struct BatchRow {
 }
 
 impl Arena {
-    /// Captures `rows` so that they can be read without the lock.
+    /// Collects the key versions at `rows` into a batch that can be read after the store's lock is
+    /// released.
     pub(in crate::mvcc) fn read_batch(&self, rows: Vec<Location>) -> RowBatch {
         let follows = |one: &Location, next: &Location| {
             one.chunk() == next.chunk() && one.slot() < next.slot()
@@ -84,7 +87,8 @@ impl RowBatch {
         self.rows.is_empty()
     }
 
-    /// Iterates over the rows, in the order in which they were captured.
+    /// Iterates over the rows (key versions), in the order in which they were passed to
+    /// `Arena::read_batch`.
     pub(in crate::mvcc) fn rows(&self) -> impl Iterator<Item = BatchRow> {
         let runs = self
             .runs

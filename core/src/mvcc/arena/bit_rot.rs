@@ -1,5 +1,6 @@
-//! Injects bit rot into values that the store reads from files. The simulator's files are not
-//! memory-mapped, so corrupting a file would not affect the values that were loaded from it.
+//! Injects bit rot directly into the values that the store reads from files. In a real server,
+//! those values are memory-mapped, so a corrupted file corrupts them too. The simulator's files are
+//! not memory-mapped, so corrupting a file would not affect values that were already loaded.
 
 use std::sync::Arc;
 
@@ -7,7 +8,8 @@ use super::Arena;
 use crate::mvcc::codec::Base;
 
 impl Arena {
-    /// See [`crate::mvcc::View::corrupt_file_backed_value`].
+    /// Simulates bit rot by flipping one bit in a value that is read from the file at `path`. See
+    /// [`crate::mvcc::View::corrupt_file_backed_value`].
     pub(in crate::mvcc) fn corrupt_file_backed_value(
         &mut self,
         path: &str,

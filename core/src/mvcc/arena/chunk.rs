@@ -1,4 +1,5 @@
-//! One chunk of the arena: a buffer of records, and a fixed-size header for each.
+//! One chunk of the arena that stores all versions of keys. A chunk has a buffer of records
+//! (encoded `KeyValue`s) and a fixed-size header for each record.
 
 use std::sync::Arc;
 
@@ -12,21 +13,25 @@ use crate::types::Index;
 pub(super) struct Chunk {
     pub(super) data: Data,
     pub(super) headers: Vec<Header>,
-    /// Each row's compressed or file-backed value, indexed like `headers`. If an element is `None`
-    /// or missing, the row's value is in `data`.
+    /// For each row, the value that is stored outside the chunk, either compressed or in a file.
+    /// The indexes match those of `headers`. If a row's element is `None` or past the end of this
+    /// vector, the row's value is in `data`.
     pub(super) bases: Vec<Option<Arc<Base>>>,
-    /// The total size of the rows' values that are read from files. It counts toward the chunk's
-    /// capacity, because the compressor copies such a value into the chunk if it is incompressible.
+    /// The total size of this chunk's file-backed values, which are read from a file instead of
+    /// being held in memory. They count toward the chunk's capacity, because the compressor copies
+    /// such a value into the chunk if the value is incompressible.
     pub(super) file_backed_bytes: usize,
-    /// The number of rows that have not been removed. The chunk is freed when it reaches zero.
+    /// The number of rows (versions of keys) in the chunk that have not been removed. The chunk is
+    /// freed when this count reaches zero.
     pub(super) rows: usize,
     /// The total size in bytes of the rows that the current compaction keeps.
     pub(super) kept_bytes: usize,
-    /// The main revision of the first row.
+    /// The revision of the chunk's first row. This is the main part of etcd's (main, sub) revision
+    /// pair.
     pub(super) main_base: i64,
     pub(super) main_max: i64,
-    /// The indexes of the Raft entries that wrote the first and last row. An index is 0 if the row
-    /// was restored from a checkpoint or moved by compaction.
+    /// The indexes of the Raft entries that wrote the chunk's first and last row (key version). An
+    /// index is 0 if its row was restored from a checkpoint or moved by compaction.
     pub(super) entries: (Index, Index),
     /// Whether the chunk has large incompressible values, either still in memory or already
     /// replaced with references to a file.
@@ -57,8 +62,8 @@ impl Chunk {
             && self.relative(main).is_some()
     }
 
-    /// Returns `main` relative to `main_base`, or `None` if the difference does not fit in a
-    /// header.
+    /// Returns the main revision `main` as an offset from `main_base`, or `None` if the offset does
+    /// not fit in the 32 bits that a row header has for it.
     fn relative(&self, main: i64) -> Option<i32> {
         i32::try_from(main.checked_sub(self.main_base)?).ok()
     }

@@ -8,14 +8,16 @@ use super::rewrite::FrozenChunk;
 use super::{Arena, Lane};
 use crate::types::Index;
 
-/// The maximum number of chunks scanned per lock acquisition.
+/// The maximum number of arena chunks that the search for incompressible values examines each time
+/// it holds the store's lock.
 const SCAN_CHUNKS_MAX: usize = if cfg!(test) { 2 } else { 1024 };
 
-/// The chunks with incompressible values that wait to be offloaded, in Raft log order.
+/// The arena chunks whose incompressible values are still in memory, in Raft log order. These
+/// values are waiting to be offloaded: replaced with references to a checkpoint or WAL segment.
 #[derive(Debug, Default)]
 pub(super) struct OffloadQueue {
-    /// The size of each chunk's incompressible values in bytes. The key is the index of the last
-    /// Raft entry that wrote to the chunk, and the chunk number.
+    /// The total size in bytes of the incompressible values in each chunk. The map is keyed by
+    /// (index of the last Raft entry that wrote to the chunk, chunk number).
     chunks: BTreeMap<(Index, usize), usize>,
     bytes: usize,
 }
@@ -32,7 +34,8 @@ impl OffloadQueue {
     }
 }
 
-/// A chunk with incompressible values, and the information needed to find them in files.
+/// An arena chunk that holds incompressible values, together with the information needed to find
+/// the same values in a checkpoint or WAL segment.
 #[derive(Debug)]
 pub(in crate::mvcc) struct IncompressibleChunk {
     pub(in crate::mvcc) contents: FrozenChunk,
@@ -43,12 +46,15 @@ pub(in crate::mvcc) struct IncompressibleChunk {
 }
 
 impl Arena {
-    /// Returns the total size of the values that wait to be offloaded.
+    /// Returns the total size of the values that are queued for offloading, which replaces a value
+    /// in memory with a reference to its copy on disk.
     pub(in crate::mvcc) fn offload_queue_bytes(&self) -> usize {
         self.offload_queue.bytes
     }
 
-    /// Dequeues the oldest chunk to offload, unless it has rows from Raft entries after `until`.
+    /// Dequeues the oldest chunk whose values are waiting to be offloaded (replaced with references
+    /// to files). Returns `None` if the queue is empty, or if that chunk has rows from Raft entries
+    /// after `until`.
     pub(in crate::mvcc) fn next_to_offload(&mut self, until: Index) -> Option<IncompressibleChunk> {
         let (&(entry, number), _) = self.offload_queue.chunks.first_key_value()?;
         if entry > until {
@@ -58,12 +64,13 @@ impl Arena {
         self.incompressible_chunk(number)
     }
 
-    /// Runs one step of a scan over the chunks with incompressible values from Raft entries up to
-    /// `until`, starting at chunk number `from`. Skips newly written chunks that are still in the
-    /// offload queue.
+    /// Runs one step of a scan for chunks that hold incompressible values. The step starts at chunk
+    /// number `from`. It skips chunks that hold only rows from Raft entries after `until`. It also
+    /// skips newly written chunks that are still queued to be offloaded (have their values replaced
+    /// with file references).
     ///
-    /// Returns the next such chunk, if one is found within this step, and the chunk number to
-    /// resume from. Returns `None` at the end.
+    /// Returns the first matching chunk, if this step finds one, and the chunk number at which to
+    /// resume. Returns `None` when the scan is complete.
     pub(in crate::mvcc) fn scan_incompressible(
         &mut self,
         from: usize,
@@ -83,9 +90,9 @@ impl Arena {
                 .as_ref()
                 .filter(|it| it.is_incompressible)?;
             let (first, last) = chunk.entries;
-            // A queued chunk is left to `next_to_offload`, unless compaction moved its rows there
-            // (`last` is 0). Such rows may already refer to an outdated file, so the scan must
-            // visit them.
+            // Skip a newly written chunk that is still in the offload queue, because
+            // `next_to_offload` will handle it. Do not skip a queued chunk that compaction filled
+            // (`last` is 0), because its rows may already refer to an outdated file.
             let is_new = last > Index(0) && self.offload_queue.chunks.contains_key(&(last, number));
             (first <= until && !is_new).then_some((last, number))
         };

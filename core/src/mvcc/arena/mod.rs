@@ -1,14 +1,16 @@
 //! Arena allocator that stores all rows (versions of keys) in append-only chunks.
 //!
-//! A chunk holds about 256 KiB of *records*, which are encoded `KeyValue`s. For each record, it
-//! also has a mutable 16-byte header with the revision, the record's offset and a link to the key's
-//! previous row. A value that is compressed or in a file is stored apart from its record, as a
-//! [`Base`]. The key index and the history refer to rows by [`Location`], and compaction decides
-//! which rows to remove.
+//! A chunk holds about 256 KiB of *records*. A record is the encoded `KeyValue` of one row. For
+//! each record, the chunk also has a mutable 16-byte header with the revision, the record's offset
+//! and a link to the key's previous row. A value that is compressed or in a file is stored apart
+//! from its record, as a [`Base`]. The key index and the revision history refer to rows by
+//! [`Location`]. Compaction decides which rows to remove.
 //!
-//! Records are immutable. Readers copy records out of a chunk that is still being filled, and share
-//! a full, *frozen* chunk as reference-counted [`Bytes`]. Compression and offloading replace a
-//! frozen chunk's buffer with a smaller one ([`rewrite`]); existing readers keep the old buffer.
+//! Records are immutable. While a chunk is still being filled, readers copy records out of it. A
+//! full chunk is *frozen*, and readers share its buffer as reference-counted [`Bytes`].
+//!
+//! Compressing values, or offloading them (replacing them with references to a file), gives a
+//! frozen chunk a new, smaller buffer; see [`rewrite`]. Existing readers keep the old buffer.
 
 pub(super) mod batch;
 mod bit_rot;
@@ -35,25 +37,28 @@ const CHUNK_BYTES: usize = if cfg!(test) { 2 << 10 } else { 256 << 10 };
 pub(super) const LARGE_RECORD_BYTES: usize = if cfg!(test) { 256 } else { 32 << 10 };
 /// The number of low bits in a [`Location`] that select the row within its chunk.
 const SLOT_BITS: u32 = 10;
-/// The maximum number of rows in a chunk. Records of 256 bytes or more reach [`CHUNK_BYTES`] first.
+/// The maximum number of rows (key versions) in a chunk. If the rows are 256 bytes or larger, the
+/// chunk reaches its size limit, [`CHUNK_BYTES`], first.
 const CHUNK_ROWS_MAX: usize = 1 << SLOT_BITS;
-/// The maximum number of chunks; the highest chunk number is reserved for [`Location::NONE`]. This
-/// limits the store to two billion rows and 512 GiB, or 64 GiB if every record is exactly
-/// [`LARGE_RECORD_BYTES`] long.
+/// The maximum number of chunks. The highest chunk number is reserved for [`Location::NONE`].
+///
+/// This maximum limits the store to two billion rows and 512 GiB. If every record is exactly
+/// [`LARGE_RECORD_BYTES`] long, the limit is only 64 GiB, because each such record gets its own
+/// chunk.
 const CHUNKS_MAX: usize = (1 << (31 - SLOT_BITS)) - 1;
 
 const TOMBSTONE: u32 = 1 << 31;
 const KEPT: u32 = 1 << 31;
 const REMOVED: u32 = 1 << 31;
 
-/// A 32-bit reference to a row: a tombstone flag, a chunk number and the row's index within the
-/// chunk (its *slot*). The flag is checked so often that it must be available without reading the
-/// row.
+/// A 32-bit reference to a row (one version of a key). It holds a tombstone flag, a chunk number
+/// and the row's index within the chunk (its *slot*). The tombstone flag is stored here because it
+/// is checked too often to read the row each time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Location(u32);
 
 impl Location {
-    /// The null location. Its tombstone flag is set.
+    /// A location that refers to no row. Its tombstone flag is set, so it reads as a deleted key.
     pub(super) const NONE: Self = Self(u32::MAX);
 
     fn new(chunk: usize, slot: usize, tombstone: bool) -> Self {
@@ -83,9 +88,9 @@ impl Location {
     }
 }
 
-/// Selects which of the two chunks being filled receives a row. As in a generational garbage
-/// collector, rows that survived a compaction are kept apart from new rows, because they are likely
-/// to live long.
+/// Selects the chunk that a row is added to. Two chunks are open at a time: one for new rows, and
+/// one for rows that survived a compaction. As in a generational garbage collector, the survivors
+/// are kept separate because they are likely to be long-lived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     New = 0,
@@ -99,34 +104,38 @@ pub(super) struct Arena {
     /// reuse.
     chunks: Vec<Option<Chunk>>,
     free_numbers: Vec<usize>,
-    /// The number of the chunk that is being filled, for each [`Lane`].
+    /// For each [`Lane`] (new rows, and rows that survived a compaction), the index in `chunks` of
+    /// the chunk that is being filled.
     filling: [Option<usize>; 2],
-    /// The row count of the last full chunk of each [`Lane`], used to presize the next chunk's
-    /// headers.
+    /// The number of rows in the most recently filled chunk of each [`Lane`] (new rows, or rows
+    /// that survived a compaction). The lane's next chunk preallocates its row headers based on
+    /// this count.
     filled_rows: [usize; 2],
-    /// Full chunks that await compression, as (chunk number, length), oldest first. Some may
-    /// already be freed.
+    /// Full chunks that await compression, as (chunk number, length), oldest first. An entry can
+    /// refer to a chunk that has since been freed.
     compression_queue: VecDeque<(usize, usize)>,
     /// The total length of the chunks in `compression_queue`.
     backlog_bytes: usize,
-    /// The numbers of full chunks whose values are read from a file until they are compressed,
-    /// oldest first. These chunks use almost no memory, so they do not count toward
-    /// `backlog_bytes`.
+    /// The IDs of the full chunks that are waiting to be compressed and whose values are read from
+    /// a file in the meantime, oldest first. These chunks use almost no memory, so they do not
+    /// count toward `backlog_bytes`.
     file_backed_queue: VecDeque<usize>,
     /// Chunks whose incompressible values are still in memory, and are waiting to be replaced with
     /// references to a checkpoint or WAL segment.
     offload_queue: OffloadQueue,
-    /// The index of the Raft entry that is writing new rows, or 0 if there is none.
+    /// The index of the Raft entry that is being applied, and that therefore produces the new rows.
+    /// 0 if there is no such entry.
     pub(super) entry: Index,
     /// The current zstd dictionary for compressing new values.
     pub(super) dictionary: Option<Arc<Dictionary>>,
-    /// Whether any value was ever compressed or file-backed.
+    /// Whether any value has ever been stored outside the arena's chunks, either in compressed form
+    /// or in a file.
     pub(super) has_out_of_line_values: bool,
 }
 
 impl Arena {
-    /// Appends a row. `write` must append its record, of at most `len_max` bytes, to the given
-    /// buffer.
+    /// Appends a row (one version of a key). `write` must append the row's encoded `KeyValue` to
+    /// the buffer that it is given, and must not write more than `len_max` bytes.
     pub(super) fn append(
         &mut self,
         lane: Lane,
@@ -148,8 +157,9 @@ impl Arena {
         push_header(chunk, number, row, entry, offset)
     }
 
-    /// Appends a row whose record is already encoded. A large record becomes its own chunk without
-    /// being copied.
+    /// Appends a row (one version of a key) whose record is already encoded. A small record is
+    /// copied into a shared chunk of the arena. A large record is not copied: its buffer becomes a
+    /// new chunk.
     pub(super) fn append_stored(
         &mut self,
         lane: Lane,
@@ -211,7 +221,8 @@ impl Arena {
         &chunk.bytes()[chunk.range(location.slot())]
     }
 
-    /// Returns an owned handle to the row's record, which stays valid after the lock is released.
+    /// Returns an owned handle to the record (encoded `KeyValue`) at `location`. The handle stays
+    /// valid after the store's lock is released.
     pub(super) fn share(&self, location: Location) -> StoredRecord {
         let chunk = self.chunk(location);
         let range = chunk.range(location.slot());
@@ -223,7 +234,8 @@ impl Arena {
         StoredRecord { bytes, base }
     }
 
-    /// Appends an owned handle to the record of each row in `rows` to `records`.
+    /// Appends the stored record of each row in `rows` to `records`. Each `StoredRecord` is an
+    /// owned handle, so it does not borrow from the arena.
     pub(super) fn share_all(&self, rows: &[Location], records: &mut Vec<StoredRecord>) {
         if rows.len() > 1 {
             // Load all rows into the CPU cache first. In the loop below, the atomic reference count
@@ -233,7 +245,8 @@ impl Arena {
         records.extend(rows.iter().map(|row| self.share(*row)));
     }
 
-    /// Loads the start of each record into the CPU cache, in a loop whose cache misses can overlap.
+    /// Prefetches the start of each row's record into the CPU cache. The loads do not depend on
+    /// each other, so the CPU can overlap their cache misses.
     pub(super) fn prefetch(&self, rows: impl Iterator<Item = Location>) {
         let first = |row| u64::from(self.stored(row).first().copied().unwrap_or(0));
         std::hint::black_box(rows.map(first).sum::<u64>());
@@ -243,7 +256,8 @@ impl Arena {
         record::key(self.stored(location))
     }
 
-    /// Returns the row's key as `Bytes`, which stay valid after the lock is released.
+    /// Returns the key of the version stored at `location`. The returned `Bytes` stay valid after
+    /// the store's lock is released.
     pub(super) fn share_key(&self, location: Location) -> Bytes {
         self.share(location).into_key()
     }
@@ -305,31 +319,36 @@ impl Arena {
         self.header(location).sub & KEPT != 0
     }
 
-    /// Clears the mark that [`Self::mark_kept`] set. The chunk's `kept_bytes` is not reduced,
-    /// because [`Self::is_sparse`] must keep its result while compaction works through the chunk.
+    /// Clears the mark with which [`Self::mark_kept`] flagged a row as surviving the compaction.
+    /// The chunk's `kept_bytes` is not reduced, because [`Self::is_sparse`] depends on it and must
+    /// return the same result for all rows of the chunk.
     pub(super) fn clear_kept(&mut self, location: Location) {
         self.header_mut(location).sub &= !KEPT;
     }
 
-    /// Resets every chunk's `kept_bytes` at the start of a compaction.
+    /// Resets `kept_bytes` in every chunk. Called at the start of a compaction, which uses that
+    /// field to count how many bytes of the chunk survive.
     pub(super) fn reset_kept_bytes(&mut self) {
         for chunk in self.chunks.iter_mut().flatten() {
             chunk.kept_bytes = 0;
         }
     }
 
-    /// Returns whether the row is in a full chunk of which less than half survives the compaction,
-    /// so that the survivors should move out. Always false for a chunk with rows above `compacted`,
-    /// because `kept_bytes` does not count those rows.
+    /// Returns whether the row's chunk is sparse, which means that the chunk is full and that less
+    /// than half of its bytes survive the compaction. The surviving rows of a sparse chunk should
+    /// be moved to another chunk.
+    ///
+    /// Always returns `false` if the chunk has rows with a revision above `compacted`, because
+    /// `kept_bytes` does not count those rows.
     pub(super) fn is_sparse(&self, location: Location, compacted: i64) -> bool {
         let chunk = self.chunk(location);
         let is_frozen = matches!(chunk.data, Data::Frozen(_));
         is_frozen && chunk.main_max <= compacted && chunk.kept_bytes * 2 < chunk.bytes().len()
     }
 
-    /// Copies a row that survives the compaction to the [`Lane::Survivors`] chunk, and marks the
-    /// copy as surviving too. The caller must update the references to the row and remove the
-    /// original.
+    /// Copies a row (one version of a key) that the current compaction keeps, and marks the copy as
+    /// kept too. The copy goes to the chunk that collects such rows ([`Lane::Survivors`]). The
+    /// caller must point all references at the copy and remove the original.
     pub(super) fn move_to_survivors(&mut self, old: Location, row: NewRow) -> Location {
         let moved = self.append_stored(Lane::Survivors, row, self.share(old));
         self.mark_kept(moved);
@@ -379,8 +398,9 @@ impl Arena {
         }
         let data = Data::Filling(Vec::with_capacity(CHUNK_BYTES.max(len_max)));
         let mut chunk = Chunk::new(data, main);
-        // Reserve about as many headers as the previous chunk had. Letting the `Vec` double and
-        // then shrinking it would waste memory, because allocators do not reclaim the excess.
+        // Each row in a chunk has a header. Reserve space for about as many rows as the previous
+        // chunk had. Letting the `Vec` double and then shrinking it would waste memory, because
+        // allocators do not reclaim the excess.
         let rows = self.filled_rows[lane as usize];
         chunk.headers.reserve_exact(rows + rows / 64);
         let number = self.insert_chunk(chunk);
@@ -388,8 +408,10 @@ impl Arena {
         number
     }
 
-    /// Makes the chunk that `lane` is filling immutable, if there is one, and queues it for
-    /// compression.
+    /// Makes a partly or completely filled chunk immutable, and queues it for compression. `lane`
+    /// selects the chunk: the one that receives new rows, or the one that receives rows that
+    /// survived a compaction. A chunk without rows is freed instead. Does nothing if no such chunk
+    /// is being filled.
     fn freeze_lane(&mut self, lane: Lane) {
         let Some(number) = self.filling[lane as usize].take() else {
             return;

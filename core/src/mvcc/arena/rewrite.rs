@@ -1,10 +1,11 @@
-//! Copy-on-write replacement of a full (*frozen*) chunk's contents, to compress its values or to
-//! replace them with references to files.
+//! Copy-on-write replacement of the contents of a full (*frozen*) arena chunk. A rewrite compresses
+//! the chunk's values, or replaces them with references to files.
 //!
 //! The chunk is read under the store's lock, rewritten without the lock, and swapped in under the
-//! lock. In the meantime, a compaction or a snapshot may have freed the chunk. Comparing buffer
-//! addresses detects this, because the old address cannot be reused while the rewrite holds a
-//! reference to the buffer.
+//! lock. While the lock is released, a compaction or a snapshot installation may free the chunk.
+//! The swap detects this by comparing the chunk's buffer address with the original one. That
+//! comparison is reliable, because the rewrite holds a reference to the original buffer, so its
+//! address cannot be reused.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,8 +15,9 @@ use bytes::Bytes;
 use super::{Arena, Chunk, Data, Header, Lane, Location, REMOVED};
 use crate::mvcc::codec::{Base, Dictionary};
 
-/// A view of the records (encoded `KeyValue`s) in a full arena chunk, which can be rewritten
-/// without holding the store's lock.
+/// A view of the records (encoded `KeyValue`s) in a chunk of the store's memory that has filled up.
+/// The compressor or offloader builds the chunk's new contents from this view, without holding the
+/// store's lock.
 #[derive(Debug)]
 pub(in crate::mvcc) struct FrozenChunk {
     number: usize,
@@ -30,16 +32,18 @@ pub(in crate::mvcc) struct FrozenChunk {
 pub(in crate::mvcc) enum RecordForm {
     /// The row was removed by compaction.
     Removed,
-    /// The value is already compressed, or is incompressible and read from a file.
+    /// The value is stored outside the record. Either it is already compressed, or it is
+    /// incompressible and is read from a file.
     OutOfLine(Arc<Base>),
     Inline(PreviousBase),
-    /// The value is file-backed, and the compressor has not processed it yet.
+    /// The value is read from a file instead of being held in memory. The background compressor has
+    /// not processed it yet.
     AwaitingCompression(Arc<Base>, PreviousBase),
 }
 
-/// Locates the compressed value (the [`Base`]) of a key's previous version, against which the new
-/// value may be delta-encoded. This is only a hint: a delta decodes correctly whichever base was
-/// chosen.
+/// Locates the compressed value (the [`Base`]) of a key's previous version. The compressor can
+/// store the key's new value as a delta against that base. The location is only a hint, because a
+/// delta decodes correctly whichever base was chosen.
 #[derive(Debug)]
 pub(in crate::mvcc) enum PreviousBase {
     /// The previous version is the row with this index in the same chunk.
@@ -54,7 +58,8 @@ impl FrozenChunk {
     }
 }
 
-/// The replacement records for a chunk.
+/// The new contents of a chunk of rows, after its values were compressed or replaced with
+/// references to files.
 #[derive(Debug, Default)]
 pub(in crate::mvcc) struct RewrittenChunk {
     pub(in crate::mvcc) bytes: Vec<u8>,
@@ -63,8 +68,8 @@ pub(in crate::mvcc) struct RewrittenChunk {
 }
 
 impl RewrittenChunk {
-    /// Registers the record that was appended to `bytes` at offset `start`. Returns `None` if the
-    /// offset does not fit in a row header.
+    /// Registers the record that the caller has appended to `bytes` at offset `start`. Returns
+    /// `None` if `start` exceeds the 31 bits that are available for a row's offset.
     pub(in crate::mvcc) fn finish_record(
         &mut self,
         start: usize,
@@ -76,8 +81,8 @@ impl RewrittenChunk {
         Some(())
     }
 
-    /// Copies `bytes` into an exactly sized buffer, because allocators do not reclaim the excess
-    /// when a doubled `Vec` shrinks.
+    /// Frees the spare capacity of `bytes` by copying it into a buffer of the exact size. The `Vec`
+    /// grew by doubling, and allocators do not reclaim the excess if it is shrunk in place.
     pub(in crate::mvcc) fn shrunk(self) -> Self {
         let bytes = self.bytes.as_slice().to_vec();
         Self { bytes, ..self }
@@ -115,8 +120,9 @@ pub(in crate::mvcc) enum NextChunk {
 }
 
 impl Arena {
-    /// Dequeues the oldest chunk that awaits compression, unless at most `newest` chunks are
-    /// queued. Skips the chunk if it has no uncompressed record of at least `len_min` bytes.
+    /// Dequeues the oldest chunk that awaits compression. The `newest` most recently queued chunks
+    /// are never dequeued. Returns `NextChunk::Skipped` if the dequeued chunk has no uncompressed
+    /// record of at least `len_min` bytes.
     pub(in crate::mvcc) fn next_in_memory(&mut self, newest: usize, len_min: usize) -> NextChunk {
         if self.compression_queue.len() <= newest {
             return NextChunk::Nothing;
@@ -128,9 +134,9 @@ impl Arena {
         self.select_chunk(number, len_min)
     }
 
-    /// Dequeues the next chunk whose values are read from a file until they are compressed. Even
-    /// the chunk that is being filled is eligible, because a single such value keeps a whole file
-    /// on disk.
+    /// Dequeues the next chunk with file-backed values that await compression. Until it is
+    /// compressed, each such value is read from a file, and so prevents that whole file from being
+    /// deleted. For that reason, even a chunk that is not full yet can be returned.
     pub(in crate::mvcc) fn next_file_backed(&mut self, len_min: usize) -> NextChunk {
         for lane in [Lane::New, Lane::Survivors] {
             let filling = self.filling[lane as usize].and_then(|it| self.chunks[it].as_ref());
@@ -147,8 +153,9 @@ impl Arena {
     }
 
     fn select_chunk(&self, number: usize, len_min: usize) -> NextChunk {
-        // The chunk may have been freed since it was queued. If a chunk that is still being filled
-        // has reused its number, skipping it is safe, because it is queued again once it is full.
+        // The chunk might have been freed since it was queued, and a new chunk might have reused
+        // its number. If the new chunk is still being filled, it is safe to skip, because it will
+        // be queued when it is full.
         let Some(chunk) = &self.chunks[number] else {
             return NextChunk::Skipped;
         };
@@ -197,14 +204,15 @@ impl Arena {
         if previous.chunk() == number {
             return PreviousBase::SameChunk(previous.slot());
         }
-        // `previous` can point into a freed chunk if compaction is about to remove the row that
-        // links to it, so the lookup may fail.
+        // The chunk that `previous` points into may already be freed, so this lookup can fail. That
+        // happens when compaction is about to remove the row that holds the `previous` link.
         let other = self.chunks.get(previous.chunk()).and_then(Option::as_ref);
         let base = other.and_then(|other| other.base(previous.slot()));
         PreviousBase::OtherChunk(base.filter(|base| !base.is_file_backed()).cloned())
     }
 
-    /// Returns the total size of the full in-memory chunks that await compression.
+    /// Returns the total size of the in-memory chunks that are full and are waiting to be
+    /// compressed.
     pub(in crate::mvcc) fn backlog_bytes(&self) -> usize {
         self.backlog_bytes
     }
@@ -216,14 +224,15 @@ impl Arena {
         }
     }
 
-    /// Replaces the records of the chunk `old` with those in `outcome`, and queues its
-    /// incompressible values for offloading. Does nothing if the chunk was freed or replaced in the
-    /// meantime.
+    /// Replaces the records of the chunk `old` with the rewritten records in `outcome`. Also queues
+    /// the chunk's incompressible values for offloading, so that they are later read from a file.
+    /// Does nothing if the chunk has been freed or replaced since `old` was captured.
     pub(in crate::mvcc) fn install_rewrite(&mut self, old: &FrozenChunk, outcome: RewriteOutcome) {
         let Some(Some(chunk)) = self.chunks.get_mut(old.number) else {
             return;
         };
-        // `old` keeps its buffer allocated, so an equal address proves that the chunk is unchanged.
+        // `old` keeps its buffer allocated, so no other buffer can have the same address. An equal
+        // address therefore proves that the chunk's buffer has not been replaced.
         let is_same = matches!(&chunk.data, Data::Frozen(bytes)
             if bytes.as_ptr() == old.bytes.as_ptr() && bytes.len() == old.bytes.len());
         if !is_same || chunk.headers.len() != old.rows.len() {
@@ -237,8 +246,8 @@ impl Arena {
         let Some(new) = outcome.rewritten else {
             return;
         };
-        // A running compaction compares `kept_bytes` with the chunk's size, so scale it to the new
-        // size.
+        // A running compaction compares `kept_bytes` with the chunk's size. That size is about to
+        // change, so scale `kept_bytes` by the same factor.
         let kept = chunk.kept_bytes as u128 * new.bytes.len() as u128 / old.bytes.len() as u128;
         chunk.kept_bytes =
             usize::try_from(kept).expect("the kept bytes are at most the chunk's size");

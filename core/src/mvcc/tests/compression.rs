@@ -94,8 +94,8 @@ fn base_outlives_its_row_until_its_last_delta_is_compacted() {
     let mut store = Store::new();
     put(&mut store, "a", &value(1, 0)[..200]);
     put(&mut store, "a", &value(1, 0)[..199]);
-    // Add keys that survive the compaction, so that the arena chunk that holds the versions of `a`
-    // is not freed.
+    // Add keys that survive the compaction. They share a memory chunk with the versions of `a`, and
+    // so prevent that chunk from being freed.
     for key in 0..5 {
         put(&mut store, &format!("other-{key}"), "value");
     }

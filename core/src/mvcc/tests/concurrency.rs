@@ -162,8 +162,9 @@ fn new_readers_do_not_starve_the_writer() {
             std::thread::yield_now();
             meanwhile
         });
-        // A write counts as overtaken if more than two reads got the lock while it waited. Tolerate
-        // a few such writes, because either thread can be preempted at any point.
+        // A write counts as overtaken if more than two reads acquired the lock while the write was
+        // waiting for it. Tolerate some overtaken writes, because either thread can be preempted at
+        // any point.
         let overtaken_writes = overtaken.filter(|reads| *reads > 2).count();
         is_done.store(true, Ordering::Relaxed);
         assert!(

@@ -27,7 +27,7 @@ enum Change {
 #[derive(Clone, Debug)]
 enum Step {
     Txn(Vec<Change>),
-    /// Compacts to this many revisions before the current one.
+    /// Compacts the store at the current revision minus this number.
     Compact(i64),
     RemoveCompacted(usize),
     /// Rebuilds the store from its rows, as a restart does.
@@ -36,7 +36,7 @@ enum Step {
     Hash(i64),
     /// Blocks compaction from removing rows, until the next `Pin` or `Restore` step.
     Pin,
-    /// Runs compression steps, given as (index of the compressor, number of steps).
+    /// `Compress(index, steps)` calls `step` on the background compressor `index`, `steps` times.
     Compress(usize, usize),
 }
 
@@ -133,8 +133,8 @@ fn encode_incrementally(mut listing: Listing) -> Vec<u8> {
     out
 }
 
-/// The number of compressors. One compresses every value, and the others use the production policy.
-/// Each trains its own dictionaries.
+/// The number of value compressors in the test. One compresses every value, and the others use the
+/// production policy to decide what to compress. Each compressor trains its own dictionaries.
 const COMPRESSORS: usize = 3;
 
 struct Harness {
@@ -180,9 +180,9 @@ impl Harness {
                 let revision = self.model.revision - back;
                 let pending = self.store.is_compacting();
                 let expected = self.model.hash_kv(revision);
-                // The model caches a compaction's hash immediately, but the store only once the
-                // compaction has finished. While one is running, skip the results that the model
-                // may have taken from its cache.
+                // The model caches a compaction's hash immediately, but the store caches it only
+                // when the compaction has finished. So while a compaction is running, do not
+                // compare results that the model might have taken from its cache.
                 let compacted = self.store.compact_revision();
                 if !pending
                     || expected

@@ -1,5 +1,6 @@
-//! The memory-mapped files that back offloaded values: the newest checkpoint, closed WAL segments,
-//! and older files that are still referenced.
+//! The memory-mapped files from which the store reads offloaded values, which are large values that
+//! it does not keep on the heap. The files are the newest checkpoint, the closed WAL segments, and
+//! any older files that values still refer to.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,29 +16,35 @@ use crate::mvcc::{BackingFile, ValueLocator};
 use crate::types::Index;
 use crate::wal::{self, ClosedSegment};
 
-/// The maximum number of WAL segments searched for the values in one chunk of the store's memory.
-/// If the chunk's entries span more segments, which is rare, only the newest are searched.
+/// The maximum number of WAL segments to search when looking for the on-disk copies of one memory
+/// chunk's values. In rare cases, the Raft entries that wrote the chunk span more segments. Only
+/// the newest segments are then searched.
 const SEGMENTS_MAX: usize = 4;
 
-/// The checkpoint and WAL segments that were on disk at the last refresh.
+/// The on-disk files from which the store can read values instead of keeping them in memory: the
+/// checkpoint and the WAL segments. The list reflects the disk as of its last refresh.
 #[derive(Debug)]
 pub(super) struct BackingFiles<D> {
     disk: D,
     log: wal::Options,
     pub(super) value_bytes_min: usize,
-    /// The name of the newest `.snap` file at the last refresh, or `None` before the first refresh.
-    /// That file is written after its checkpoint, so a new name means a new checkpoint.
+    /// The name of the newest `.snap` file when the directory was last listed, or `None` before the
+    /// first listing. A `.snap` file is written after each checkpoint, so a new name means that
+    /// there is a new checkpoint.
     snap: Option<String>,
     checkpoint: Option<(Lookup, Arc<BackingFile>)>,
     closed: Vec<ClosedSegment>,
-    /// The closed segments that may contain the values currently being offloaded.
+    /// The closed WAL segments to search for the values that are currently being offloaded, that
+    /// is, replaced in memory by references to a file.
     candidates: Vec<ClosedSegment>,
-    /// The value indexes of the WAL segments that were read most recently, at most
-    /// [`SEGMENTS_MAX`].
+    /// Lookup tables that locate the large values in a WAL segment, one for each of the most
+    /// recently read segments. At most [`SEGMENTS_MAX`] tables are kept.
     indexed: VecDeque<IndexedSegment>,
-    /// All mapped files, oldest first, each with the index of its last Raft entry. This list keeps
-    /// every file until no other reference is left, so the offloader does the unmapping. Unmapping
-    /// a deleted file frees its disk space, which must not block a reader or writer.
+    /// All memory-mapped files, oldest first, each with the index of its last Raft entry.
+    ///
+    /// A file stays in this list until nothing else refers to it. The last reference is therefore
+    /// dropped here, and never by a reader or writer of the store. This matters because unmapping a
+    /// deleted file frees its disk space, which must not block readers or writers.
     mapped: Vec<(Index, Arc<BackingFile>)>,
 }
 
@@ -79,14 +86,14 @@ impl<D: Disk> BackingFiles<D> {
             .map(|(checkpoint, _)| checkpoint.index)
     }
 
-    /// Returns the last log index that the checkpoint or a closed segment covers.
+    /// Returns the highest Raft index that is stored in the checkpoint or in a closed WAL segment.
     pub(super) fn last(&self) -> Option<Index> {
         let wal_last = self.closed.last().map(|segment| segment.last);
         wal_last.max(self.checkpoint_index())
     }
 
-    /// Whether values still refer to an old file, although the newest checkpoint covers all of that
-    /// file's entries.
+    /// Whether any value is still read from a file that the newest checkpoint has made obsolete. A
+    /// file is obsolete if that checkpoint covers all of the file's Raft entries.
     pub(super) fn has_outdated(&self) -> bool {
         let Some((checkpoint, newest)) = &self.checkpoint else {
             return false;
@@ -126,7 +133,8 @@ impl<D: Disk> BackingFiles<D> {
         Some(newest.unwrap_or_default())
     }
 
-    /// Maps the checkpoint if it has changed. Returns `None` if it is unchanged or unreadable.
+    /// Memory-maps the checkpoint file if it has changed since it was last mapped. Returns `None`
+    /// if the file is unchanged or unreadable.
     fn open_new_checkpoint(&mut self) -> Option<()> {
         let newest = self.newest_snap()?;
         if self.snap.as_ref() == Some(&newest) {
@@ -169,8 +177,8 @@ impl<D: Disk> BackingFiles<D> {
 
 impl<D: Disk> ValueLocator for BackingFiles<D> {
     fn select_entries(&mut self, first: Index, last: Index) {
-        // Skip the entries that the checkpoint covers, because their segments may be purged at any
-        // time.
+        // Skip the entries that the checkpoint already covers, because the WAL segments that hold
+        // those entries can be purged at any time.
         let first = first.max(self.checkpoint_index().map_or(first, Index::next));
         let overlaps = |it: &&ClosedSegment| first <= last && it.first <= last && it.last >= first;
         let overlapping = self.closed.iter().rev().filter(overlaps).take(SEGMENTS_MAX);

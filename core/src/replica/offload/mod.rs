@@ -1,13 +1,13 @@
 //! File-backed values: offloads large, incompressible values from the heap to the memory-mapped WAL
 //! and checkpoint.
 //!
-//! A value starts on the heap. Once its WAL segment is closed, the value can be replaced by a
-//! reference into that segment. The reference later moves to the checkpoint that includes the
-//! value, and from there to each newer checkpoint.
+//! A value starts on the heap. Once the WAL segment that contains it is closed, the heap copy can
+//! be replaced by a reference into that segment. When a checkpoint includes the value, the
+//! reference is redirected to that checkpoint, and later to each newer one.
 //!
-//! Offloading writes nothing and never affects a response. A purged or replaced file keeps its disk
-//! space until its values have moved to a newer file. An unreadable file is skipped, and the error
-//! is left to code that depends on that file.
+//! Offloading writes nothing to disk and never affects a response. A purged or replaced file still
+//! uses disk space until all references into it have been redirected to a newer file. If a file is
+//! unreadable, offloading skips it and leaves error handling to the code that needs the file.
 
 mod files;
 #[cfg(test)]
@@ -18,37 +18,40 @@ use crate::disk::Disk;
 use crate::mvcc::{OffloadHandle, Relocator, View};
 use crate::wal;
 
-/// The newest incompressible values stay on the heap, up to this many bytes in total. Most stores
-/// never exceed it.
+/// The maximum total size of the incompressible values that stay on the heap. The newest values are
+/// kept, and older ones are read from disk. Most stores never reach this limit.
 const RESIDENT_BYTES: usize = 32 << 20;
 
-/// The number of calls to [`Offloader::poll`] between cleanups. A cleanup releases the mapped pages
-/// that readers touched, and moves values out of files that the newest checkpoint supersedes.
+/// The number of calls to [`Offloader::poll`] between cleanups. A cleanup releases the
+/// memory-mapped pages that reads have loaded. If any values still refer to a file that the newest
+/// checkpoint supersedes, the cleanup also redirects them to that checkpoint.
 const CLEANUP_POLLS: u64 = 20;
 
-/// Replaces a store's incompressible values with references into its WAL and checkpoint files. A
-/// driver may run it on any thread. It relies on the store's background compressor to find out
-/// which values are incompressible.
+/// Saves memory by replacing a store's incompressible values with references into the WAL and
+/// checkpoint files. The store's background compressor determines which values are incompressible.
+/// The offloader can run on any thread.
 #[derive(Debug)]
 pub struct Offloader<D> {
     offloads: OffloadHandle,
     files: BackingFiles<D>,
     resident_bytes: usize,
-    /// The position of the scan over the store that moves values to the newest checkpoint, or
-    /// `None` if no scan is running.
+    /// The position of the running scan, or `None` if no scan is running. A scan walks the store
+    /// and redirects file-backed values to the newest checkpoint.
     scan_cursor: Option<usize>,
     polls: u64,
     /// Whether any mapped file was read since the last poll.
     has_read: bool,
     relocator: Relocator,
-    /// The name of the newest `.snap` file, which changes with each new checkpoint. It is tracked
-    /// only while range responses are still being sent, because those must release the replaced
-    /// checkpoint.
+    /// The name of the newest `.snap` file. The name changes with each new checkpoint, so it is
+    /// used to detect that the checkpoint was replaced. Range responses that are still being sent
+    /// must then drop their references to the old checkpoint file. `None` while there are no such
+    /// responses.
     newest_snap: Option<String>,
 }
 
 impl<D: Disk> Offloader<D> {
-    /// Creates an offloader for the store behind `view`, whose files are on `disk`.
+    /// Creates an offloader, which replaces large values in memory with references into the WAL and
+    /// checkpoint files on `disk`. `view` gives access to the store that holds the values.
     pub fn new(view: &View, disk: D, log: wal::Options) -> Self {
         let offloads = view.offload_handle();
         Self {
@@ -63,15 +66,16 @@ impl<D: Disk> Offloader<D> {
         }
     }
 
-    /// Offloads every eligible value regardless of size or age, so that small test stores have
-    /// file-backed values too.
+    /// Makes the offloader replace heap values with file references regardless of their size or
+    /// age. Tests use it so that even a small store has file-backed values.
     pub fn eager(mut self) -> Self {
         (self.offloads.value_bytes_min, self.files.value_bytes_min) = (1, 1);
         self.resident_bytes = 0;
         self
     }
 
-    /// Refreshes the list of files and unmaps unused ones. Call a few times per second.
+    /// Refreshes the list of WAL and checkpoint files that can back values, and unmaps files that
+    /// are no longer used. Call this a few times per second.
     pub fn poll(&mut self) {
         self.check_responses();
         if !self.is_over_budget() && self.files.is_unused() {
@@ -83,9 +87,10 @@ impl<D: Disk> Offloader<D> {
             self.files.release();
         }
         let has_new_checkpoint = self.files.refresh();
-        // Scan the store to move values to the new checkpoint. Scan again on a cleanup if an old
-        // file is still in use: a compaction may have moved a value to a position that the last
-        // scan had already passed.
+        // Start a scan of the store, which redirects file-backed values to the newest checkpoint. A
+        // new checkpoint always starts a scan. The periodic cleanup also starts one if values still
+        // refer to an old file. The previous scan can have missed a value that a compaction moved
+        // behind the scan's cursor.
         if has_new_checkpoint
             || is_cleanup_due && self.scan_cursor.is_none() && self.files.has_outdated()
         {
@@ -93,16 +98,20 @@ impl<D: Disk> Offloader<D> {
         }
     }
 
-    /// Offloads the values in one chunk of the store's memory, which takes under a millisecond
-    /// unless a new WAL segment must be indexed. Returns whether to call `step` again before the
-    /// next [`Self::poll`].
+    /// Does one step of offloading, which replaces large values in memory with references to their
+    /// copies in the WAL or the checkpoint. A step covers one chunk of the store's memory. It takes
+    /// under a millisecond, unless a new WAL segment must be indexed.
+    ///
+    /// Returns whether the caller should call `step` again before the next [`Self::poll`].
     pub fn step(&mut self) -> bool {
         let last = self.files.last().filter(|_| self.is_over_budget());
         let Self {
             offloads, files, ..
         } = self;
-        // Advance two tasks by one step each, so that neither starves. Offloading heap values frees
-        // memory, and the scan that moves values to the newest checkpoint frees old files.
+        // Advance both of these tasks by one step, so that neither starves:
+        //
+        // - Replace values on the heap with references into files, which frees memory.
+        // - Redirect existing references to the newest checkpoint, which frees old files.
         let has_offloaded = last.is_some_and(|last| offloads.offload_next(last, files));
         let scan = self.scan_cursor.zip(files.checkpoint_index());
         self.scan_cursor = scan.and_then(|(from, until)| {

@@ -106,8 +106,8 @@ impl Model {
         }
     }
 
-    /// Appends the previous state to `history` again. This stands for a snapshot record that is not
-    /// committed yet, and so does not change what recovery returns.
+    /// Appends a copy of the last state to `history`. The copy models a WAL snapshot record whose
+    /// index is not committed yet. Such a record does not change what recovery returns.
     fn record_unchanged(&mut self) {
         let before = self.history.last().unwrap().clone();
         self.history.push(before);
@@ -420,8 +420,8 @@ fn creation_is_atomic_under_power_loss() {
 }
 
 /// The process crashes before an fsync, so recovery reads data that is only in the page cache.
-/// Recovery must make that data and its own repair durable, so that a later power loss changes
-/// nothing.
+/// Recovery must sync both that data and its repair of the WAL's tail, so that a later power loss
+/// changes nothing.
 #[test]
 fn recovered_entries_and_tail_repair_are_durable() {
     let disk = TestDisk::with_directory("member");

@@ -51,10 +51,11 @@ impl SyncedWal {
         reopen(&disk, self.segment_bytes)
     }
 
-    /// Replaces segment number `at` with `bytes`, which are corrupt in `range`, and asserts that
-    /// recovery either reports the corruption or loses nothing. Only corruption in the WAL's final
-    /// write may be truncated as a torn tail, because no later record proves that this write was
-    /// synced.
+    /// Replaces segment number `at` with `bytes`, which are corrupt in `range`. Asserts that
+    /// recovery either reports the corruption or loses no entries.
+    ///
+    /// The exception is corruption in the WAL's final write. No later record proves that this write
+    /// was synced, so recovery is allowed to truncate it as a torn write.
     fn check(&self, at: usize, range: Range<usize>, bytes: &[u8], description: &str) {
         let description = format!("{description} in {range:?} of {}", self.files[at].0);
         let is_last = at + 1 == self.files.len();
@@ -245,7 +246,8 @@ fn hole_is_a_torn_write_before_sync_and_corruption_after() {
         assert_eq!(reopen(&torn, 8192).unwrap().repair, None);
 
         // Sync, then append again. The new write starts with a CRC record, which proves that the
-        // earlier data was synced, so the same zeroed sector is now corruption.
+        // earlier data was synced. If the same sector is zeroed now, recovery must therefore report
+        // corruption instead of a torn write.
         wal.sync().unwrap();
         store(&mut wal, 9, b"next batch", None);
         let corrupted = disk.copy();
@@ -309,9 +311,9 @@ fn recovery_ignores_an_uncommitted_snapshot_record() {
     drop(recovered);
     assert_eq!(reopen(&disk, 4096).unwrap().snapshots.len(), 1);
 
-    // In the first WAL below, a hard state commits the snapshot at index 9, so recovery starts
-    // there. In the second, entry 2 continues the log from before the snapshot, so the snapshot is
-    // ignored.
+    // Both WALs below contain a snapshot record at index 9. In the first WAL, the hard state
+    // commits index 9, so recovery starts at the snapshot. In the second WAL, entry 2 is appended
+    // after the record and directly follows entry 1, so recovery ignores the snapshot.
     let disk = raw_wal(|encoder| {
         encoder.entry(&entry(1, 1, b"a"));
         encoder.snapshot(&snapshot(9, 2));

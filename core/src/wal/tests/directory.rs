@@ -1,5 +1,5 @@
-//! Tests of the WAL in a directory that an operator also uses, and on a disk that runs out of
-//! space.
+//! Tests of the WAL when its directory also contains an operator's files, and when the disk runs
+//! out of space.
 
 use std::ops::RangeInclusive;
 
@@ -167,8 +167,9 @@ fn a_missing_segment_with_uncommitted_entries_is_refused() {
     let mut disk = TestDisk::default();
     let mut wal = create(&disk, SEGMENT_BYTES);
     commit_all(&mut wal, 1..=1).unwrap();
-    // Entry 2 is not known to be committed, but a follower would already have acknowledged it.
-    // Recovery must therefore fail when the segment that holds it is missing.
+    // Entry 2 is not known to be committed, but it is durable, so a follower with this WAL would
+    // already have acknowledged it to the leader. Recovery must therefore fail if the segment that
+    // holds the entry is missing.
     append(&mut wal, &[entry(1, 2, &[7; 1400])], None);
     while wal.segment_count() == 1 {
         record_snapshot(&mut wal, 1);

@@ -69,8 +69,8 @@ fn quoted(bytes: &[u8]) -> String {
     bytes.iter().map(quote).collect()
 }
 
-/// Returns the lines of gzipped `etcd-dump-logs` output. Only some etcd versions print fields whose
-/// value is zero, so those fields are filled in.
+/// Decompresses gzipped `etcd-dump-logs` output and returns its normalized lines. Some etcd
+/// versions omit fields whose value is zero, so this function adds the omitted fields.
 fn dump_lines(compressed: &[u8]) -> Vec<String> {
     let text = String::from_utf8(gunzip(compressed)).unwrap();
     let lines = text.lines().take_while(|line| !line.starts_with("EOF"));

@@ -18,8 +18,8 @@ use proptest::prelude::*;
 use self::world::{Client, World};
 use super::*;
 
-/// One write in a transaction: the key, as an offset from `a`, and a byte from which the new value
-/// is built, or `None` for a delete.
+/// One write in a transaction, as (key, value). The key is given as an offset from the letter `a`.
+/// The value is built from the given byte, and `None` means a delete.
 type Write = (u8, Option<u8>);
 
 /// An operation that the test applies to the store, in place of a committed Raft entry.
@@ -36,7 +36,8 @@ struct Create {
     key: u8,
     /// The width of the key range: 0 for a single key, and 6 or more for an unbounded range.
     width: u8,
-    /// The start revision relative to the current one. `None` watches from the next revision.
+    /// The watch's start revision, as an offset from the store's current revision. With `None`, the
+    /// watch starts at the next revision.
     start: Option<i8>,
     /// Bit flags, lowest first: `prev_kv`, `fragment`, `progress_notify`, `NOPUT`, `NODELETE`.
     options: u8,
@@ -45,8 +46,8 @@ struct Create {
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Entry),
-    /// Replaces the store, as a snapshot from the leader does. The new store contains all
-    /// operations so far, followed by these.
+    /// Replaces the store, as a snapshot from the leader does. The new store is the result of
+    /// applying all earlier entries and then the given entries.
     Snapshot(Vec<Entry>),
     RemoveCompacted(u8),
     Create(Create),

@@ -25,7 +25,8 @@ pub(super) struct Client {
     pub(super) request: pb::WatchCreateRequest,
     /// The first revision that the watch must deliver.
     pub(super) first: i64,
-    /// The number of events in the model's history that the client has received or skipped.
+    /// The client's position in the model's list of events. The client has either received each
+    /// earlier event, or skipped it because it does not match the watch.
     pub(super) history_position: usize,
     pub(super) created: bool,
     pub(super) canceled: bool,
@@ -33,10 +34,11 @@ pub(super) struct Client {
     pub(super) cancel_requested: bool,
     /// The revision of the last event received.
     pub(super) delivered: i64,
-    /// The revision of the last progress notification. No event at or below it may follow.
+    /// The revision of the last progress notification. All later events must have a higher
+    /// revision.
     pub(super) progress_revision: i64,
-    /// The store's revision when the test last pulled all responses of this watch's stream, or 0 if
-    /// a snapshot has replaced the store since.
+    /// The store's revision at the last time that the test drained this watch's stream of
+    /// responses. Installing a snapshot resets this field to 0.
     pub(super) drained: i64,
 }
 
@@ -301,7 +303,8 @@ impl World {
         true
     }
 
-    /// Pulls until all streams are empty, and asserts that no client has missed an event.
+    /// Reads watch responses until no stream has any left. Then asserts that no client has missed
+    /// an event.
     pub(super) fn drain(&mut self) {
         loop {
             self.hub.advance(self.now, &self.store.view());

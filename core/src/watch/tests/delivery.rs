@@ -232,8 +232,9 @@ fn previous_value_is_absent_for_creations_and_where_it_is_compacted() {
         2 rev 7 | -a @5 | a=3 @6 | a=4 @7"#]]);
 }
 
-/// etcd's gRPC proxy and the `etcd3` client for Node.js resume a watch after the revision in the
-/// last response header. That revision must therefore be below every event that is still unsent.
+/// After a reconnect, etcd's gRPC proxy and the `etcd3` client for Node.js resume a watch just
+/// after the revision in the last response header. The header's revision must therefore be lower
+/// than the revision of every unsent event.
 #[test]
 fn resuming_from_the_header_of_a_catch_up_response_skips_no_event() {
     let mut world = World::new();

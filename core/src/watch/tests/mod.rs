@@ -89,8 +89,8 @@ impl World {
         txn.end();
     }
 
-    /// Compacts at `revision`, and removes the compacted versions of keys, except those that the
-    /// watch server still protects.
+    /// Compacts at `revision`, and removes the key versions that the compaction made obsolete.
+    /// Versions that the watch server still needs for its watchers are kept.
     fn compact(&mut self, revision: i64) {
         self.store.compact(Revision(revision)).unwrap();
         self.store.compact_step(usize::MAX);
@@ -137,8 +137,8 @@ impl World {
             if response.is_some() {
                 return response;
             }
-            // `Hub::next` also returns `None` when it reaches its limit of rows per call.
-            // `Hub::ready` then returns the stream again, and the loop retries.
+            // `None` can also mean that `Hub::next` stopped early, at its limit of rows per call.
+            // In that case `Hub::ready` still lists this stream, and the loop retries.
             if self.hub.ready().is_empty() {
                 return None;
             }

@@ -1,5 +1,5 @@
-//! Tests for progress notifications: on request for a whole stream, and periodic for single
-//! watches.
+//! Tests for both kinds of progress notification: those that a client requests for a whole stream,
+//! and those that are sent periodically for a single watch.
 
 use expect_test::expect;
 
@@ -44,9 +44,9 @@ fn progress_does_not_cover_a_watch_created_after_the_request() {
     world.create(watch("a", ""));
     world.advance();
     world.request_progress();
-    // The queued progress notification reports revision 3, where this new watch has an event. The
-    // notification must be sent before the watch's created response, so that it does not cover that
-    // event.
+    // The new watch has an event at revision 3, and the queued progress notification also reports
+    // revision 3. The notification must be sent before the watch's `created` response. Otherwise,
+    // it would claim that the event had already been delivered.
     world.create(watch_from("b", 3));
     world.check(expect![[r#"
         0 rev 3 created

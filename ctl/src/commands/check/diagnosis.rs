@@ -11,8 +11,9 @@ use super::metrics::Metrics;
 /// makes leader elections likely; a healthy disk takes under 10 ms.
 const FSYNC_SECONDS_MAX: f64 = 0.25;
 
-/// A disk is reported as slow if its mean WAL fsync since startup takes this many seconds. This
-/// applies only to servers that do not report their slowest recent fsync, such as etcd.
+/// A disk is reported as slow if its mean WAL fsync latency since startup reaches this many
+/// seconds. The mean is used only for servers that, like etcd, do not report their slowest recent
+/// fsync.
 const MEAN_FSYNC_SECONDS_MAX: f64 = 0.025;
 const FSYNC_COUNT_MIN: f64 = 100.0;
 
@@ -25,8 +26,8 @@ const CPU_WAIT_RATIO_MAX: f64 = 0.75;
 /// thread.
 const CLIENT_CPU_MAX: f64 = 0.75;
 
-/// A client is reported as noisy only if it also accounts for at least this share of the CPU time
-/// that the member spends on all clients.
+/// The minimum share of CPU time for a client to be reported as noisy, as a fraction of the CPU
+/// time that the member spends on all clients. The client must also reach `CLIENT_CPU_MAX`.
 const CLIENT_SHARE_MAX: f64 = 0.8;
 
 /// Maximum number of committed entries that a healthy member has not yet applied.

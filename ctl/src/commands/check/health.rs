@@ -65,9 +65,9 @@ pub(super) fn unix_now() -> i64 {
     since.map_or(0, |since| since.as_secs() as i64)
 }
 
-/// Lists all members, sorted by name, each with its own gRPC client. If one of the `--endpoints`
-/// belongs to a member, its client uses that endpoint. Otherwise it uses the member's advertised
-/// client URLs.
+/// Lists all members, sorted by name, each with its own gRPC client. A member's client uses the
+/// `--endpoints` entry that belongs to that member. If there is no such entry, the client uses the
+/// member's advertised client URLs.
 pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>, Failure> {
     // Use a serializable read, so that a cluster without a leader can be diagnosed.
     let list = client.member_list(false).await.map_err(|error| {

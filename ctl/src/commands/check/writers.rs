@@ -1,5 +1,5 @@
-//! The client pool that generates the write load for `check perf` and `check datascale`, and its
-//! latency statistics.
+//! The client pool that generates the write load for `check perf` and `check datascale`. This
+//! module also computes the latency statistics of those writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

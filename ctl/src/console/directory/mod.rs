@@ -16,15 +16,16 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::range::{NO_END, prefix_end, prefix_request, range_start, read_batch};
 
-/// If at most this many keys remain in a directory, they are all read in one request, without
-/// skipping over subdirectories.
+/// If at most this many keys of a directory (a key prefix) are left to list, they are all read in
+/// one request. That includes the keys inside subdirectories, which a listing otherwise skips.
 const FULL_SCAN_KEYS_MAX: i64 = 20_000;
-/// The smallest `limit` of a range request. It is used for the first request, and after a response
-/// in which most keys were in the same few subdirectories.
+/// The smallest `limit` that a listing sets on a range request. The first request uses this limit.
+/// A listing also returns to this limit after a response whose keys were mostly in a few
+/// subdirectories, because it can skip those keys instead of reading them.
 const PAGE_MIN: i64 = 32;
 const PAGE_MAX: i64 = 4096;
-/// A listing stops, with `has_more` set, once it has this many directory entries. It can return
-/// more, because it keeps all entries from its last range response.
+/// A listing stops and sets `has_more` once it has this many directory entries. The result can
+/// exceed this limit, because the listing keeps all entries from its last range response.
 const ENTRIES_MAX: usize = 10_000;
 /// Time after which a listing returns the entries found so far. The caller requests the rest
 /// separately.
@@ -32,9 +33,10 @@ const TIME_BUDGET: Duration = Duration::from_millis(150);
 /// Replaces `TIME_BUDGET` for the first page of a listing. It is shorter because the user sees
 /// nothing until that page arrives.
 const FIRST_TIME_BUDGET: Duration = Duration::from_millis(20);
-/// The amounts added in turn to one byte of [`Cursor::anchor`] to compute ever more distant ends
-/// for range requests. After the last amount, the sequence restarts on the preceding byte of the
-/// key.
+/// The increments that widen successive range requests. The end of a range is computed by adding
+/// one increment to a byte of the key [`Cursor::anchor`]. Each request uses the next increment.
+/// After the last increment, the sequence restarts on the preceding byte of the key, which widens
+/// the range further.
 const HORIZON_WIDTHS: [u8; 4] = [2, 8, 32, 255];
 /// Number of count requests per transaction, below etcd's default limit of 128 operations.
 const COUNTS_PER_TXN: usize = 64;
@@ -49,9 +51,9 @@ pub(crate) struct ListRequest {
     pub(crate) after: Option<Vec<u8>>,
     /// The revision to read at; 0 means the latest.
     pub(crate) revision: i64,
-    /// The directory's first key at this revision, if an earlier listing returned it in
-    /// [`Listing::first`]. Supplying it avoids an initial range request over the whole directory,
-    /// which is slow if the directory is very large.
+    /// The first key in the directory (key prefix) at `revision`, if the caller knows it from
+    /// [`Listing::first`] of an earlier listing. Without this key, the listing starts with a range
+    /// request over the whole directory, which is slow if the directory is very large.
     pub(crate) first: Option<Vec<u8>>,
 }
 
@@ -153,8 +155,9 @@ pub(crate) async fn list(client: &Client, request: &ListRequest) -> Result<Listi
             None => FIRST_TIME_BUDGET,
             Some(_) => TIME_BUDGET,
         };
-        // The time budget does not stop a listing that has at most one entry, or one whose next
-        // range request extends to the end of the directory.
+        // Return early on an exceeded time budget only if two conditions hold. The listing must
+        // already have at least two entries, and the next range request must stop short of the end
+        // of the directory (`horizons_left > 0`).
         let may_return_early = listing.entries.len() > 1 && cursor.horizons_left > 0;
         let is_over_budget = may_return_early && start.elapsed() > time_budget;
         if listing.entries.len() >= ENTRIES_MAX || is_over_budget {
@@ -194,8 +197,8 @@ fn child_entry<'k>(rest: &'k [u8], separator: &[u8]) -> &'k [u8] {
     }
 }
 
-/// Returns the first key after `key` or, for a directory, after all keys under it. Returns `None`
-/// if no such key can exist.
+/// Returns the smallest possible key after `key`. If `key` is a directory, returns the smallest
+/// possible key after all keys in that directory. Returns `None` if no such key can exist.
 fn key_after(mut key: Vec<u8>, is_directory: bool) -> Option<Vec<u8>> {
     if is_directory {
         return Some(prefix_end(&key)).filter(|end| end != NO_END);
@@ -204,21 +207,21 @@ fn key_after(mut key: Vec<u8>, is_directory: bool) -> Option<Vec<u8>> {
     Some(key)
 }
 
-/// The position of a directory scan, and the state from which the *horizon* is computed. The
-/// horizon is the end of the next range request, and is kept close because etcd counts every key in
-/// the range.
+/// The position of a directory scan, and the state that determines where the next range request
+/// ends. That end is called the *horizon*. The scan keeps its ranges narrow because etcd counts
+/// every key in a range, which makes wide ranges slow.
 #[derive(Debug)]
 struct Cursor {
-    /// The start of the next range request.
+    /// The first key of the next range request.
     from: Vec<u8>,
-    /// The first possible key after the last directory entry found. The end of each range request
-    /// is computed by incrementing one of its bytes.
+    /// The smallest possible key after the last directory entry that was found. The end of a range
+    /// request is computed by incrementing one byte of this key.
     anchor: Vec<u8>,
-    /// Number of times that the range has been widened. A higher value puts the end of the next
-    /// range request further from `anchor`.
+    /// Controls the width of the next range request: a higher value puts the request's end further
+    /// from `anchor`. It grows by one each time the scan advances to the end of a requested range.
     widening: usize,
-    /// Number of further range requests that may end at a horizon, short of the end of the
-    /// directory. At 0, the next request extends to the end of the directory.
+    /// The number of range requests that can still be limited to a part of the directory's key
+    /// range. At 0, the next request extends to the end of the directory.
     horizons_left: usize,
 }
 
@@ -252,13 +255,13 @@ impl Cursor {
         }
     }
 
-    /// Returns a cursor at `to` that makes one narrow range request and then reads to the end of
-    /// the directory.
+    /// Returns a cursor that starts at key `to`. The cursor makes one narrow range request, and its
+    /// next request extends to the end of the directory.
     ///
-    /// It is used after the directory's first entry, which may be the only entry or the first of
-    /// very many. The narrow request cheaply finds names that differ from that entry only in the
-    /// last character. Widening the range step by step would take many round trips, which is slow
-    /// over a high-latency link.
+    /// The scan uses this cursor after it has found the directory's first entry. At that point, the
+    /// directory could have no other entries, or very many. The narrow request cheaply finds the
+    /// names that differ from the first entry only in the last character. Widening the range step
+    /// by step would take many round trips, which is slow over a high-latency link.
     fn probe_once(&self, to: Vec<u8>) -> Self {
         Self {
             widening: HORIZON_WIDTHS.len() - 1,
@@ -272,8 +275,8 @@ impl Cursor {
         self.horizons_left -= 1;
     }
 
-    /// Returns the end of the next range request, or `None` to read to the end of the directory.
-    /// `prefix_len` is the length of the directory's prefix.
+    /// Returns the `range_end` for the next range request, or `None` if that request should read to
+    /// the end of the directory. `prefix_len` is the length of the directory's key prefix.
     fn horizon(&mut self, prefix_len: usize) -> Option<Vec<u8>> {
         if self.horizons_left == 0 {
             return None;

@@ -24,8 +24,9 @@ async fn list_all(client: &Client, prefix: &[u8], separator: &[u8]) -> Vec<Vec<u
         ..ListRequest::default()
     };
     let mut entries = Vec::new();
-    // List once to obtain the directory's first key, which a large directory returns for caching.
-    // The listing below passes that key back, which must not change its result.
+    // A listing of a large directory also returns the directory's first key, which the caller can
+    // cache. List once to obtain that key, and pass it to the listings below. Their results must be
+    // the same as without the key.
     let initial = list(client, &request).await.unwrap();
     request.first = initial.first;
     loop {
@@ -92,8 +93,8 @@ async fn large_subdirectories_are_skipped() {
     let entries = list_all(&client, b"/fleet/", b"/").await;
     assert_eq!(entries.len(), 100);
     assert_eq!(entries[99], b"region-099/");
-    // When the request supplies the directory's first key, no range request may span the whole
-    // directory, because the server would have to count all 10,000 keys.
+    // This request supplies the directory's first key, so the listing must not send a range request
+    // that spans the whole directory. Such a request would make the server count all 10,000 keys.
     mock.widest_range.store(0, Ordering::Relaxed);
     let request = ListRequest {
         prefix: b"/fleet/".to_vec(),

@@ -20,7 +20,8 @@ use crate::object::Object;
 /// The file name suffix of uploads in progress.
 const TEMP_SUFFIX: &str = ".part";
 
-/// The age at which an unmodified temporary file is considered abandoned and deleted.
+/// A temporary file that has not been modified for this long is treated as an abandoned upload, and
+/// is deleted.
 const STALE_UPLOAD_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// The buffer size for streaming reads.
@@ -70,8 +71,9 @@ impl DirectoryTarget {
             let failed = |error: &io::Error| target_error("list", &path, error);
             let entries = match std::fs::read_dir(&path) {
                 Ok(entries) => entries,
-                // A cluster's directory is created with its first object, so it may not exist yet.
-                // A missing root directory is an error.
+                // A cluster's directory is created only when its first object is stored, so skip a
+                // missing subdirectory. If the root directory (the empty path) is missing, that is
+                // an error.
                 Err(error) if error.kind() == ErrorKind::NotFound && !directory.is_empty() => {
                     continue;
                 }
@@ -219,14 +221,15 @@ impl FileUpload {
 impl Drop for FileUpload {
     fn drop(&mut self) {
         if !self.is_finished {
-            // Ignore a failure to delete, as on a failed disk: a later `remove_stale_uploads`
-            // deletes the file.
+            // The deletion can fail, for example on a broken disk. Ignore the error, because a
+            // later call to `remove_stale_uploads` deletes the file.
             let _ = std::fs::remove_file(&self.temp_path);
         }
     }
 }
 
-/// Creates a directory and its parents so that they survive a power failure.
+/// Creates a directory and any missing ancestors. Syncs the parent of each new directory, so that
+/// the new directories survive a power loss.
 fn create_durably(directory: &Path) -> io::Result<()> {
     let ancestors = directory.ancestors();
     let missing = ancestors.take_while(|it| !it.as_os_str().is_empty() && !it.exists());

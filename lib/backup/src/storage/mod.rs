@@ -13,8 +13,9 @@ use self::directory::DirectoryTarget;
 use crate::catalog::{Catalog, cluster_path};
 use crate::head::{self, Heads};
 
-/// The maximum number of times that [`BackupTarget::heads`] lists its directory. It lists again
-/// whenever a listed object is deleted before it can be read.
+/// The maximum number of times that [`BackupTarget::heads`] lists the directory of the leaders'
+/// progress records. It repeats the listing whenever a listed record is deleted before it can be
+/// read.
 const LISTINGS_MAX: u32 = 3;
 
 /// A directory or S3 bucket that stores backup objects. Each object is written atomically.
@@ -92,11 +93,11 @@ impl BackupTarget {
         }
     }
 
-    /// Reads the progress records (heads) of a cluster's leaders, without listing its snapshots and
-    /// segments.
+    /// Reads the *heads* of a cluster: the records in which its leaders store their backup
+    /// progress. Does not list the cluster's snapshots and log segments.
     ///
     /// # Errors
-    /// Fails if the target cannot be listed, or a record cannot be read.
+    /// Fails if the backup target cannot be listed, or a record cannot be read.
     pub async fn heads(&self, cluster: u64) -> Result<Heads, BackupTargetError> {
         let prefix = format!("{}/{}", cluster_path(cluster), head::DIRECTORY);
         let mut listings = 0;
@@ -109,8 +110,9 @@ impl BackupTarget {
                 }
                 match self.read(&path).await {
                     Ok(content) => objects.push((path, content)),
-                    // A newer leader has deleted this progress record since the listing. List
-                    // again, because that leader's own record may be missing from the listing.
+                    // The object was listed but no longer exists, so a newer leader has deleted it.
+                    // List again, because the newer leader's own progress record may be missing
+                    // from the earlier listing.
                     Err(_) if listings < LISTINGS_MAX && !self.contains(&path).await? => {
                         continue 'listing;
                     }

@@ -49,12 +49,13 @@ pub struct Settings {
     pub lease_ttl_min: i64,
     /// The maximum interval between two full snapshots.
     pub image_interval: Duration,
-    /// How long every state stays restorable. `None` keeps backups forever.
+    /// The retention period: how far back in time a restore can go. `None` keeps backups forever.
     pub retention: Option<Duration>,
 }
 
-/// A queue of actions that run one at a time. Different lanes run concurrently, so a large upload
-/// or listing never delays the backup of the Raft log.
+/// Identifies one of the backup writer's queues of actions. The actions in one queue run one at a
+/// time, but different queues run concurrently. A large upload or listing therefore never delays
+/// the backup of the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Lane {
@@ -80,13 +81,13 @@ pub enum Action {
         /// Stop after about this many bytes.
         bytes_max: u64,
     },
-    /// Pin the store's current state, so that it can be uploaded later as a full snapshot. Results
-    /// in [`Outcome::Taken`].
+    /// Capture the store's current state and retain it, so that it can be uploaded later as a full
+    /// snapshot. On success, report [`Outcome::Taken`].
     TakeImage,
-    /// Upload the snapshot that [`Action::TakeImage`] pinned to this path, then release the
+    /// Upload the snapshot from the preceding [`Action::TakeImage`] to this path, then release the
     /// snapshot. Results in [`Outcome::Uploaded`].
     UploadImage(String),
-    /// Release the snapshot that [`Action::TakeImage`] pinned, without uploading it.
+    /// Release the snapshot of the store that [`Action::TakeImage`] took, without uploading it.
     DiscardImage,
     /// Read the progress records (heads) of the cluster's leaders. Results in [`Outcome::Heads`].
     ReadHeads,
@@ -110,13 +111,14 @@ pub enum Outcome {
     Done,
     /// The entries read from the WAL. Empty if the first requested entry has been purged.
     Entries(Vec<Entry>),
-    /// The store's state has been pinned, so that it can be uploaded as a full snapshot.
+    /// The store's current state has been captured, and is retained so that it can be uploaded
+    /// later as a full snapshot.
     Taken {
         /// The index of the last Raft entry applied to the snapshot.
         index: u64,
         /// The store revision of the snapshot.
         revision: i64,
-        /// The wall-clock time just after the snapshot was pinned.
+        /// The wall-clock time just after the store's state was captured for the snapshot.
         time: Moment,
     },
     /// The size of the uploaded snapshot, in bytes.
@@ -125,7 +127,7 @@ pub enum Outcome {
     Heads(Heads),
     /// The listing of the cluster's objects.
     Catalog(Catalog),
-    /// The object's content.
+    /// The content of the backup object that `Action::Read` requested.
     Content(Bytes),
     /// Whether the object exists.
     Exists(bool),
@@ -138,25 +140,28 @@ pub enum Notice {
     /// This leader started a new timeline (the backup of one Raft log). Holds the timeline's path
     /// and the next Raft index to upload.
     Started(String, u64),
-    /// This leader resumed an existing timeline. Holds the timeline's path and the next Raft index
-    /// to upload.
+    /// This leader resumed an existing timeline (the backup of one Raft log). Holds the timeline's
+    /// path and the next Raft index to upload.
     Resumed(String, u64),
     /// A full snapshot was uploaded. Holds its time and its size in bytes.
     ImageStored(Moment, u64),
     /// This many objects were deleted because their retention period had passed.
     Removed(usize),
-    /// The timelines with these paths will never be deleted as expired, because they may hold
-    /// another cluster's data.
+    /// Holds the paths of timelines that might contain another cluster's data. (A timeline is the
+    /// backup of one Raft log.) These timelines will not be deleted when their retention period
+    /// ends.
     Foreign(Vec<String>),
-    /// An action failed and will be retried.
+    /// An IO operation of the backup writer (an `Action`) failed and will be retried.
     Failed(String),
     /// A deletion failed and will be retried.
     RemoveFailed(String),
     /// The backup of the Raft log has resumed after a failure.
     Recovered,
-    /// Some states within the retention period can no longer be restored. Holds the reason.
+    /// Some points in time can no longer be restored from the backup, although they are within the
+    /// retention period. The string gives the reason.
     Lost(String),
-    /// Another cluster with the same ID has written to the timeline with this path.
+    /// Another cluster with the same cluster ID has written to a timeline (the backup of one Raft
+    /// log). Holds the path of that timeline.
     Conflict(String),
     /// The wall clock jumped by this many milliseconds. The timestamps of later entries in the
     /// backup are shifted by the same amount.
@@ -169,13 +174,17 @@ pub enum Notice {
 pub struct Writer {
     context: Context,
     role: Role,
-    /// For each [`Lane`] with a running action, the value of `epoch` when the action was issued.
-    /// `epoch` is incremented whenever `role` changes, and results from an earlier epoch are
-    /// dropped.
+    /// One element per [`Lane`] (a category of actions: log, snapshot or upkeep). While an action
+    /// of that lane is running, the element holds the value that `epoch` had when the action was
+    /// issued.
+    ///
+    /// `epoch` is incremented whenever `role` changes. The result of an action from an earlier
+    /// epoch is dropped.
     running: [Option<u64>; 3],
     epoch: u64,
-    /// Whether the caller still holds a snapshot that was pinned before `role` last changed. It
-    /// must be released with [`Action::DiscardImage`].
+    /// Whether the caller still holds a snapshot of the store that it took for an upload before
+    /// `role` last changed. That snapshot is no longer needed, and must be released with
+    /// [`Action::DiscardImage`].
     must_discard: bool,
     retry_at: Option<Duration>,
 }
@@ -187,8 +196,8 @@ enum Role {
     Writing(Box<Session>),
 }
 
-/// The part of the writer's state that is kept when the member gains or loses leadership, or moves
-/// to another timeline.
+/// The part of the writer's state that is always kept, even when the member gains or loses
+/// leadership or the writer switches to another timeline (a gapless Raft log in the backup).
 #[derive(Debug, Default)]
 struct Context {
     settings: Settings,
@@ -198,14 +207,17 @@ struct Context {
     term: Option<u64>,
     /// The start time of the last successful linearizable read in `term`.
     confirmed: Option<ClockReading>,
-    /// The hybrid logical clock minus the monotonic clock, in milliseconds. The logical clock never
-    /// goes backward, and is never behind the wall clock or any heartbeat read from the backup
-    /// target.
+    /// The offset in milliseconds that converts the monotonic clock to this writer's hybrid logical
+    /// clock. The logical clock never goes backward and is never behind the wall clock. It is also
+    /// never behind any heartbeat (a timestamp written by a leader) that this writer has read from
+    /// the backup storage.
     clock_offset: i64,
-    /// The wall clock minus the monotonic clock at the last observation.
+    /// The wall clock minus the monotonic clock when both were last read, in milliseconds. A change
+    /// in this offset reveals a jump of the wall clock.
     wall_offset: Option<i64>,
-    /// The time in `confirmed`, converted to milliseconds on the hybrid logical clock. The leader
-    /// writes it to the backup target as its heartbeat.
+    /// The timestamp that the leader writes to the backup target as its heartbeat. It is the start
+    /// time of the last successful linearizable read (`confirmed`), in milliseconds on the hybrid
+    /// logical clock.
     heartbeat: i64,
     /// The applied index when the member began to shut down.
     stop_at: Option<u64>,
@@ -230,8 +242,8 @@ impl Writer {
     }
 
     /// Records the member's Raft status. Every member must call this within milliseconds of each
-    /// status change. It must also report, several times per second, a status that a linearizable
-    /// read has confirmed.
+    /// status change. In addition, every member must call this several times per second with a
+    /// confirmed status, which is a status read right after a successful linearizable read.
     pub fn observe(&mut self, observation: &Observation) {
         let context = &mut self.context;
         context.timestamps.record(observation);
@@ -262,8 +274,9 @@ impl Writer {
                 continue;
             }
             if lane == Lane::Image && std::mem::take(&mut self.must_discard) {
-                // `complete` ignores a result unless this value equals `self.epoch`, so `u64::MAX`
-                // makes it ignore the result of the discard.
+                // The result of this action is not needed. `complete` drops a result if the epoch
+                // stored in `running` differs from `self.epoch`, so store `u64::MAX`, which never
+                // matches.
                 self.running[lane as usize] = Some(u64::MAX);
                 return Some((lane, Action::DiscardImage));
             }
@@ -288,10 +301,11 @@ impl Writer {
         }
     }
 
-    /// Reports the result of the action that was running on `lane`.
+    /// Tells the writer the result of the action that was running on `lane`. A lane is a queue of
+    /// actions that run one at a time.
     ///
     /// # Panics
-    /// If the outcome is not the one that the action documents.
+    /// If `result` holds a different `Outcome` variant than the one documented for that `Action`.
     pub fn complete(&mut self, now: ClockReading, lane: Lane, result: Result<Outcome, String>) {
         self.context.now = now;
         if self.running[lane as usize].take() != Some(self.epoch) {
@@ -341,12 +355,14 @@ impl Writer {
         }
     }
 
-    /// Resumes normal operation after [`Writer::stop`], for a caller that only wanted to flush.
+    /// Resumes normal operation after [`Writer::stop`]. Use this if `stop` was called only to flush
+    /// the backup, and not to shut down.
     pub fn resume(&mut self) {
         self.context.stop_at = None;
     }
 
-    /// Returns whether the final upload started by [`Writer::stop`] has succeeded or failed.
+    /// Returns whether the final upload, which [`Writer::stop`] starts, has ended with either
+    /// success or failure. A follower has nothing to upload, so it stops immediately.
     pub fn is_stopped(&self) -> bool {
         self.context.stop_at.is_some_and(|index| match &self.role {
             Role::Follower => true,
@@ -366,8 +382,10 @@ impl Writer {
         }
     }
 
-    /// Returns whether another cluster with the same ID is writing to the backup target, or has
-    /// left timelines that prevent a restore from selecting this cluster's backup.
+    /// Returns whether this cluster's backup conflicts with that of another cluster with the same
+    /// ID. That is the case if the other cluster is writing to the backup target. It is also the
+    /// case if the other cluster has left backups there that prevent a restore from selecting this
+    /// cluster's backup.
     pub fn has_conflict(&self) -> bool {
         matches!(&self.role, Role::Writing(session) if session.has_conflict(&self.context))
     }
@@ -396,8 +414,8 @@ impl Context {
         self.heartbeat = self.clock_offset.saturating_add(millis(at));
     }
 
-    /// Advances the hybrid logical clock, if necessary, so that its reading at the instant `now` is
-    /// later than `time`.
+    /// Ensures that the writer's hybrid logical clock reads later than `time` at the instant `now`.
+    /// The clock is advanced if necessary, and never set back.
     fn advance_clock(&mut self, time: i64, now: ClockReading) {
         let offset = time.saturating_sub(millis(now)).saturating_add(1);
         self.clock_offset = self.clock_offset.max(offset);

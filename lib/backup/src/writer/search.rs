@@ -1,13 +1,14 @@
-//! Selects the timeline (the backup of one Raft log) that a leader writes to. The selection fences
-//! off deposed leaders, and clones: other clusters with the same ID.
+//! Selects the timeline that a leader writes its backup to. A timeline is the backup of one Raft
+//! log. The selection fences off deposed leaders and clones (other clusters with the same ID).
 //!
-//! Before uploading, each writer announces its Raft log position in its head, a progress record in
-//! the backup target. A leader continues a timeline only if its own Raft log contains every
-//! position announced for that timeline. Otherwise, it starts a new timeline.
+//! Each writer has a progress record in the backup target, called its head. Before uploading, the
+//! writer announces its Raft log position in that record. A leader continues a timeline only if its
+//! own Raft log contains every position announced for that timeline. Otherwise, the leader starts a
+//! new timeline.
 //!
-//! Either decision waits for a linearizable read that began after the backup target was read.
-//! Without that read, a deposed leader would mistake its successor's entries for those of another
-//! cluster.
+//! In both cases, the leader first reads the backup target, and then confirms its leadership with a
+//! new linearizable read. Without that confirmation, a deposed leader would mistake its successor's
+//! entries for those of another cluster.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -24,39 +25,45 @@ use crate::moment::Moment;
 use crate::object::{Kind, Object};
 use crate::segment::Segment;
 
-/// The maximum number of [`HeadlessTimeline`]s (backups last written by version 0.1.0) that a
-/// search examines. [`SEGMENTS_MAX`] limits the segments read from each.
+/// The maximum number of [`HeadlessTimeline`]s that a leader examines when it selects a backup to
+/// continue. These are backups that version 0.1.0 wrote last, so their progress must be read from
+/// their log segments. [`SEGMENTS_MAX`] limits the number of segments read per backup.
 const HEADLESS_MAX: usize = 3;
 const SEGMENTS_MAX: usize = 16;
 
-/// The reason why a leader needs to select a timeline to back up its Raft log to.
+/// The reason why a leader must select a timeline to write to. A timeline is the backup of one Raft
+/// log, made up of snapshots and log segments.
 #[derive(Debug)]
 pub(super) enum SearchReason {
-    /// The leader was just elected, and may continue an existing timeline.
+    /// The leader was just elected. It might be able to continue an existing timeline (the backup
+    /// of one Raft log) instead of starting a new one.
     Elected,
-    /// The next entries to upload have been purged from the WAL. Holds this leader's progress
-    /// record for the timeline that it has to leave.
+    /// The leader must leave its timeline (the backup of one Raft log), because the next entries to
+    /// upload have been purged from the WAL. The `Head` records how far this leader got in
+    /// uploading to that timeline.
     Gap(Head),
-    /// Another writer with the same or a later term has taken over this leader's timeline. If a
-    /// quorum still confirms this leader afterward, the other writer belongs to a clone of the
-    /// cluster. Holds this leader's progress record and the point of divergence.
+    /// Another backup writer, with the same or a later term, has taken over this leader's timeline
+    /// (its gapless series of backup objects). If a quorum still confirms this leader afterward,
+    /// the other writer belongs to a clone of the cluster. The fields are this leader's progress
+    /// record and the point of divergence.
     Overtaken(Head, Fork),
-    /// This cluster is a clone of another cluster with the same ID, and that original cluster has
-    /// reclaimed the timeline with this path.
+    /// This cluster is a clone: it has the same cluster ID as another, original cluster. The
+    /// original cluster has reclaimed the timeline (backup directory) that this leader was writing
+    /// to. Holds the path of that timeline.
     Cloned(String),
 }
 
 #[derive(Debug)]
 pub(super) struct TimelineSearch {
-    /// The monotonic time since which the backup has been lagging.
+    /// The monotonic time at which the backup fell behind the cluster.
     pub(super) since: Duration,
     reason: SearchReason,
     step: Step,
     heads: Heads,
     /// The monotonic time of the last read from the backup target.
     read_at: Duration,
-    /// The timelines that this leader might continue, ordered so that the most recently written
-    /// timeline is last.
+    /// The existing timelines (each the backup of one Raft log) that this leader might continue.
+    /// The most recently written timeline is last.
     candidates: Vec<Candidate>,
     headless: Vec<HeadlessTimeline>,
     has_listed: bool,
@@ -74,15 +81,17 @@ enum Step {
 
 #[derive(Debug)]
 struct Candidate {
-    /// The progress record of the timeline's latest writer, from which this leader would continue.
+    /// The progress record of the last leader that wrote to this timeline (the backup of one Raft
+    /// log). The current leader would continue the backup from this record.
     head: Head,
-    /// The Raft log positions that earlier writers announced for the timeline, and that have not
-    /// yet been verified against the local Raft log.
+    /// Raft log positions that still have to be verified against the local Raft log. Earlier backup
+    /// writers announced these positions for this timeline (the backup of one Raft log).
     unchecked: Vec<Position>,
 }
 
-/// A timeline last written by version 0.1.0, which writes no progress records (heads). The Raft log
-/// position that it reached is recovered from its segments.
+/// A timeline (the backup of one Raft log) that was last written by Quorate 0.1.0. That version
+/// writes no `Head`, the record of a leader's upload progress. The last uploaded Raft log position
+/// is therefore read from the timeline's segments.
 #[derive(Debug)]
 struct HeadlessTimeline {
     head: Head,
@@ -291,9 +300,10 @@ impl TimelineSearch {
             SearchReason::Overtaken(old, fork) => {
                 context.notices.push(Notice::Conflict(old.timeline.clone()));
                 head.fork = Some(fork.clone());
-                // The new timeline normally inherits the old timeline's lineage, which marks the
-                // two as backups of the same Raft log. If the other cluster has already started a
-                // later timeline in that lineage, start a new lineage instead.
+                // Each backup (timeline) belongs to a lineage, the set of backups of the same Raft
+                // log. The new backup normally joins the lineage of `old`. However, a clone of this
+                // cluster has taken over `old`. If the clone has already started a later backup in
+                // that lineage, start a new lineage instead.
                 let mut heads = self.heads.valid.iter();
                 let moved = heads.any(|it| it.lineage == old.lineage && it.timeline > old.timeline);
                 Some(old).filter(|_| !moved)
@@ -310,9 +320,11 @@ impl TimelineSearch {
     }
 }
 
-/// Returns whether this leader may write to `timeline`, provided that its Raft log matches. That
-/// requires that no clone of the cluster has taken the timeline over, and that no other writer of
-/// the timeline has the same or a later term.
+/// Returns whether this leader may write to `timeline` (the backup of one Raft log), assuming that
+/// the leader's own Raft log matches the timeline. Both of these must hold:
+///
+/// - No clone (a cluster started from a copy of the data) has taken over the timeline.
+/// - Every other writer of the timeline has an earlier term than this leader.
 fn may_write_to(heads: &Heads, timeline: &str, context: &Context) -> bool {
     let is_earlier = |head: &Head| {
         head.term < context.term()
@@ -329,7 +341,9 @@ fn candidates(heads: &Heads, context: &Context) -> Vec<Candidate> {
         {
             continue;
         }
-        // Check only the announced positions from `head.end` onward. The timeline's latest writer
+        // Each writer of this timeline (the backup of one Raft log) announced the last Raft log
+        // position that it might upload. Only the positions at or after `head.end`, the last
+        // uploaded index, need to be compared with this member's log. The timeline's latest writer
         // has already verified the earlier positions.
         let announced = heads.for_timeline(&head.timeline).map(|it| it.announced);
         candidates.push(Candidate {

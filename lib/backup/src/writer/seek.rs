@@ -1,13 +1,15 @@
-//! Computes the [`Position`] of an index in the local Raft log. A position includes a hash of the
-//! last non-empty entry, so this scans backward from the index until it finds such an entry.
+//! Computes the [`Position`] (index, term and hash) for an index in the local Raft log. The hash is
+//! that of the last non-empty entry at or before the index, so this module scans backward from the
+//! index until it finds a non-empty entry.
 
 use quorate_proto::raftpb::Entry;
 
 use super::Action;
 use crate::head::{Position, fingerprint};
 
-/// The maximum number of consecutive empty entries to scan. After that, [`Position::fingerprint`]
-/// is left unknown. Each election appends one empty entry.
+/// The maximum number of consecutive empty entries to scan in search of a non-empty entry to hash.
+/// If the scan reaches this limit, the hash ([`Position::fingerprint`]) is left unknown. Empty
+/// entries come from elections: each election appends one.
 const EMPTY_ENTRIES_MAX: u64 = 4096;
 
 #[derive(Debug)]
@@ -36,8 +38,9 @@ impl PositionLookup {
         }
     }
 
-    /// Consumes the entries read for [`PositionLookup::action`]. Returns the position, or `None` if
-    /// another read is needed.
+    /// Advances the lookup with the WAL entries that [`PositionLookup::action`] requested. Returns
+    /// the Raft log position when the lookup is finished, or `None` if the caller must read another
+    /// entry.
     pub(super) fn complete(&mut self, entries: &[Entry]) -> Option<Position> {
         let Some(entry) = entries
             .first()

@@ -1,17 +1,18 @@
 //! Uploads the Raft log to one timeline (a directory in the backup target), with fencing against
 //! concurrent writers.
 //!
-//! Each writer has a progress record in the backup target, called its head. It uploads in rounds of
-//! four steps:
+//! Each writer keeps a progress record in the backup target. This record is called the writer's
+//! *head*. A writer uploads in rounds of four steps:
 //!
-//! 1. Announce in its head the Raft log position up to which it will upload.
-//! 2. Read all heads, and leave the timeline if another writer has taken it over.
-//! 3. Upload the entries up to the announced position.
-//! 4. Record the last uploaded index in its head.
+//! 1. Write to its own head the Raft log position up to which it intends to upload.
+//! 2. Read all heads. If another writer has taken over the timeline, stop writing to it.
+//! 3. Upload the entries up to the position from step 1.
+//! 4. Write the last uploaded index to its own head.
 //!
-//! Every writer publishes its own head before it reads the other heads, as in Dekker's algorithm.
-//! Of two concurrent writers, at least one therefore sees the other. Entries from diverged logs
-//! never mix in one timeline, even though the backup target offers no locks or conditional writes.
+//! As in Dekker's algorithm, every writer writes its own head before it reads the others. If two
+//! writers run concurrently, at least one of them therefore sees the other. This keeps entries from
+//! diverged Raft logs out of the same timeline, without needing locks or conditional writes, which
+//! the backup target does not offer.
 
 use std::time::Duration;
 
@@ -36,8 +37,9 @@ const SEGMENT_BYTES: usize = 8 << 20;
 /// that the backup is still complete.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The maximum number of segments uploaded between two writes of the leader's progress record. The
-/// record also carries the leader's heartbeat, which must continue while the backup catches up.
+/// The maximum number of segments that the leader uploads before it updates its progress record in
+/// the backup target. That record also serves as the leader's heartbeat, so it must be updated
+/// regularly even while the backup is catching up.
 const SEGMENTS_PER_ROUND: usize = 16;
 
 /// The approximate size limit of one WAL read. It is small because the WAL thread does nothing else
@@ -48,14 +50,18 @@ const COPY_BYTES: u64 = 256 << 10;
 pub(super) struct Session {
     /// This writer's progress record, as it will next be written to the backup target.
     head: Head,
-    /// `Some` until this writer has established that it may write to the timeline. Holds the Raft
-    /// log positions that earlier writers announced and that were verified against the local log.
-    /// The writer publishes `head` and then reads all heads again. The claim succeeds if they show
-    /// no position besides these.
+    /// `Some` while this writer is still claiming the right to write to the backup directory
+    /// (timeline). It holds the Raft log positions that earlier writers announced, after they were
+    /// verified against the local log.
+    ///
+    /// To complete the claim, the writer uploads its own progress record (`head`) and then reads
+    /// the records of all writers again. The claim fails if another writer has announced a position
+    /// that is not in this list.
     claim: Option<Vec<Position>>,
     is_new: bool,
-    /// The highest Raft index that may be uploaded. This writer has announced the index in `head`,
-    /// and found no competing writer when it read the other writers' heads afterward.
+    /// The highest Raft index that this writer may upload. Before raising the limit, the writer
+    /// publishes the new index in its progress record (`head`). It then reads the other writers'
+    /// progress records, and verifies that none of those writers competes with it.
     upload_limit: u64,
     step: Step,
     /// The index of the first entry that has been neither uploaded nor added to `segment`.
@@ -64,11 +70,13 @@ pub(super) struct Session {
     /// Whether the entry at `next_index` has been purged from the WAL.
     has_gap: bool,
     uploads: usize,
-    /// The monotonic time at which the last round of uploads ended. Before the first round, the
-    /// time at which the backup began to lag.
+    /// The monotonic time at which the last round of uploads ended. A round uploads the pending
+    /// entries and updates the leader's progress record. Until the first round ends, this field
+    /// holds the time at which the backup fell behind the Raft log.
     last_round: Duration,
     is_round_due: bool,
-    /// The value of [`Head::end`] that was last written to the backup target.
+    /// The index of the last uploaded Raft entry ([`Head::end`]), as of the last time that this
+    /// leader wrote its progress record to the backup target.
     recorded_end: Option<u64>,
     snapshots: SnapshotScheduler,
     upkeep: Upkeep,
@@ -76,8 +84,8 @@ pub(super) struct Session {
 
 #[derive(Debug)]
 enum Step {
-    /// No upload is in progress. Applied entries are already copied into the next segment, before a
-    /// checkpoint can purge them from the WAL.
+    /// No upload is in progress. In this state, the writer still copies applied entries into the
+    /// next backup segment, so that it has them before a checkpoint purges them from the WAL.
     Idle,
     LookUpPosition(PositionLookup),
     Announce,
@@ -119,7 +127,7 @@ impl Session {
         })
     }
 
-    /// Abandons the current round of uploads after a failure, and makes a new round due.
+    /// Abandons the current round of uploads after a failure, and requests a new round.
     pub(super) fn restart(&mut self) {
         self.step = Step::Idle;
         self.is_round_due = true;
@@ -134,9 +142,10 @@ impl Session {
         if matches!(self.step, Step::Idle) && self.is_due(context) {
             self.uploads = 0;
             self.step = if self.claim.is_some() {
-                // This writer has not yet established that it may write to the timeline, which
-                // could belong to another cluster with the same ID. Write its progress record
-                // without advancing the announced position.
+                // This writer has not yet confirmed that it may write to the timeline (the backup
+                // of one Raft log). The timeline could belong to another cluster with the same ID.
+                // So publish this writer's progress record, but do not advance the Raft log
+                // position that the record announces to other writers.
                 Step::Announce
             } else if applied > self.head.announced.index {
                 Step::LookUpPosition(PositionLookup::new(applied))
@@ -220,8 +229,9 @@ impl Session {
         )
     }
 
-    /// Handles the outcome of an action from [`Self::poll`]. Returns a reason if the leader must
-    /// stop writing to this timeline and search for another.
+    /// Handles the outcome of an action from [`Self::poll`]. Returns `Some`, with the reason, if
+    /// the leader must stop writing to its current timeline (a backup directory of snapshots and
+    /// log segments) and search for another timeline.
     pub(super) fn complete(
         &mut self,
         context: &mut Context,
@@ -324,8 +334,9 @@ impl Session {
         if self.next_index <= self.upload_limit && self.uploads < SEGMENTS_PER_ROUND {
             self.step = Step::Fill;
         } else if is_busy && !self.has_gap && context.stop_at.is_none() {
-            // Skip `Step::Record`. More entries are waiting, so another round starts soon, and its
-            // `Step::Announce` writes the new `head.end` anyway.
+            // Skip `Step::Record`, which saves the last uploaded index (`head.end`) to the backup
+            // target. More entries are waiting, so another round of uploads starts soon, and that
+            // round's `Step::Announce` saves the index anyway.
             self.end_round(context);
         } else {
             self.step = Step::Record;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::{Action, Context, Notice, Outcome, RETRY_INTERVAL, unexpected};
 use crate::object::{Kind, Object, snapshot_path};
 
-/// A new snapshot is due when the Raft log segments uploaded since the last snapshot total this
-/// many times that snapshot's size, and at least [`LOG_BYTES_MIN`]. This limits how many entries a
-/// restore must replay.
+/// A new snapshot is due when the Raft log segments uploaded since the last snapshot reach a total
+/// size of this ratio times the size of that snapshot. The total must also be at least
+/// [`LOG_BYTES_MIN`]. Taking a new snapshot limits how many entries a restore must replay.
 const LOG_TO_SNAPSHOT_RATIO: u64 = 4;
 const LOG_BYTES_MIN: u64 = 1 << 30;
 
@@ -23,8 +23,8 @@ pub(super) struct SnapshotScheduler {
     newest: Option<Object>,
     /// The size of the log segments uploaded since the newest snapshot, in bytes.
     log_bytes: u64,
-    /// The monotonic time since which the latest state has not been restorable, or `None` if it is
-    /// restorable.
+    /// The monotonic time at which the backup became unable to restore the cluster's latest state,
+    /// or `None` if the backup can restore that state.
     needed_since: Option<Duration>,
     retry_at: Duration,
     retry_interval: Duration,
@@ -35,8 +35,9 @@ enum Step {
     #[default]
     Idle,
     Take,
-    /// The snapshot has been taken, and the store keeps its state pinned. The upload waits until
-    /// this leader has announced the snapshot's Raft index to other writers in the backup target.
+    /// The snapshot has been taken but not uploaded, so the store must retain the snapshot's data.
+    /// Before the upload starts, this leader must record the snapshot's Raft index in the backup
+    /// target (the directory or bucket), where other backup writers can see it.
     Pinned(Object),
     Upload(Object),
     Discard,
@@ -49,8 +50,8 @@ impl SnapshotScheduler {
         self.needed_since.get_or_insert(since);
     }
 
-    /// Records that the latest state can be restored from `snapshot` and the `log_bytes` of
-    /// segments after it.
+    /// Records that the latest state can be restored from `snapshot` and the log segments that
+    /// follow it. `log_bytes` is the total size of those segments.
     pub(super) fn on_restorable(&mut self, snapshot: &Object, log_bytes: u64) {
         self.newest = Some(snapshot.clone());
         self.log_bytes = log_bytes;
@@ -106,8 +107,8 @@ impl SnapshotScheduler {
                 });
                 Some(Action::UploadImage(path))
             }
-            // Release the snapshot while uploads are failing. It pins the store's state, which
-            // blocks compaction.
+            // Release the captured snapshot while uploads are failing. The snapshot keeps old key
+            // versions in the store, and so blocks compaction.
             Step::Pinned(_) if is_failing => {
                 self.step = Step::Discard;
                 Some(Action::DiscardImage)
@@ -119,8 +120,9 @@ impl SnapshotScheduler {
     fn is_due(&self, context: &Context) -> bool {
         let is_old = |snapshot: &Object| {
             let now = context.now.wall;
-            // A timestamp in the future counts as age too, so such a snapshot is also replaced.
-            // Otherwise, a clock jump would stop new snapshots, and old backups would not expire.
+            // Measure the age as an absolute difference, so that a snapshot with a timestamp in the
+            // future is also replaced. Otherwise, a clock jump could prevent new snapshots, and old
+            // backups would then not expire.
             let age = now.since(snapshot.time).max(snapshot.time.since(now));
             let log_bytes_max = snapshot
                 .bytes

@@ -1,8 +1,10 @@
-//! Backup audits and retention. In an audit, the leader lists the backup target to verify that it
-//! still holds the uploaded objects. The leader then deletes expired objects.
+//! Audits the backup and enforces its retention period. In an audit, the leader lists the backup
+//! target (a directory or bucket) to verify that the uploaded objects still exist. The leader then
+//! deletes the expired objects.
 //!
-//! An object is deleted only if it comes from the leader's own Raft log and precedes a snapshot
-//! found in the same listing. Such a deletion stays safe however long it is delayed.
+//! An object is deleted only if it meets two conditions. It must be a backup of the leader's own
+//! Raft log, and it must precede a snapshot that was found in the same listing. Such a deletion
+//! stays safe however long it is delayed.
 
 use std::time::Duration;
 
@@ -13,24 +15,27 @@ use crate::head::{Head, Heads, is_head};
 use crate::inventory::{CONCURRENT_MS, Inventory, Summary};
 use crate::object::Object;
 
-/// The interval for checking that the newest snapshot exists. It is also the minimum interval
-/// between audits, which list all of the cluster's objects.
+/// The interval between checks that the newest snapshot still exists in the backup target. It is
+/// also the minimum interval between audits. An audit lists all of this cluster's objects in the
+/// target.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Each segment in the backup adds this much to the delay between two audits (full listings). On
-/// average, audits then request one page of 1,000 objects every five seconds.
+/// Each log segment in the backup adds this much to the delay between two audits. An audit lists
+/// all of the cluster's objects, so this delay limits the average request rate to one page of 1,000
+/// objects every five seconds.
 const AUDIT_INTERVAL_PER_OBJECT: Duration = Duration::from_millis(5);
 
-/// The grace period during which a new writer deletes nothing. If the writer belongs to a copy of
-/// the cluster, this gives the original cluster time to notice and reclaim its backup.
+/// How long a newly started backup writer waits before it deletes any expired object. The writer
+/// might be running in a copy of the cluster. The delay gives the original cluster time to notice
+/// the copy and to take its backup over again.
 const RETENTION_DELAY: Duration = Duration::from_secs(20);
 
 /// The delay before retrying a failed deletion. It is long because the usual cause is a missing
 /// permission.
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// How long another cluster with the same ID counts as running after its last heartbeat was seen in
-/// the backup target.
+/// How long a conflict with another cluster lasts. If the backup target shows a heartbeat from
+/// another cluster with the same cluster ID, that cluster is assumed to keep running for this long.
 const CONFLICT_DURATION: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -44,17 +49,18 @@ pub(super) struct Upkeep {
     /// The paths of the expired objects that the last listing found, and that are waiting to be
     /// deleted.
     expired: Vec<String>,
-    /// The oldest snapshot that the last listing found.
+    /// The oldest snapshot in the most recent listing of the backup's objects.
     oldest: Option<Object>,
-    /// The first Raft index that was missing from the last listing, kept to avoid reporting it
-    /// again.
+    /// The first Raft index that the last listing of the backup target found to be missing. It is
+    /// remembered so that the same gap is not reported twice.
     missing: Option<u64>,
     has_audited: bool,
-    /// The monotonic time at which a new heartbeat from another cluster with the same ID was last
-    /// seen.
+    /// The monotonic time at which this leader last noticed that another cluster with the same ID
+    /// had updated its heartbeat in the backup target.
     conflict_seen_at: Option<Duration>,
-    /// Whether a restore without `--timeline` would select another cluster's backup, or fail as
-    /// ambiguous.
+    /// Whether the backup of another cluster with the same ID interferes with a default restore
+    /// (one without `--timeline`). Such a restore would select the other cluster's backup, or fail
+    /// because the choice is ambiguous.
     is_shadowed: bool,
 }
 
@@ -63,8 +69,9 @@ enum Step {
     #[default]
     Idle,
     Probe,
-    /// The backup target is being listed. The fields hold the writer's state from before the
-    /// listing began, because the listing may omit later uploads.
+    /// The objects in the backup target are being listed. The fields hold the writer's state from
+    /// before the listing began. The listing is checked against that state, because it might omit
+    /// objects that were uploaded later.
     List {
         end: u64,
         snapshot: Option<Object>,
@@ -163,8 +170,9 @@ impl Upkeep {
                 },
                 Ok(Outcome::Catalog(catalog)),
             ) => {
-                // Check the listing only if no snapshot was uploaded while it ran. The listing may
-                // omit such a snapshot, which would then look lost.
+                // Check the list of backup objects only if no snapshot was uploaded while the list
+                // was being fetched. The list might omit such a snapshot, which would then look
+                // lost.
                 if snapshot.as_ref() == snapshots.newest() {
                     let id = context.settings.cluster;
                     let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
@@ -233,7 +241,8 @@ impl Upkeep {
         }
     }
 
-    /// Reports missing objects, and returns whether the latest state can be restored.
+    /// Reports snapshots and log segments that are missing from the backup. Returns whether the
+    /// latest state can still be restored.
     fn check_objects(
         &mut self,
         context: &mut Context,
@@ -248,9 +257,10 @@ impl Upkeep {
         let oldest = timeline.images.first();
         let missing = oldest.and_then(missing_after);
         let lost_snapshot = self.oldest.take().or_else(|| snapshots.newest().cloned());
-        // Do not report a missing snapshot as lost if it may have been deleted as expired, by this
-        // leader or a deposed one. Such a deletion always leaves a snapshot that is older than the
-        // retention period.
+        // A missing snapshot is not necessarily lost: this leader or a deposed one may have deleted
+        // it because it expired. Such a deletion always leaves at least one snapshot that is older
+        // than the retention period. If the oldest remaining snapshot is that old, do not report a
+        // loss.
         let retention = context.settings.retention.unwrap_or(Duration::MAX);
         let is_too_new = |snapshot: &Object| context.now.wall.since(snapshot.time) < retention;
         let lost_snapshot = lost_snapshot
@@ -288,8 +298,9 @@ impl Upkeep {
         timeline: &Timeline,
         all: &Inventory,
     ) {
-        // Expire objects only in this timeline and in earlier timelines of the same Raft log. Skip
-        // a timeline that a clone of the cluster has taken over or is still writing, because it
+        // A timeline is a directory of snapshots and log segments. Delete expired objects only from
+        // this writer's timeline and from earlier timelines of the same Raft log. Skip any timeline
+        // that a clone of the cluster has taken over or is still writing, because such a timeline
         // also holds the clone's entries.
         let started = Timeline::start_time(&own_head.timeline)
             .unwrap_or_default()
@@ -316,9 +327,12 @@ impl Upkeep {
         let objects = objects.unwrap_or_default();
         self.expired = objects.iter().map(|it| it.path.clone()).collect();
 
-        // Delete a timeline's heads (progress records) only once its objects are gone. Without
-        // heads, those objects would look like another cluster's backup. Likewise, keep a head that
-        // records a clone's takeover of a timeline until that timeline is empty.
+        // A timeline is the backup of one Raft log, and its heads are the records of each leader's
+        // upload progress. Delete the heads only after the timeline's snapshots and segments are
+        // gone. Without heads, those files would look like another cluster's backup.
+        //
+        // A head can also record that a clone (another cluster with the same ID) took over some
+        // timeline. Keep such a head until that timeline is empty too.
         let emptied = lineage.iter().take_while(|it| it.newest().is_none());
         let has_objects = |path: &str| {
             let mut timelines = all.timelines().iter().map(|it| &it.timeline);

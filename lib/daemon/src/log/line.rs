@@ -40,8 +40,9 @@ impl Line {
         self.level == "fatal"
     }
 
-    /// Formats a message from the logger itself, with a single field, into `self.text`. `message`
-    /// must need no escaping, and `value` must be valid JSON.
+    /// Formats one of the logger's own messages into `self.text`. The log line has one extra field,
+    /// given by `name` and `value`. `message` must not contain characters that need escaping, and
+    /// `value` must be valid JSON.
     fn fill(
         mut self,
         time: impl fmt::Display,
@@ -70,7 +71,8 @@ impl Line {
     }
 }
 
-/// Returns an empty fatal line, preallocated with enough capacity for [`out_of_memory`].
+/// Returns an empty log line at level `fatal`. Its buffer is preallocated, so that
+/// [`out_of_memory`] can fill it without allocating.
 pub(super) fn spare() -> Line {
     Line {
         text: String::with_capacity(512),
@@ -229,8 +231,8 @@ impl Visit for Fields {
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        // `tracing` needs static field names, so dynamically named fields arrive as one JSON
-        // object.
+        // `tracing` supports only static field names. Fields that are named at run time therefore
+        // arrive together, as one JSON object in the field `EXTRA_FIELDS`.
         let object = value
             .strip_prefix('{')
             .and_then(|rest| rest.strip_suffix('}'));

@@ -1,4 +1,4 @@
-//! Non-blocking structured logging in etcd's format, so that tools that parse etcd's logs keep
+//! Non-blocking structured logging in etcd's format, so that existing parsers of etcd's logs keep
 //! working.
 //!
 //! This module provides the global `tracing` subscriber. The calling thread formats each line, and
@@ -10,9 +10,9 @@
 //! 2026-08-20T15:13:15.123456+0100<tab>info<tab>log/lines.rs:42<tab>…<tab>{"field": …}
 //! ```
 //!
-//! Fields keep their types. A field recorded with `?` becomes a JSON array if its `Debug` output is
-//! one, as for a list of strings. An error event with the target [`FATAL`] is written with level
-//! `fatal`.
+//! Fields keep their types. If a field is recorded with `?` and its `Debug` output is a valid JSON
+//! array, as for a list of strings, the field is written as an array. An error event with the
+//! target [`FATAL`] is written with level `fatal`.
 
 pub mod captured;
 mod config;

@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 
 use super::line::{self, Line};
 
-/// The size limit of each queue, in bytes. It absorbs a burst, or minutes of normal logging while a
-/// log collector restarts.
+/// The size limit of each queue, in bytes. It is large enough to hold a burst of log lines, or
+/// minutes of normal logging while a log collector restarts.
 const BYTES_MAX: usize = 2 << 20;
 
 /// The maximum number of queued lines. The capacity is preallocated, so the queue never allocates
 /// under its lock.
 const LINES_MAX: usize = 8192;
 
-/// While an output still has a backlog, the warning about dropped lines is written to it at most
-/// this often.
+/// The minimum interval between warnings about dropped lines, for as long as a log output still has
+/// lines queued.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 static DROPPED: AtomicU64 = AtomicU64::new(0);
@@ -46,7 +46,8 @@ struct State {
     bytes: usize,
     is_writing: bool,
     is_closed: bool,
-    /// The number of dropped lines that have not yet been reported in this output.
+    /// The number of log lines that were dropped and have not yet been reported in this queue's log
+    /// output.
     unreported: u64,
     /// An empty line, preallocated so that [`Queue::push_out_of_memory`] does not have to allocate.
     spare: Option<Line>,
@@ -92,7 +93,8 @@ impl Queue {
         self.has_work.notify_one();
     }
 
-    /// Queues the fatal line for a failed allocation, without allocating.
+    /// Queues the fatal "out of memory" log line. Uses a preallocated buffer, because an allocation
+    /// has just failed.
     pub(super) fn push_out_of_memory(&self) {
         let spare = self.lock().spare.take();
         if let Some(spare) = spare {
@@ -223,8 +225,8 @@ mod tests {
         (queue, resume, written)
     }
 
-    /// Closes the queue. Returns the ordinary lines that were written, and the total number of
-    /// lines that the queue reported as dropped.
+    /// Closes the queue, and returns the written lines and the total number of dropped lines. The
+    /// returned lines exclude the queue's own `dropped-lines` reports.
     fn finish(queue: &Queue, written: &Receiver<String>) -> (Vec<String>, u64) {
         queue.close();
         let (reports, lines): (Vec<_>, Vec<_>) = written

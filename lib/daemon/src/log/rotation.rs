@@ -123,8 +123,8 @@ impl RotatingFile {
     }
 }
 
-/// Creates an empty file with the mode in `other`. Also copies the owner from `other`, if the
-/// process is permitted to.
+/// Creates an empty file with the same permissions as `other`. Also gives it the same owner, if the
+/// process is allowed to change ownership.
 fn create_like(path: &Path, other: &Metadata) -> io::Result<File> {
     let file = OpenOptions::new()
         .create(true)

@@ -44,7 +44,7 @@ impl Sink {
     }
 
     /// Duplicates the descriptor of stdout or stderr. Writing to the duplicate bypasses the
-    /// standard library's buffer and lock, which a blocked write would otherwise hold.
+    /// standard library's buffer and lock, so a blocked write does not hold that lock.
     fn duplicate(stream: impl AsFd) -> io::Result<Self> {
         let file = stream.as_fd().try_clone_to_owned()?.into();
         Ok(Self::File(WholeLines::new(file)))

@@ -7,8 +7,9 @@ use std::time::Duration;
 /// that the parent process left in non-blocking mode.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// A writer that keeps a partially written line, as on a full disk, from corrupting the next line.
-/// It writes the missing newline before the next line.
+/// A writer that starts every log line on a new line. If a line was only partly written, for
+/// example because the disk was full, the writer adds the missing newline before it writes the next
+/// line.
 pub(super) struct WholeLines<W> {
     pub(super) writer: W,
     is_mid_line: bool,

@@ -56,14 +56,15 @@ struct Entry {
     inserted_at: Instant,
 }
 
-/// The cache's invalidation count at the time of a lookup, used to detect a write that races with
-/// the read.
+/// The number of times that the cache had been invalidated when a lookup ran. If the number has
+/// changed when the response is inserted, a write raced with the read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Generation(u64);
 
 impl Cache {
-    /// Returns the cached response, if any, and the cache's current invalidation count. After a
-    /// miss, pass the count to [`Cache::insert`].
+    /// Returns the cached response, if any, and the number of times that the cache has been
+    /// invalidated so far. After a miss, pass that number to [`Cache::insert`], which uses it to
+    /// detect a write that raced with the read.
     pub(super) fn look_up(
         &self,
         caller: &Caller,

@@ -1,9 +1,9 @@
-//! Handles `MemberList` by returning proxies instead of members, so that clients that sync their
-//! endpoints do not bypass the proxy.
+//! Handles `MemberList` by returning proxies instead of members. A client that refreshes its
+//! endpoints from the member list would otherwise bypass the proxy.
 //!
-//! With `--resolver-prefix`, each proxy registers itself under that key prefix with a lease, as
-//! etcd's proxy does, and lists all registered proxies. Membership changes are forwarded to the
-//! cluster.
+//! With `--resolver-prefix`, each proxy registers itself by writing a leased key under that prefix,
+//! as etcd's proxy does. `MemberList` then returns all registered proxies. Membership changes are
+//! forwarded to the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,13 +39,14 @@ pub(super) struct ProxyRegistry {
 struct Registration {
     op: u8,
     addr: String,
-    /// A JSON object with the proxy's name, usually encoded as a string.
+    /// Metadata of the form `{"name": "<proxy name>"}`. It is usually stored as a string that
+    /// contains this JSON, but a plain JSON object is accepted too.
     metadata: serde_json::Value,
 }
 
 impl ProxyRegistry {
-    /// Returns the `MemberList` response, or `None` if the request should be forwarded to the
-    /// cluster.
+    /// Returns the proxy's own response to `MemberList`, which lists proxies instead of cluster
+    /// members. Returns `None` if the request should be forwarded to the cluster.
     pub(super) async fn list(&self) -> Option<Result<Response<pb::MemberListResponse>, Status>> {
         if self.own_address.is_empty() {
             return None;

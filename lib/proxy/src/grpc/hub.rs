@@ -23,8 +23,8 @@ use tonic::{Code, Status, Streaming};
 use super::metrics::Metrics;
 use super::upstream::{Caller, Upstream};
 
-/// The maximum number of updates queued for one watcher of a shared upstream stream. A watcher that
-/// falls further behind must catch up on an upstream stream of its own.
+/// The maximum number of updates queued for one watcher, if that watcher shares an upstream stream
+/// with others. A watcher that falls further behind must open its own upstream stream to catch up.
 const WATCHER_QUEUE_MAX: usize = 256;
 /// The delay before reopening a broken upstream stream.
 pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(100);
@@ -114,14 +114,14 @@ enum Source {
         responses: Box<Streaming<pb::WatchResponse>>,
         /// The request half of the stream, held to keep the stream open.
         _requests: mpsc::Sender<pb::WatchRequest>,
-        /// Keeps the shared stream for the same key range open, so that the watcher can join it
-        /// after catching up.
+        /// Prevents the shared upstream stream for this key range from being closed. The watcher
+        /// can then switch to the shared stream once it has caught up on its dedicated stream.
         _interest: BroadcastGuard,
     },
 }
 
-/// A counted reference to a [`Broadcast`] (a shared upstream stream), which is not closed as unused
-/// while a guard exists.
+/// A counted reference to a [`Broadcast`] (an upstream watch stream that several watchers share).
+/// While a guard exists, the stream counts as in use, so it is not closed for lack of watchers.
 #[derive(Debug)]
 struct BroadcastGuard(Arc<Broadcast>);
 
@@ -199,9 +199,9 @@ impl Hub {
         }
     }
 
-    /// Moves a watcher that needs events from revision `next` onward to the shared stream for
-    /// `topic`. Returns `None` if no such stream is open, or if the stream has already published
-    /// `next`.
+    /// Moves a watcher to the upstream watch stream that is shared by the watchers of `topic`, a
+    /// key range. `next` is the first revision that the watcher still needs. Returns `None` if no
+    /// shared stream is open, or if the stream has already published revision `next`.
     pub(super) fn rejoin(&self, topic: &Topic, next: i64) -> Option<Subscription> {
         let interest = self.lock().get(topic).map(BroadcastGuard::new)?;
         let is_open = matches!(&*interest.0.opened.borrow(), Some(Ok(())));
@@ -212,9 +212,11 @@ impl Hub {
         }
     }
 
-    /// Checks with a count-only range request that the client may read the key range in `topic`,
-    /// and returns the response header. The check is needed because members never see, and so
-    /// cannot authorize, a watcher that joins an existing shared stream.
+    /// Checks that the client has permission to read the key range in `topic`, by sending a
+    /// count-only range request with the client's credentials. Returns the response header.
+    ///
+    /// The proxy needs this check because a watcher can join an existing shared watch stream. No
+    /// member sees that watcher, so no member can authorize it.
     pub(super) async fn authorize(&self, topic: &Topic) -> Result<pb::ResponseHeader, Status> {
         let range = pb::RangeRequest {
             key: topic.key.clone(),
@@ -277,7 +279,8 @@ impl Hub {
         }
     }
 
-    /// Opens an upstream stream with a single watch on `topic`.
+    /// Opens a watch stream to a member, with a single watch. `topic` gives the key range to watch
+    /// and the client's credentials.
     async fn open_stream(
         &self,
         topic: &Topic,
@@ -311,8 +314,8 @@ impl Hub {
         Ok(opened.await?.into_inner())
     }
 
-    /// Returns a guard that keeps the shared upstream stream for `topic` open, starting that stream
-    /// if there is none.
+    /// Returns a guard that keeps the shared upstream watch stream for `topic` open. A topic is a
+    /// key range together with the client's credentials. Opens the stream if it does not exist yet.
     fn acquire_interest(&self, topic: &Topic) -> BroadcastGuard {
         let mut broadcasts = self.lock();
         if let Some(broadcast) = broadcasts.get(topic) {
@@ -328,8 +331,9 @@ impl Hub {
         BroadcastGuard::new(&broadcast)
     }
 
-    /// Runs a shared upstream stream until it is unused, is canceled or fails permanently.
-    /// Reconnects after transient failures.
+    /// Runs one upstream watch stream, which several of the proxy's watchers share. Returns when no
+    /// watcher needs the stream, when the watch is canceled, or on a permanent failure. An
+    /// established watch reconnects after a transient failure.
     async fn run(self, topic: Topic, broadcast: Arc<Broadcast>) {
         loop {
             let is_new = broadcast.opened.borrow().is_none();
@@ -446,8 +450,9 @@ impl Hub {
         }
     }
 
-    /// Removes disconnected subscribers, and closes `broadcast` if no watcher holds a
-    /// [`BroadcastGuard`] for it. Returns whether it was closed.
+    /// Removes the disconnected subscribers from `broadcast`, an upstream watch that several
+    /// clients can share. Then closes `broadcast` if no watcher holds a [`BroadcastGuard`] for it.
+    /// Returns whether it was closed.
     fn close_if_unused(&self, topic: &Topic, broadcast: &Arc<Broadcast>) -> bool {
         let mut broadcasts = self.lock();
         let mut state = broadcast.lock();

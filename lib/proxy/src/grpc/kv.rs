@@ -27,9 +27,9 @@ pub(super) struct KvProxy {
     pub(super) monotonic: Option<Arc<MonotonicReads>>,
 }
 
-/// A guard that, when dropped, invalidates the cached responses for the key ranges that a write
-/// affects. Using a guard also covers a failed or canceled RPC, whose write may still have been
-/// applied.
+/// A guard that invalidates the cached responses for a write's key ranges when it is dropped. The
+/// cache is therefore invalidated even if the RPC fails or is canceled, in which case the write
+/// might still have been applied.
 struct InvalidationGuard {
     cache: Arc<Cache>,
     ranges: Vec<(Bytes, Bytes)>,
@@ -163,9 +163,9 @@ impl Kv for KvProxy {
             })
         };
         let mut response = match &self.monotonic {
-            // Check for a stale response only if the transaction is read-only, because the check
-            // may resend it. A transaction with writes always sees the latest revision, and must
-            // not be sent twice.
+            // `monotonic.read` resends a request if its response is stale, so use it only for a
+            // read-only transaction. A transaction with writes always sees the latest revision, and
+            // must not be sent twice.
             Some(monotonic) if read_only => monotonic.read(|txn| txn.header.as_ref(), send).await?,
             _ => send().await?,
         };

@@ -78,8 +78,8 @@ impl KeepAliveCoalescer {
         reply_rx.await.unwrap_or_else(lost)
     }
 
-    /// Returns the queue of renewals for the upstream stream that uses the credentials in `caller`,
-    /// opening that stream if there is none.
+    /// Returns the sender that queues lease renewals for an upstream keep-alive stream. Each set of
+    /// credentials (`caller`) has its own stream. Opens the stream if it is not open.
     fn stream(&self, caller: &Caller) -> mpsc::Sender<PendingRenewal> {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(stream) = streams.get(caller).filter(|stream| !stream.is_closed()) {

@@ -1,9 +1,9 @@
 //! gRPC payload logging (`--experimental-enable-grpc-logging`): one line per request or response
 //! message, in etcd's format.
 //!
-//! [`LoggedBody`] wraps an HTTP body and inspects its messages in transit. They are never delayed,
-//! changed or rejected. Protobuf reflection converts each message to JSON, so this module needs no
-//! code per message type, only a list of the secret fields to omit.
+//! [`LoggedBody`] wraps an HTTP body and inspects the messages that pass through. It never delays,
+//! changes or rejects a message. Protobuf reflection converts each message to JSON, so this module
+//! needs no code per message type, only a list of the secret fields to omit.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -39,8 +39,9 @@ impl MessageLogger {
         }
     }
 
-    /// Returns a logger for the RPC at `path`, or `None` if the method is unknown. As in etcd,
-    /// requests that are rejected without being read are not logged.
+    /// Returns a logger for the RPC at `path`, or `None` if the method is unknown. A request is
+    /// logged when its body is read. As in etcd, a request that is rejected before that point is
+    /// not logged.
     pub(super) fn find_call(&self, path: &str, peer: SocketAddr) -> Option<LoggedCall> {
         let (service, method) = path.strip_prefix('/')?.split_once('/')?;
         let method = find_method(&self.descriptors, service, method)?;
@@ -163,8 +164,8 @@ struct MessageDecoder {
     /// The bytes received so far of an incomplete message. Empty while a large or compressed
     /// message is being skipped.
     buffer: BytesMut,
-    /// The number of bytes still to discard from a large or compressed message, of which only the
-    /// length is logged.
+    /// The number of bytes that remain to be discarded from the current message. The contents of a
+    /// large or compressed message are discarded, and only its length is logged.
     bytes_to_skip: usize,
 }
 

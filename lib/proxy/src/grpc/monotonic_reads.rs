@@ -1,7 +1,7 @@
 //! Monotonic reads across members (`--experimental-serializable-ordering`): a read never returns an
 //! older revision than an earlier read did, even if a member lags.
 //!
-//! As in etcd, responses from the cache are not checked.
+//! As in etcd, this guarantee does not cover responses that the proxy serves from its cache.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -35,7 +35,8 @@ impl MonotonicReads {
         }
     }
 
-    /// Initializes the revision with a linearizable read, retrying until it succeeds.
+    /// Sets the highest revision seen so far to the cluster's current revision, which it gets from
+    /// a linearizable read. Retries until the read succeeds.
     pub(super) async fn initialize(&self) {
         info!("waiting for linearized read from cluster to recover ordering");
         let range = pb::RangeRequest {
@@ -59,8 +60,9 @@ impl MonotonicReads {
         }
     }
 
-    /// Calls `send` against successive members until a response is at least as recent as every
-    /// response returned before this call began.
+    /// Calls `send` on one member after another until the response is recent enough. The response's
+    /// revision must be at least the highest revision that was returned before this call began.
+    /// Fails if all members still return stale revisions after `ROUNDS_MAX` rounds.
     pub(super) async fn read<T, F>(
         &self,
         header: impl Fn(&T) -> Option<&pb::ResponseHeader>,

@@ -161,8 +161,9 @@ impl ClientStream {
         if create_request.watch_id == 0 {
             self.next_id = id + 1;
         }
-        // A shared upstream stream may lag behind a revision that the client has already seen.
-        // Start after the member's current revision, so that old events are not reported as new.
+        // The proxy shares one upstream watch stream among clients, and that stream may lag behind
+        // a revision that this client has already seen. Use at least the member's current revision
+        // as the starting point, so that old events are not reported as new.
         let mut header = subscription.header;
         header.revision = header.revision.max(current_revision);
         self.send(pb::WatchResponse {
@@ -314,8 +315,8 @@ impl Watcher {
         self.responses.send(Ok(progress)).await.map_err(drop)
     }
 
-    /// Reports why the watch ended. A cancellation affects only this watcher; any other failure
-    /// terminates the client's stream.
+    /// Tells the client why the watch ended. If the member rejected or canceled the watch, only
+    /// this watcher ends. Any other failure terminates the client's whole stream.
     async fn send_error(self, error: SubscribeError) {
         let last = match error {
             SubscribeError::Rejected(mut response) => {

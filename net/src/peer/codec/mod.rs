@@ -35,17 +35,18 @@ const KIND_FULL: u8 = 2;
 /// Size of every length and integer field in a frame.
 const U64_BYTES: usize = 8;
 
-/// Maximum number of entries in a delta frame, the compact encoding of an append that continues the
-/// previous one. etcd stays below this: it sends at most 1 MiB of entries per append, and an entry
-/// has at least four bytes.
+/// Maximum number of entries in a delta frame. A delta frame is the compact encoding for a `MsgApp`
+/// that directly follows the previous `MsgApp`. etcd never reaches this limit, because it sends at
+/// most 1 MiB of entries per `MsgApp` and an entry takes at least four bytes.
 const DELTA_ENTRIES_MAX: u64 = 1 << 20;
 
-/// The kind of a rafthttp stream.
+/// Carries all other messages. It also carries `MsgApp` messages while the `MsgApp` stream is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Stream {
     /// Carries only `MsgApp` (append) messages.
     MsgApp,
-    /// Carries all other messages, and appends while the msgapp stream is down.
+    /// Carries all other message types. Also carries `MsgApp` messages while the `MsgApp` stream is
+    /// down.
     Message,
 }
 
@@ -93,7 +94,8 @@ pub enum DecodeError {
     /// A frame's size exceeds [`MESSAGE_BYTES_MAX`].
     #[error("a frame of {0} bytes exceeds the limit")]
     TooLarge(u64),
-    /// A delta frame declares more entries than etcd would ever send.
+    /// A delta frame (a compact encoding of an append that continues the previous append) declares
+    /// more entries than etcd would ever send.
     #[error("a frame of {0} entries exceeds the limit")]
     TooManyEntries(u64),
     /// A msgapp frame starts with an unknown type byte.
@@ -117,18 +119,22 @@ pub enum DecodeError {
 #[derive(Debug)]
 pub struct Decoder {
     stream: Stream,
-    /// This member's ID. It fills in the `to` field of appends that arrive as compact delta frames.
+    /// This member's ID. Delta frames (the compact encoding of appends) omit the `to` field, so the
+    /// decoder fills it in with this ID.
     local: MemberId,
-    /// The peer's ID. It fills in the `from` field of appends that arrive as compact delta frames.
+    /// The peer's ID. A delta frame (the compact encoding of a `MsgApp`) omits the sender, so the
+    /// decoder sets the message's `from` field to this ID.
     remote: MemberId,
-    /// Term and last index of the previous append, which the next delta frame continues. `None`
-    /// until the first append.
+    /// The term and last index of the previous append, or `None` before the first append. A delta
+    /// frame is a compact append that omits its term and previous index, so the decoder takes them
+    /// from here.
     last: Option<LogPosition>,
     /// The delta frame that is being decoded, if it is incomplete.
     delta: Option<PartialDelta>,
 }
 
-/// The term and last index of the latest append on a msgapp stream.
+/// The term and the last entry index of the latest `MsgApp` on a stream that carries only appends
+/// (etcd's "msgapp" stream).
 #[derive(Clone, Copy, Debug)]
 struct LogPosition {
     term: u64,

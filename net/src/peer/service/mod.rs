@@ -90,8 +90,8 @@ pub trait LocalNode: Send + Sync + 'static {
         token: Option<HeaderValue>,
     ) -> impl Future<Output = Result<Vec<pb::Member>, RequestError>> + Send;
 
-    /// Returns the hash of the store at `revision`, where zero means the current revision. Of the
-    /// response header, only the revision is used.
+    /// Returns the hash of the store at `revision`, where zero means the current revision. The
+    /// caller ignores all fields of the response header except `revision`.
     fn hash_kv(
         &self,
         revision: Revision,

@@ -121,8 +121,8 @@ impl<N: LocalNode> Service<N> {
             warn!(peer = %format_args!("{:x}", from.0), "rejected stream from removed member");
             return error_response(StatusCode::GONE, "removed member");
         }
-        // Check that the request is addressed to this member before calling `attach` below, which
-        // would close the stream that the peer is currently using.
+        // Check that the request is addressed to this member. The check must come before the call
+        // to `attach` below, because `attach` closes the stream that the peer is currently using.
         let local = self.transport.identity().member.0;
         let recipient = parts.headers.get(&X_RAFT_TO);
         let is_recipient = recipient.is_some_and(|to| to == format!("{local:x}").as_str());

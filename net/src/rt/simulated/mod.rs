@@ -50,7 +50,7 @@ where
     }
 }
 
-/// hyper timer that uses simulated time.
+/// A timer for the `hyper` HTTP library that uses simulated time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Timer;
 

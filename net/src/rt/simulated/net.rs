@@ -81,8 +81,8 @@ pub trait Events {
     /// Handles one socket event.
     fn on(&mut self, event: Observed<'_>);
 
-    /// Chooses the size of a short read or write. `bytes` is the most that the operation could
-    /// transfer, and the result must be at least one.
+    /// Chooses how many bytes one read or write transfers, to simulate partial reads and writes.
+    /// `bytes` is the most that the operation could transfer. The result must be at least 1.
     fn piece(&mut self, bytes: usize) -> usize;
 }
 
@@ -158,8 +158,9 @@ fn notify_observer(local: SocketAddr, peer: SocketAddr, end: End<'_>) {
     });
 }
 
-/// Returns how many of the `bytes` available bytes one read or write transfers. The [`Events`]
-/// callback that the test installed chooses the number; without one, all bytes are transferred.
+/// Returns the number of bytes that one read or write transfers when `bytes` bytes are available.
+/// If the test has installed an [`Events`] callback, the callback chooses the number. Otherwise all
+/// bytes are transferred.
 fn piece(bytes: usize) -> usize {
     WORLD.with_borrow_mut(|world| match &mut world.observer {
         Some(observer) if bytes > 1 => observer.piece(bytes).clamp(1, bytes),
@@ -347,7 +348,8 @@ impl TcpStream {
         Ok(length)
     }
 
-    /// Writes without blocking, at most as many bytes as the in-flight limit allows.
+    /// Writes without blocking. The write can be partial, because a connection has a limit on the
+    /// bytes in flight in each direction (`IN_FLIGHT_MAX`).
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         if bytes.is_empty() {
             return Ok(0);
@@ -365,8 +367,9 @@ impl TcpStream {
         }
         let capacity = IN_FLIGHT_MAX - direction.in_flight;
         let length_max = bytes.len().min(capacity);
-        // `piece` simulates a short write. Still write at least half of `length_max`, because each
-        // write takes a simulated millisecond and tiny writes would make transfers extremely slow.
+        // Simulate a short write, whose length `piece` chooses. Always write at least half of
+        // `length_max`, because each write takes a simulated millisecond and tiny writes would make
+        // transfers extremely slow.
         let length = piece(length_max).max(length_max.div_ceil(2));
         direction.in_flight += length;
         direction.full = direction.in_flight == IN_FLIGHT_MAX;
@@ -527,8 +530,8 @@ impl TcpListener {
             let (stream, peer) = self.inner.accept().await?;
             let local = stream.local_addr()?;
             let link = WORLD.with_borrow(|world| world.links.get(&(peer, local)).cloned());
-            // If `link` is gone, the client has already dropped this connection, so wait for the
-            // next one.
+            // If the connection's shared state, `link`, no longer exists, the client has already
+            // dropped the connection. Skip it and wait for the next connection.
             if let Some(link) = link.and_then(|link| link.upgrade()) {
                 return Ok((TcpStream::new(stream, local, peer, link, 1), peer));
             }

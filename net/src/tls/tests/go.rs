@@ -12,8 +12,8 @@ use super::super::verify::{AccessRules, ClientVerifier, ServerVerifier};
 use super::super::x509::Roots;
 use super::*;
 
-/// 2030-01-01T00:00:00Z, the value of the clock with which Go's results in `go/verdicts.txt` were
-/// recorded.
+/// 2030-01-01T00:00:00Z. Go's results in `go/verdicts.txt` were recorded with the clock set to this
+/// time.
 const NOW: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_893_456_000));
 
 /// Cases that Go accepts and Quorate rejects. `docs/reference/compatibility.md` lists them.

@@ -8,8 +8,9 @@ use crate::client::{Client, Config, Security};
 /// The first bytes of a plaintext HTTP/2 connection.
 const PREFACE: &[u8; 3] = b"PRI";
 
-/// Runs a client with TLS settings that sends a request to the Unix socket `localhost` in the
-/// temporary directory of `ca`. Never returns, so the server side decides when the test ends.
+/// Runs a TLS-configured client that sends one request over a Unix socket. The socket file is named
+/// `localhost` and is in the temporary directory of `ca`. This function never returns, so the
+/// server side decides when the test ends.
 async fn run_client(ca: &TestCa) {
     let endpoint = format!("unix://{}", ca.path("localhost"));
     let client = Client::new(Config {

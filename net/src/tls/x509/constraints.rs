@@ -11,8 +11,9 @@ use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
 use super::{Certificate, invalid};
 
-/// Limit on the number of a CA's name constraints times the number of names in the certificates
-/// below it, because every name is compared with every constraint. webpki has the same limit.
+/// The maximum number of comparisons when checking one CA's name constraints. Each constraint is
+/// compared with each name in the certificates below the CA, so the count is constraints times
+/// names. webpki has the same limit.
 const COMPARISONS_MAX: usize = 250_000;
 
 /// Checks the name constraints of each CA in the certificate chain `path` (leaf first) against all
@@ -145,7 +146,7 @@ pub(super) fn is_valid_domain(domain: &str) -> bool {
     domain.is_empty() || domain.split('.').all(is_label)
 }
 
-/// The host of a URI without the port; empty if it has none.
+/// Returns the host of `uri` without the port, or an empty string if `uri` has no host.
 pub(super) fn uri_host(uri: &str) -> &str {
     let after_scheme = uri.split_once(':').map_or("", |(_, rest)| rest);
     let authority = after_scheme.strip_prefix("//").unwrap_or_default();

@@ -63,9 +63,9 @@ impl Roots {
         subjects.map(DistinguishedName::from).collect()
     }
 
-    /// Checks that a certificate chain can be built from `leaf` to a trusted root that is valid for
-    /// `usage` at `now`. `intermediates` may be in any order and include unrelated certificates.
-    /// The caller checks the host name.
+    /// Checks that a certificate chain can be built from `leaf` to a trusted root. The chain must
+    /// be valid for `usage` at the time `now`. `intermediates` can be in any order, and can include
+    /// unrelated certificates. The caller must check the host name.
     pub(super) fn verify(
         &self,
         leaf: &CertificateDer<'_>,

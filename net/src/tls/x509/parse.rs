@@ -43,8 +43,8 @@ pub(in crate::tls) struct Certificate<'a> {
     pub(super) names: Vec<GeneralName<'a>>,
     pub(super) name_constraints: Option<NameConstraints<'a>>,
     pub(super) policies: Policies,
-    /// A critical extension that this module does not support. It does not fail parsing, but any
-    /// chain that uses this certificate is invalid.
+    /// The OID of a critical extension that this module does not support, if the certificate has
+    /// one. The certificate still parses, but any chain that includes it is invalid.
     pub(super) unhandled_critical: Option<Oid<'a>>,
 }
 

@@ -1,8 +1,10 @@
 //! Certificate policy validation (RFC 5280, section 6.1).
 //!
-//! etcd accepts any policy, so a chain fails only if a CA requires an explicit policy and no policy
-//! is valid for the whole chain. Deciding that takes only the deepest level of the RFC's policy
-//! tree, so this module keeps a set of policies instead of a tree.
+//! etcd accepts any policy. A certificate chain therefore fails only if a CA requires an explicit
+//! policy, and no policy is valid for the whole chain.
+//!
+//! The RFC tracks the valid policies in a tree, but this check needs only the tree's deepest level.
+//! This module therefore keeps that level as a set and builds no tree.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +31,8 @@ pub(super) struct Policies {
 }
 
 impl Policies {
-    /// Records an extension. Returns `None` unless it is a well-formed policy extension.
+    /// Stores the contents of an X.509 policy extension in `self`. Returns `None` if the extension
+    /// is malformed or is not about certificate policies.
     pub(super) fn read(&mut self, extension: &ParsedExtension<'_>) -> Option<()> {
         match extension {
             ParsedExtension::CertificatePolicies(policies) => {

@@ -221,8 +221,8 @@ fn load_public(family: Family, pem: &[u8]) -> Result<Vec<u8>, KeyError> {
     subject_public_key(&info).ok_or_else(|| unreadable("the file is not a valid public key".into()))
 }
 
-/// Returns the part of an X.509 certificate that follows the subject, which starts with the
-/// SubjectPublicKeyInfo.
+/// Skips the fields of an X.509 certificate up to and including the subject, and returns the
+/// remaining bytes. The result starts with the SubjectPublicKeyInfo.
 fn key_in_certificate(certificate: &[u8]) -> Option<&[u8]> {
     let (certificate, _) = read_der(0x30, certificate)?;
     let (mut rest, _) = read_der(0x30, certificate)?;

@@ -36,8 +36,8 @@ const NOT_IN_FILES: [&str; 7] = [
 /// sets).
 type Keys = &'static [(&'static str, &'static str)];
 
-/// The nested sections ("groups") of the configuration file, by dotted path. Every parent of a
-/// listed path must be listed too.
+/// The nested sections ("groups") of the configuration file, each identified by its dotted path. If
+/// the table contains a section `a.b`, it must also contain the parent section `a`.
 const GROUPS: [(&str, Keys); 7] = [
     (
         "client-transport-security",
@@ -224,8 +224,9 @@ fn flag_for_key(group: &str, key: &str) -> Option<&'static Flag> {
     find(flag)
 }
 
-/// Records the value of a configuration file key from an older etcd version. If the value requests
-/// a removed feature, warns about an unknown key instead.
+/// Records the value of a configuration file setting that belongs to an older etcd version. If the
+/// value would enable a feature that has been removed, adds an unknown-key warning to `notices`
+/// instead.
 fn add_legacy_key(
     path: &str,
     legacy: &'static LegacyFlag,

@@ -134,8 +134,8 @@ fn type_errors_report_the_key_and_line() {
     );
 }
 
-/// Tests different ways to write the same value. etcd 3.7.4 does not accept all of them, but where
-/// it does, it reads the same value as Quorate.
+/// Tests that different notations for one value parse to the same result. etcd 3.7.4 rejects some
+/// of these notations. For those that etcd accepts, etcd and Quorate read the same value.
 #[test]
 fn equivalent_notations_parse_to_the_same_value() {
     let quota = |text: &str| {

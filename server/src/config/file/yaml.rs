@@ -1,7 +1,8 @@
 //! Parses YAML into a tree, resolving aliases, merge keys and duplicate keys as etcd does.
 //!
-//! A strict YAML 1.2 parser runs first. etcd uses a port of libyaml, which also accepts input such
-//! as unindented lines inside brackets and quotes, so a Rust port of libyaml is the fallback.
+//! A strict YAML 1.2 parser runs first. If it fails, a Rust port of libyaml is tried. The fallback
+//! is needed because etcd uses a Go port of libyaml, which accepts more input, such as unindented
+//! lines inside brackets or quotes.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -29,8 +30,8 @@ pub(super) struct Node {
 #[derive(Clone, Debug)]
 pub(super) enum Data {
     Null,
-    /// The unparsed text of a scalar. It is parsed later by the type of the flag that it sets, so
-    /// `name: 1.10` is not read as a number.
+    /// The unparsed text of a scalar. The text is parsed later, according to the type of the flag
+    /// being set. For example, `name: 1.10` stays the string `1.10` instead of becoming a number.
     Scalar(Rc<str>),
     Sequence(Rc<[Node]>),
     /// Key-value pairs with distinct keys.
@@ -213,8 +214,8 @@ impl Builder {
     }
 
     fn add(&mut self, node: Node, anchor: Option<String>) -> Result<(), String> {
-        // `open` limits only the nesting in the text. Check the depth of the node too, because
-        // aliases can build a deep tree from flat text.
+        // `Self::open` checks only how deeply the YAML text is nested. Check the node's depth too,
+        // because aliases can build a deep tree from flat text.
         check_depth(node.depth)?;
         if let Some(anchor) = anchor {
             self.anchors.insert(anchor, node.clone());

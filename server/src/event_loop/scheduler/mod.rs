@@ -39,28 +39,36 @@ use super::EventLoop;
 /// loaded) ones. It may overrun this time to finish its current RPC.
 const TIME_SLICE: Duration = Duration::from_micros(20);
 
-/// The number of times that a connection may check its deadline in a time slice before the slice
-/// can expire. This guarantees progress even on a slow machine.
+/// The number of deadline checks at the start of a connection's time slice that always pass, even
+/// if the deadline has been reached. This guarantees that the connection makes progress even on a
+/// slow machine.
 const MIN_CHECKS_PER_SLICE: u32 = 3;
 
-/// How many extra times a connection yields so that the event loop can flush the pending requests
-/// and responses of other connections. One RPC needs two flushes, one for the request and one for
-/// the response. Without a bound, other connections could keep this one waiting forever.
+/// The maximum number of extra times that a connection yields before it runs. Each yield lets the
+/// event loop flush the pending requests and responses of other connections. One RPC needs two
+/// flushes: one for the request and one for the response. Without this limit, the other connections
+/// could keep the yielding connection waiting forever.
 const EXTRA_YIELDS_MAX: usize = 3;
 
 /// The scheduling state of one event loop.
 pub(super) struct Scheduler {
-    /// The time at which the running connection must yield: the end of its quantum or time slice.
+    /// The time at which the running connection must yield to other tasks. This is the end of its
+    /// scheduling quantum or, if the quantum is split into time slices, the end of the current
+    /// slice.
     deadline: Cell<Instant>,
-    /// Whether the running connection's quantum is split into time slices, between which other
-    /// tasks run.
+    /// Whether the running connection's quantum (the time for which it may run) is split into short
+    /// time slices. Other tasks run between the slices.
     is_slice: Cell<bool>,
-    /// How many of the [`MIN_CHECKS_PER_SLICE`] deadline checks remain in this time slice.
+    /// The number of deadline checks that will still pass in this time slice, even if the deadline
+    /// has expired. It counts down from [`MIN_CHECKS_PER_SLICE`], which guarantees progress on a
+    /// slow machine.
     free_checks: Cell<u32>,
-    /// The number of RPCs that the running connection has started in this poll.
+    /// The number of RPCs that the currently running connection has started during its current
+    /// poll.
     calls: Cell<u32>,
     policy: RefCell<Policy>,
-    /// Admits one connection at a time among those that have not made an RPC yet.
+    /// The queue for new connections, which have not made an RPC yet. Only one of these connections
+    /// runs at a time.
     new_queue: Arc<Semaphore>,
     /// Admits one connection at a time among those that have recently made many or expensive RPCs.
     bulk_queue: Arc<Semaphore>,
@@ -68,9 +76,10 @@ pub(super) struct Scheduler {
     http_queue: Arc<Semaphore>,
     /// Admits one large response at a time for encoding.
     encoding_queue: Arc<Semaphore>,
-    /// A semaphore that belongs to the running connection. A request must acquire it before it
-    /// waits in `http_queue` or `encoding_queue`, so a client with thousands of concurrent requests
-    /// occupies only one position in those shared queues.
+    /// The per-connection semaphore of the connection that is currently being polled. A request
+    /// must acquire this semaphore before waiting in `http_queue` or `encoding_queue`. A client
+    /// with thousands of concurrent requests therefore occupies only one position in those shared
+    /// queues.
     connection_queue: RefCell<Arc<Semaphore>>,
 }
 
@@ -93,14 +102,18 @@ impl Default for Scheduler {
 }
 
 impl Scheduler {
-    /// Returns whether the running connection's quantum is split into time slices. If so, its
-    /// requests and socket writes are deferred until the whole quantum ends.
+    /// Returns whether the scheduling quantum of the running connection is split into shorter time
+    /// slices. If so, the connection's requests and socket writes are deferred until the whole
+    /// quantum ends.
     pub(super) fn is_slice(&self) -> bool {
         self.is_slice.get()
     }
 
-    /// Polls a connection once, and adds the time and RPCs of that poll to `usage`. Returns
-    /// `Continue` if the connection used up a time slice but its quantum has time left.
+    /// Polls a connection once, and adds the duration and RPC count of that poll to `usage`.
+    ///
+    /// A connection's turn on the thread is its quantum. With `is_slice`, the quantum is split into
+    /// shorter time slices. Returns `Continue` if the connection used up a slice but not its whole
+    /// quantum.
     fn run<T>(
         &self,
         is_slice: bool,
@@ -126,7 +139,9 @@ impl Scheduler {
         ControlFlow::Break(polled)
     }
 
-    /// Returns whether the running connection has used up its quantum or time slice.
+    /// Returns whether the running connection has used up its scheduling quantum or time slice, and
+    /// must yield. While `free_checks` is nonzero, a call decrements it and returns `false`, so
+    /// that the connection makes progress even on a slow machine.
     fn is_expired(&self) -> bool {
         if let Some(left) = self.free_checks.get().checked_sub(1) {
             self.free_checks.set(left);
@@ -135,9 +150,9 @@ impl Scheduler {
         Instant::now() >= self.deadline.get()
     }
 
-    /// Returns a future that acquires the running connection's private semaphore and then the
-    /// shared `queue`. The private semaphore is looked up now, so the future may be awaited by any
-    /// task.
+    /// Returns a future that acquires two semaphores in order: the semaphore of the connection that
+    /// is currently being polled, and then the shared `queue`. The connection is determined when
+    /// this method is called, so any task can await the future.
     fn acquire(
         &self,
         queue: &Arc<Semaphore>,
@@ -147,7 +162,8 @@ impl Scheduler {
     }
 }
 
-/// The permits for a connection's private semaphore and for one of the event loop's shared queues.
+/// Two permits: the first for the connection's own semaphore, and the second for a queue that all
+/// connections of the event loop share.
 pub(crate) type QueuePermit = [OwnedSemaphorePermit; 2];
 
 async fn enter(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
@@ -158,9 +174,9 @@ async fn enter(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
 /// Waits until a request for an HTTP endpoint may be served. Connections are served in round-robin
 /// order.
 pub(crate) async fn wait_for_http_slot(event_loop: &EventLoop) {
-    // Wait in a separate task. A heavily loaded connection is slow to poll its requests, so if it
-    // acquired the permit itself, it would hold it for a long time and block all requests queued
-    // behind it.
+    // Acquire and release the permit in a separate task. A heavily loaded connection is slow to
+    // poll its requests. If the request held the permit, it would release the permit late and delay
+    // all requests behind it in the queue.
     let scheduler = &event_loop.local().scheduler;
     let permit = scheduler.acquire(&scheduler.http_queue);
     let mut task = JoinSet::new();
@@ -212,16 +228,18 @@ pub(crate) async fn run_scheduled<F: Future>(event_loop: EventLoop, connection: 
         if let Poll::Ready(output) = outcome {
             return output;
         }
-        // Use the deadline of the quantum that just ended as the current time, to save reading the
-        // clock. That is precise enough, because the policy's intervals are at least 100 ms.
+        // To save a clock read, approximate the current time with the deadline of the scheduling
+        // quantum that just ended. That is precise enough, because the scheduling policy only
+        // measures intervals of 100 ms or more.
         let now = scheduler().deadline.get();
         scheduler()
             .policy
             .borrow_mut()
             .on_quantum_end(&mut activity, usage, now);
-        // Suspend before the next quantum. A connection that used its whole quantum has more work,
-        // so it only yields to the ready tasks. Any other connection sleeps until it is woken.
-        // Either way, this consumes a wakeup that arrived while the connection was running.
+        // Suspend the connection until its next scheduling quantum. If the connection used its
+        // whole quantum, it has more work, so it only lets the other ready tasks run first.
+        // Otherwise, it sleeps until it is woken. Both kinds of suspension consume any wakeup that
+        // arrived while the connection was running.
         match usage.is_full() {
             true => yield_to_ready().await,
             false => suspend_once(|_| ()).await,
@@ -229,8 +247,9 @@ pub(crate) async fn run_scheduled<F: Future>(event_loop: EventLoop, connection: 
     }
 }
 
-/// Waits until a connection may run. If `plan` makes it wait in a queue, returns that queue's
-/// permit.
+/// Waits until a connection may run. `plan` is the scheduler's decision on whether the connection
+/// runs immediately or waits in a queue. Returns the queue's permit, or `None` if the connection
+/// runs immediately.
 async fn wait_for_quantum(event_loop: &EventLoop, plan: Plan) -> Option<OwnedSemaphorePermit> {
     let queue = Arc::clone(match plan {
         Plan::Immediate => return None,
@@ -242,14 +261,15 @@ async fn wait_for_quantum(event_loop: &EventLoop, plan: Plan) -> Option<OwnedSem
     Some(permit)
 }
 
-/// Records that the running connection has started an RPC.
+/// Records that the connection whose task is currently running has started an RPC.
 pub(crate) fn count_call(event_loop: &EventLoop) {
     let calls = &event_loop.local().scheduler.calls;
     calls.set(calls.get().saturating_add(1));
 }
 
-/// Yields to all other tasks. While an interactive (lightly loaded) connection is active, also
-/// waits for the event loop to flush pending requests and responses, so that they are sent first.
+/// Yields to all other tasks. If an interactive (lightly loaded) connection is active, keeps
+/// yielding so that the event loop can flush its pending requests and responses before the caller
+/// resumes. The number of extra yields is bounded.
 async fn yield_to_interactive(event_loop: &EventLoop) {
     let must_wait = || {
         let local = event_loop.local();
@@ -268,8 +288,8 @@ async fn yield_to_interactive(event_loop: &EventLoop) {
     }
 }
 
-/// Wraps one of a connection's futures so that it is not polled after the connection's quantum or
-/// time slice has expired.
+/// Wraps a future that belongs to a connection, so that the future is not polled after the
+/// connection has used up the run time that the scheduler gave it (a quantum or time slice).
 pub(crate) fn preemptible(
     event_loop: EventLoop,
     future: impl Future<Output = ()> + Send + 'static,
@@ -278,8 +298,8 @@ pub(crate) fn preemptible(
     Preemptible { event_loop, future }
 }
 
-/// The future returned by [`preemptible`]. An `async fn` would store the inner future twice, and
-/// copy it on the first poll.
+/// The future returned by [`preemptible`]. It is implemented by hand because an `async fn` would
+/// store the inner future twice, and copy it on the first poll.
 pub(crate) struct Preemptible {
     event_loop: EventLoop,
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -296,8 +316,9 @@ impl Future for Preemptible {
     }
 }
 
-/// Returns whether the running connection has used up its quantum or time slice. If so, wakes the
-/// current task so that it is polled again later. Futures that are suspended this way resume in
+/// Returns whether the running connection has used up the time that the scheduler gave it (a
+/// quantum, or a shorter time slice within one). If so, also wakes the current task, so that the
+/// caller can return `Pending` and be polled again later. Futures that yield this way resume in
 /// their original order.
 pub(crate) fn poll_expired(event_loop: &EventLoop, context: &mut Context<'_>) -> bool {
     let is_expired = event_loop.local().scheduler.is_expired();

@@ -1,11 +1,12 @@
-//! The fair scheduling policy: classifies connections by their recent activity, and decides how
-//! each gets its next quantum (its next turn on the thread). It reads no clock and runs nothing.
+//! The policy for sharing a thread fairly between connections. It classifies each connection by its
+//! recent activity, and decides how the connection waits for its next quantum (its next turn on the
+//! thread). This module only makes decisions: it neither reads a clock nor runs tasks.
 //!
-//! - A *new* connection has not made an RPC yet, and may never make one.
+//! - A *new* connection has not made an RPC yet, and might never make one.
 //! - An *interactive* connection makes a few short RPCs at a time.
 //! - A *bulk* connection has recently made many RPCs at once, or expensive ones.
 //!
-//! The class never depends on a client's name or address, and a bulk connection becomes interactive
+//! The class never depends on a client's name or address. A bulk connection becomes interactive
 //! again after one second of light use.
 
 use std::time::Duration;
@@ -20,14 +21,15 @@ pub(crate) const QUANTUM: Duration = Duration::from_micros(250);
 /// to lightly loaded connections.
 const BURST_CALLS: u32 = 8;
 
-/// How long a connection stays classified as bulk after a burst of RPCs or a fully used quantum.
+/// How long a connection stays classified as bulk (heavily loaded) after it starts `BURST_CALLS`
+/// RPCs in one scheduling quantum, or runs for a whole quantum.
 const BULK_DURATION: Duration = Duration::from_secs(1);
 
-/// For this long after an interactive (lightly loaded) connection makes an RPC, the quanta of bulk
-/// connections are split into short time slices.
+/// After a lightly loaded (interactive) connection makes an RPC, heavily loaded (bulk) connections
+/// run only in short time slices for this long.
 pub(super) const INTERACTIVE_WINDOW: Duration = Duration::from_millis(100);
 
-/// How a connection gets its next quantum.
+/// How a connection is scheduled for its next quantum (its next turn to run on the thread).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Plan {
     Immediate,
@@ -35,11 +37,14 @@ pub(super) enum Plan {
     NewQueue,
     /// The connection waits in the queue for bulk (heavily loaded) connections.
     BulkQueue,
-    /// Like `BulkQueue`, and the quantum is split into time slices, between which other tasks run.
+    /// The connection waits in the same queue as for `BulkQueue`. In addition, its quantum (the
+    /// time that it may run) is split into shorter time slices, and other tasks run between the
+    /// slices.
     Sliced,
 }
 
-/// The time that a connection used, and the number of RPCs that it started, in one quantum.
+/// The resources that a connection used during one quantum (one turn on the thread): its run time,
+/// and the number of RPCs that it started.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
     pub(super) time: Duration,
@@ -106,8 +111,9 @@ impl Policy {
 mod tests {
     use super::*;
 
-    /// Returns the activity of a connection that has run for the given `quanta`. Each is the time
-    /// used and the number of RPCs started.
+    /// Returns the recorded activity of a connection after it has run for the given scheduling
+    /// quanta. Each element of `quanta` is the time used and the number of RPCs started in one
+    /// quantum.
     fn after(policy: &mut Policy, quanta: &[(Duration, u32)], now: Instant) -> Activity {
         let mut connection = Activity::default();
         for &(time, calls) in quanta {

@@ -35,8 +35,8 @@ async fn greedy_connection_yields_after_each_quantum() {
         let greedy = poll_fn(move |context| {
             while !poll_expired(&here, context) {}
             trace.write("greedy");
-            // Wake the `other` task only now, after `poll_expired` has rescheduled this one. The
-            // scheduler must still run `other` first.
+            // Wake the `other` task only after `poll_expired` has rescheduled the greedy task.
+            // Although `other` is woken second, the scheduler must run it first.
             arrive.send(()).unwrap();
             quanta += 1;
             if quanta == 3 {
@@ -67,8 +67,8 @@ async fn other_tasks_run_between_full_quanta() {
     }
 }
 
-/// Runs `greedy` connections that each use all of every scheduling quantum, and asserts that
-/// another task runs between their quanta.
+/// Runs greedy connections, which never yield before their scheduling quantum expires. `greedy` is
+/// the number of connections. Asserts that another task gets to run between their quanta.
 async fn check_interleaving(event_loop: &EventLoop, greedy: usize) {
     let trace = Trace::default();
     let tasks: Vec<_> = (0..greedy)
@@ -79,8 +79,9 @@ async fn check_interleaving(event_loop: &EventLoop, greedy: usize) {
                 let event_loop = event_loop.clone();
                 move |context| {
                     while !poll_expired(&event_loop, context) {}
-                    // Label the first quantum differently, to exempt it from the check below. The
-                    // scheduler cannot know in advance that a connection is greedy.
+                    // Label the connection's first scheduling quantum differently, to exempt it
+                    // from the check below. Until that quantum ends, the scheduler cannot know that
+                    // the connection uses all the time it gets.
                     trace.write(if quanta == 0 { "new" } else { "greedy" });
                     quanta += 1;
                     if quanta == 4 {
@@ -212,8 +213,9 @@ fn work_for(time: Duration) {
     let _ = tokio::time::advance(time).now_or_never();
 }
 
-/// Runs a connection that first reports `calls` RPCs to the scheduler and then awaits `then`. With
-/// no RPCs the scheduler classifies it as new, with a few as interactive, and with many as bulk.
+/// Runs a connection that first reports `calls` RPCs to the scheduler and then awaits `then`. The
+/// scheduler classifies the connection by that count: new (no RPCs), interactive (a few RPCs) or
+/// bulk (many RPCs).
 async fn after_calls<F: Future>(event_loop: EventLoop, calls: usize, then: F) -> F::Output {
     let connection = async {
         (0..calls).for_each(|_| count_call(&event_loop));
@@ -223,9 +225,11 @@ async fn after_calls<F: Future>(event_loop: EventLoop, calls: usize, then: F) ->
     run_scheduled(event_loop.clone(), connection).await
 }
 
-/// Runs a bulk (heavily loaded) connection that makes a request and then works for one quantum,
-/// while a second task keeps yielding. Returns the second task's longest wait, and whether the
-/// request was scheduled for sending before the quantum ended.
+/// Runs two tasks. The first simulates a bulk (heavily loaded) connection: it makes a request, and
+/// then works for one scheduling quantum. The second task yields in a loop.
+///
+/// Returns the longest time that the second task waited to run again, and whether the request was
+/// scheduled for sending before the quantum ended.
 async fn measure_bulk_connection(event_loop: &EventLoop) -> (Duration, bool) {
     let (here, mut left) = (event_loop.clone(), QUANTUM);
     let work = poll_fn(move |context| {
@@ -312,7 +316,8 @@ async fn interactive_connection_runs_before_new_ones() {
     };
     let mut tasks: Vec<_> = (0..NEW_CONNECTIONS).map(|_| connect("new", 0)).collect();
     tasks.push(connect("client", 1));
-    // Let all connections run until they block. The paused clock advances only after that.
+    // Let all connection tasks run until they block. Tokio's clock is paused in this test, so the
+    // sleep ends only once every task is idle.
     tokio::time::sleep(QUANTUM).await;
     drop(senders);
     for task in tasks {

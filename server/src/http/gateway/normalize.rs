@@ -66,8 +66,11 @@ fn normalize_value(kind: &Kind, value: &mut Value) {
     }
 }
 
-/// Removes line breaks from base64 text. Returns `None` if there are none, or if Go would reject
-/// the text: Go expects padding exactly when the length, including line breaks, is a multiple of 4.
+/// Removes line breaks from base64 text. Returns `None` if the text has no line breaks, or if Go
+/// would reject it.
+///
+/// Go counts the line breaks in the text's length. If that length is a multiple of 4, Go decodes
+/// the text as padded base64. Otherwise, Go allows no padding.
 fn strip_line_breaks(text: &str) -> Option<String> {
     if !text.contains(['\r', '\n']) {
         return None;
@@ -100,8 +103,8 @@ fn normalize_integer(text: &str) -> Option<String> {
     if digits.is_empty() {
         return Some("0".to_owned());
     }
-    // The number equals `digits` times 10 to the power of `shift`, where `shift` is the exponent
-    // minus the number of fractional digits.
+    // The number equals `digits * 10^shift`. `shift` is the exponent minus the number of digits
+    // after the decimal point, not counting trailing zeros.
     let fraction = i64::try_from(fraction.trim_end_matches('0').len()).ok()?;
     let shift = exponent.parse::<i64>().ok()?.checked_sub(fraction)?;
     let digits = match usize::try_from(shift) {

@@ -35,7 +35,8 @@ use crate::http::respond;
 
 /// The WebSocket protocol version (RFC 6455).
 const VERSION: &str = "13";
-/// A client that cannot set headers passes its token as the subprotocol `Bearer, <token>`.
+/// The WebSocket subprotocol that marks an auth token. A client that cannot set headers passes its
+/// token in the subprotocol list, as `Bearer, <token>`.
 const BEARER: &str = "Bearer";
 /// The prefix of the cookie that may carry an auth token.
 const COOKIE: &str = "token=";
@@ -44,9 +45,9 @@ const QUEUED_MESSAGES_MAX: usize = 1;
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// A request extension in which [`accept`] stores a new WebSocket session, for the task that serves
-/// the HTTP connection to pick up and run. Only requests on upgradable connections have this
-/// extension.
+/// A request extension that passes a new WebSocket session to the task that serves the HTTP
+/// connection. [`accept`] stores the session here, and that task takes it and runs it. Only
+/// requests on upgradable connections have this extension.
 #[derive(Clone, Default)]
 pub(crate) struct UpgradeSlot(Arc<Mutex<Option<WebSocketSession>>>);
 
@@ -82,8 +83,9 @@ pub(in crate::http) fn is_upgrade_request<B>(request: &Request<B>) -> bool {
         && has(header::UPGRADE, "websocket")
 }
 
-/// Validates the handshake and returns its response. On success, stores the session in the
-/// request's [`UpgradeSlot`].
+/// Validates a WebSocket handshake request and returns the HTTP response. On success, stores the
+/// new session in the request's [`UpgradeSlot`], where the task that serves the connection picks it
+/// up.
 pub(in crate::http) fn accept(
     gateway: &Gateway,
     services: &Services,
@@ -134,8 +136,9 @@ pub(in crate::http) fn accept(
     response
 }
 
-/// Builds an `Authorization` header from the `token` cookie or the `Bearer` subprotocol, for
-/// clients that cannot set headers. etcd forwards nothing else from the upgrade request.
+/// Builds an `Authorization` header for WebSocket clients that cannot set headers. The token comes
+/// from the `token` cookie or the `Bearer` subprotocol. As in etcd, nothing else from the WebSocket
+/// upgrade request is forwarded to the call.
 fn authorization(request_headers: &HeaderMap) -> Option<HeaderValue> {
     let text = |name: HeaderName| request_headers.get(name)?.to_str().ok();
     let mut cookies = text(header::COOKIE).unwrap_or("").split(';');
@@ -146,7 +149,7 @@ fn authorization(request_headers: &HeaderMap) -> Option<HeaderValue> {
     let token = protocol
         .split_once("Bearer,")
         .map(|(_, token)| token.trim());
-    // Any other subprotocol results in an empty token, which matches no user.
+    // A subprotocol without `Bearer,` results in an empty token, which matches no user.
     let value = token.map_or(String::new(), |token| format!("{BEARER} {token}"));
     HeaderValue::try_from(value).ok()
 }

@@ -1,5 +1,5 @@
-//! Tests with raw HTTP/2 frames, to reproduce orderings that well-behaved clients produce only
-//! under load.
+//! Tests that send raw HTTP/2 frames, in order to reproduce frame sequences that well-behaved
+//! clients produce only under load.
 
 use std::time::Duration;
 
@@ -61,7 +61,9 @@ impl RawClient {
 
     /// Queues the HEADERS frame of a gRPC call.
     fn push_call(&mut self, stream: u32, path: &str) {
-        // HPACK: `POST` and `http` by their static table indexes, then literal names and values.
+        // Build the HPACK header block. The first two bytes are the static table indexes of
+        // `:method: POST` and `:scheme: http`. The other headers are encoded as literal names and
+        // values.
         let mut block = vec![0x83, 0x86];
         for (name, value) in [(":path", path), ("content-type", "application/grpc")] {
             block.push(0);

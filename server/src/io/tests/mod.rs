@@ -34,8 +34,8 @@ struct EchoServer {
     threads: Vec<IoThread>,
 }
 
-/// Replies to each proposal with a put response. Its revision field carries the size of the
-/// proposed Raft entry, so that tests can tell which request it belongs to.
+/// Replies to each proposal with a put response. The revision in the response is set to the size of
+/// the proposed Raft entry, so that tests can match responses to requests.
 fn run_fake_node(inbox: &Queue<Input>, mailboxes: &[Arc<Mailbox>]) {
     let mut inputs = Vec::new();
     let mut replies: Vec<Vec<Reply>> = mailboxes.iter().map(|_| Vec::new()).collect();
@@ -228,7 +228,8 @@ async fn http1_is_detected_from_a_split_request() {
     let echo = EchoServer::start(1);
     let mut stream = tokio::net::TcpStream::connect(echo.address).await.unwrap();
     let request = b"GET /nowhere HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    // Send the request in two writes, so that protocol detection may see only the first byte.
+    // Send the request in two writes, so that the server's protocol detection can receive the first
+    // byte without the rest.
     stream.write_all(&request[..1]).await.unwrap();
     stream.write_all(&request[1..]).await.unwrap();
     let mut response = String::new();
@@ -257,8 +258,8 @@ async fn date_header_is_set_for_http_endpoints_but_not_grpc() {
 async fn http1_header_size_is_limited() {
     let echo = EchoServer::start(1);
     let start = "GET /nowhere HTTP/1.1\r\nhost: x\r\na: ";
-    // The second request reaches the 64 KiB limit exactly with its last byte. If it were longer,
-    // the server would close the socket with unread data, which can discard the 431 response.
+    // The second request is exactly 64 KiB long, which is the limit. With a longer request, the
+    // server would close the socket before reading all data, and the 431 response could be lost.
     for (bytes, end, expected) in [
         (60_000, "\r\n\r\n", "HTTP/1.1 404"),
         (64 * 1024, "", "HTTP/1.1 431"),

@@ -226,8 +226,8 @@ impl Metrics {
     }
 }
 
-/// Writes the snapshot transfer metrics for one peer. As in etcd, a direction is omitted until its
-/// first transfer.
+/// Writes the snapshot transfer metrics for one peer. As in etcd, the send metrics are omitted
+/// until the first snapshot is sent, and the receive metrics until the first snapshot is received.
 pub(super) fn write_snapshots(remote: &str, peer: &PeerMetrics, out: &mut Exposition) {
     let names = [
         "etcd_network_snapshot_send_success",

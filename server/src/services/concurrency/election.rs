@@ -166,8 +166,8 @@ enum ObserverState {
 }
 
 impl Observer {
-    /// Waits for the next value of the election's leader. Returns `None` if reading the candidates'
-    /// keys fails, which ends the stream as in etcd.
+    /// Waits for the next value that the election's leader proclaims. Returns `None` if the
+    /// candidates' keys cannot be read. As in etcd, such a failure ends the stream.
     async fn next(&mut self) -> Option<epb::LeaderResponse> {
         loop {
             if let Some(response) = self.pending.pop_front() {

@@ -58,16 +58,16 @@ fn end_of(prefix: &Bytes) -> Bytes {
     Bytes::from([&prefix[..prefix.len() - 1], b"0"].concat())
 }
 
-/// Deletes a call's key from a lock or election queue on drop, unless `keep` was called, so that a
-/// canceled call leaves the queue.
+/// A guard that removes a canceled call from a lock or election queue. On drop, the guard deletes
+/// the call's key, unless `keep` was called.
 ///
 /// A client that retries with the same lease uses the same key. The new call claims the key by
-/// rewriting it, and the old call's guard then does not delete it.
+/// rewriting it, and the old call's guard then does not delete the key.
 struct QueueKeyGuard {
     event_loop: EventLoop,
     key: Bytes,
-    /// The key's mod revision when this call joined the queue. The key is deleted only if its mod
-    /// revision is still the same.
+    /// The key's mod revision when this call joined the queue. The guard deletes the key only if
+    /// the key still has this mod revision.
     claim_revision: i64,
     identity: Identity,
     is_kept: bool,
@@ -114,8 +114,8 @@ impl Drop for QueueKeyGuard {
     }
 }
 
-/// The key that represents one waiter, identified by its lease, in the queue for a lock or an
-/// election.
+/// The key that represents one waiter in the queue for a lock or an election. A waiter is
+/// identified by its lease.
 struct QueueEntry {
     key: Bytes,
     header: Option<pb::ResponseHeader>,
@@ -128,8 +128,8 @@ struct QueueEntry {
     is_first: bool,
 }
 
-/// Appends a key for `lease` to the lock or election queue under `prefix`. If an earlier call
-/// already created that key, takes it over and keeps its position.
+/// Adds a key for `lease` to the end of the lock or election queue under `prefix`. If an earlier
+/// call already created that key, this call reuses the key, which keeps its position in the queue.
 async fn enqueue(
     caller: &Caller,
     prefix: &Bytes,
@@ -183,16 +183,19 @@ async fn enqueue(
             claim_revision: existing.mod_revision,
             is_first: first_created == Some(created),
         };
-        // An earlier call created this key, and deletes it if canceled while waiting. Rewriting the
-        // key prevents that by changing its mod revision. Skip the rewrite if the value is the same
-        // and the key was first in the queue from its creation, because then no call is waiting on
-        // it.
+        // The key already exists, because an earlier call created it. If that call is canceled
+        // while it waits, it deletes the key. Rewrite the key, because changing its mod revision
+        // prevents the deletion.
+        //
+        // The rewrite is unnecessary if the value is unchanged and the key has been first in the
+        // queue since it was created. In that case, no earlier call is still waiting.
         if existing.value == value && was_first(caller, prefix, created).await {
             return Ok(entry);
         }
         let claim = if_created_at(&key, created, vec![write.clone()], Vec::new());
         let written = kv::txn_as(caller, claim).await?;
-        // If the comparison failed, the key was deleted in the meantime, and the loop starts over.
+        // The transaction succeeds only if the key still has the same create revision. Otherwise
+        // the key was deleted in the meantime, and the loop starts over.
         if written.succeeded {
             let revision = written.header.as_ref().map_or(0, |header| header.revision);
             return Ok(QueueEntry {
@@ -203,8 +206,9 @@ async fn enqueue(
     }
 }
 
-/// Returns whether the key created at revision `created` was at the head of the queue at that
-/// revision. Returns `false` if the read fails, for example because the revision is compacted.
+/// Returns whether the key with create revision `created` was first in the lock or election queue
+/// under `prefix` as soon as it was created. Returns `false` if the read fails, for example because
+/// that revision is compacted.
 async fn was_first(caller: &Caller, prefix: &Bytes, created: i64) -> bool {
     let at_creation = pb::RangeRequest {
         revision: created,

@@ -13,7 +13,8 @@ const FDATASYNC: c_long = 75;
 #[cfg(target_arch = "aarch64")]
 const FDATASYNC: c_long = 83;
 
-/// Overrides libc's `fdatasync`.
+/// Overrides libc's `fdatasync`. It blocks while the test holds a lock on the file named by
+/// `SLOW_DISK`, and then makes the real system call.
 #[unsafe(no_mangle)]
 pub extern "C" fn fdatasync(file: c_int) -> c_int {
     let hold = std::env::var_os("SLOW_DISK").and_then(|path| File::open(path).ok());

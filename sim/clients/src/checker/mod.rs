@@ -1,10 +1,11 @@
 //! The log-based checker. After a run, it replays the committed Raft log on a reference model and
 //! verifies the client history against the results.
 //!
-//! - An acknowledged write appears in the Raft log exactly once, with the result that the client
-//!   received, and after every write that completed before it was invoked.
+//! - An acknowledged write appears in the Raft log exactly once, and its result on the model is the
+//!   result that the client received.
+//! - If write A completed before an acknowledged write B was invoked, A precedes B in the Raft log.
 //! - A read matches the model at the revision in its header. A linearizable read is no older than
-//!   any response that completed before it was invoked.
+//!   any response that completed before the read was invoked.
 //! - A watch delivers each event once, in order and without gaps.
 //! - A lease does not expire until its TTL has passed since the last renewal, and its keys are
 //!   deleted with it.
@@ -71,13 +72,15 @@ pub struct LogChecker {
     pub facts: Facts,
     /// The position in [`History::calls`] of the call that violated a property.
     pub blamed: Option<usize>,
-    /// How often each property that this crate defines was checked.
+    /// The number of checks performed for each property that `quorate-sim-clients` (this crate)
+    /// defines.
     pub own: CheckCounts,
 }
 
 impl LogChecker {
-    /// Applies `entries` to the reference model. `appended_by` returns an upper bound on the time
-    /// at which an entry was appended, in nanoseconds.
+    /// Creates a checker by applying `entries` to the reference model of the store. For each entry,
+    /// `appended_by` returns the latest time at which the entry can have been appended to the Raft
+    /// log, in nanoseconds.
     pub fn new(
         entries: Vec<Entry>,
         appended_by: impl Fn(&Committed) -> Option<u64>,
@@ -154,8 +157,9 @@ impl LogChecker {
         Ok(())
     }
 
-    /// Checks one call, given the highest Raft index and revision that were acknowledged before it
-    /// was invoked. For an acknowledged write, returns the index of its Raft entry.
+    /// Checks one client call. `acked_index` and `acked_revision` are the highest Raft index and
+    /// the highest revision that had been acknowledged to clients before the call started. If the
+    /// call is an acknowledged write, returns the index of its Raft entry.
     fn check_call(
         &mut self,
         call: &Call,
@@ -311,8 +315,9 @@ impl LogChecker {
         Ok(())
     }
 
-    /// Checks that no lease expired early. The entry that expires a lease must be appended at least
-    /// one TTL after the last successful renewal was invoked.
+    /// Checks that no lease expired early. At least one TTL must pass between the start of the
+    /// client's last successful renewal call and the appending of the Raft entry that expires the
+    /// lease.
     fn check_leases(&mut self, calls: &[Call]) -> Result<(), Violation> {
         for grant in calls {
             let (Request::Grant(request), Outcome::Answered(CallResponse::Grant(granted))) =
@@ -376,8 +381,8 @@ pub(crate) fn only_revision(header: &pb::ResponseHeader) -> pb::ResponseHeader {
     }
 }
 
-/// Clears every header field except the revision, so that the response can be compared with the
-/// reference model's, which sets no other field.
+/// Clears every header field except the revision. The reference model sets only the revision in its
+/// headers, so this makes the two responses comparable.
 fn normalize(call_response: &CallResponse) -> Response {
     let mut call_response = call_response.clone();
     let header = match &mut call_response {

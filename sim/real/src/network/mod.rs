@@ -51,8 +51,9 @@ pub struct Host {
     switch: Arc<Switch>,
 }
 
-/// Re-executes this process in private network and mount namespaces. Returns `Ok` in the
-/// re-executed process, or an error if the namespaces cannot be created.
+/// Re-executes this process in private network and mount namespaces. When the re-executed process
+/// calls this function again, the call returns `Ok`. Returns an error if the namespaces cannot be
+/// created.
 pub fn enter() -> Result<(), String> {
     reexec_in_namespaces(CAPABILITY_PROBE)
 }
@@ -83,8 +84,8 @@ fn reexec_in_namespaces(probe: &str) -> Result<(), String> {
     Err(format!("unshare: {error}"))
 }
 
-/// Returns `unshare` flags under which `probe` succeeds, trying first without a user namespace and
-/// then with one.
+/// Returns `unshare` flags with which the shell command `probe` succeeds. Tries first without a
+/// user namespace, and then with one.
 fn unshare_flags(probe: &str) -> Result<&'static [&'static str], String> {
     let as_root: &[_] = &["--net", "--mount"];
     let as_user: &[_] = &["--map-root-user", "--net", "--mount"];
@@ -104,7 +105,8 @@ fn unshare_flags(probe: &str) -> Result<&'static [&'static str], String> {
 }
 
 impl Network {
-    /// Starts the switch and attaches this process to it. Call [`enter`] first.
+    /// Starts the virtual Ethernet switch that connects the members, and attaches this process to
+    /// the switch. Call [`enter`] first, to move the process into private namespaces.
     pub fn new() -> Result<Self, String> {
         run("mount -t tmpfs tmpfs /run")?;
         run("ip link set lo up")?;

@@ -58,7 +58,8 @@ struct Links {
     qualities: BTreeMap<(u8, u8), LinkQuality>,
     queues: BTreeMap<(u8, u8), LinkQueue>,
     delayed: BinaryHeap<Reverse<DelayedFrame>>,
-    /// The number of frames delayed so far, which orders frames with equal arrival times.
+    /// The number of frames delayed so far. It serves as a sequence number that breaks ties between
+    /// frames with equal arrival times.
     sequence: u64,
     rng: Stream,
 }
@@ -137,8 +138,8 @@ async fn forward_frames(switch: Arc<Switch>, host: u8, tap: Arc<Tun>) {
     let mut buffer = vec![0; FRAME_BYTES_MAX];
     while let Ok(length) = tap.recv(&mut buffer).await {
         let frame = &buffer[..length];
-        // Find the TAP devices that get the frame without delay. Writing to them is asynchronous,
-        // so it happens after the lock is released.
+        // Find the TAP devices that must receive the frame immediately. The writes to these devices
+        // are asynchronous, so they run after the lock from `links()` is released.
         let forwarding = switch.links().on_frame(host, frame, Instant::now());
         for tap in forwarding.taps {
             let _ = tap.send(frame).await;
@@ -170,8 +171,8 @@ async fn deliver_delayed_frames(switch: Arc<Switch>) {
 struct Forwarding {
     /// The TAP devices that receive the frame immediately.
     taps: Vec<Arc<Tun>>,
-    /// Whether the frame was delayed and is due before all other delayed frames. If so, the task
-    /// that delivers them must be woken.
+    /// Whether the frame was delayed and is due before all other delayed frames. If so, the caller
+    /// must wake the task that delivers delayed frames.
     is_earliest: bool,
 }
 

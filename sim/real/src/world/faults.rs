@@ -35,8 +35,8 @@ pub(super) struct FaultInjector {
     replacement: Option<Replacement>,
     /// The number of member replacements started so far.
     replacements: usize,
-    /// The indexes of the machines that have had a full-disk fault. A server may exit after its
-    /// disk fills up, but an exit on any other machine fails the run.
+    /// The indexes of the machines that have had a full-disk fault. The servers on these machines
+    /// are allowed to exit. An exit on any other machine fails the run.
     was_full: BTreeSet<usize>,
     /// The number of injected faults, by kind.
     pub(super) counts: BTreeMap<&'static str, u64>,
@@ -127,9 +127,9 @@ impl FaultInjector {
         due.into_iter().map(|(_, pending)| pending).collect()
     }
 
-    /// Returns a violation if a server process exited unexpectedly. Two kinds of exit are expected:
-    /// that of a member that is being replaced, and that of a member whose disk was filled. The
-    /// latter is scheduled for a restart.
+    /// Returns a violation if a server process exited unexpectedly. An exit is expected if the
+    /// member is being replaced, or if a fault has filled its disk. A member that exits after its
+    /// disk was filled is scheduled for a restart.
     fn check_processes(&mut self, now: Duration) -> Result<(), Violation> {
         let size = self.cluster.borrow().size();
         for index in 0..size {
@@ -346,7 +346,7 @@ impl FaultInjector {
         let Some(id) = self.poller.id(successor) else {
             return;
         };
-        // The result is ignored, because `target` rejects the request if it is not the leader.
+        // Ignore the result. The request is expected to fail if `target` is not the leader.
         let request =
             async move { tokio::time::timeout(TRANSFER_TIMEOUT, move_leader(&[url], id)).await };
         drop(tokio::task::spawn_local(request));
@@ -400,8 +400,8 @@ impl FaultInjector {
         self.reap_replacement(true).await
     }
 
-    /// Immediately restarts members that exited because of an earlier full disk. Any other exit is
-    /// a violation. Call this after [`Self::heal`].
+    /// Immediately restarts the members that exited because their disk was full. Returns a
+    /// violation if a member exited for any other reason. Call this after [`Self::heal`].
     pub(super) fn restart_exited(&mut self, now: Duration) -> Result<(), Violation> {
         self.check_processes(now)?;
         for action in self.take_due_actions(Duration::MAX) {

@@ -14,8 +14,8 @@ use crate::operator::{add_learner, initial_cluster, list, promote, remove};
 /// The interval between checks that the new member's process is still running.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Removes the member on machine `index`, then adds, starts and promotes a learner with an empty
-/// disk on that machine.
+/// Replaces the member on machine `index`. Removes the old member from the cluster, and adds a
+/// learner. Then starts the learner on the same machine with an empty disk, and promotes it.
 pub(super) async fn replace_member(
     cluster: Rc<RefCell<Cluster>>,
     journal: Rc<Journal>,

@@ -53,7 +53,7 @@ const OBSERVER_CLIENT: u64 = 500;
 pub struct RunConfig {
     /// The seed for the clients, faults and network.
     pub seed: u64,
-    /// The options and workload that `seed` selects from the scenario.
+    /// The scenario's options and workload, with all random choices already made from `seed`.
     pub doable: SupportedScenario,
     /// The path of the server binary.
     pub binary: PathBuf,
@@ -69,8 +69,8 @@ pub struct RunResult {
     pub violation: Option<Violation>,
     /// The client history in the format of the black-box linearizability checker.
     pub history: History,
-    /// The number of operations that the black-box linearizability checker verified, or `None` if
-    /// that checker found an error or gave up.
+    /// Statistics from the black-box linearizability checker, such as how many operations it
+    /// verified. `None` if the checker found an error or gave up.
     pub compared: Option<CheckStats>,
     /// The number of client calls, and how many of them succeeded.
     pub calls: (usize, usize),
@@ -178,8 +178,8 @@ async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
     for (number, start) in (FIRST_WATCH_CLIENT..).zip(workload.watchers.iter().copied()) {
         tasks.start(watchers::watch(Arc::clone(&recorder), start, number));
     }
-    // This extra client watches all keys. The time at which it receives an event is an upper bound
-    // on when the event's Raft entry was appended. The checker needs that bound to detect leases
+    // This extra client watches all keys. An event's Raft entry was appended no later than the time
+    // at which this client receives the event. The checker needs that upper bound to detect leases
     // that expire early.
     tasks.start(watchers::watch_everything(
         Arc::clone(&recorder),
@@ -320,8 +320,9 @@ fn read_logs(
         .collect::<Result<BTreeMap<_, _>, _>>()?;
     let entries = committed_log(&logs, applied)?;
     let delivered_at = first_delivery_times(recorder);
-    // The time at which a Raft entry was appended is estimated from its watch events. An entry that
-    // does not advance the revision has no events, so it gets no estimate.
+    // Estimate when a Raft entry was appended from the time at which a watcher first received the
+    // entry's events. An entry that does not advance the revision has no events, so it gets no
+    // estimate.
     let previous_revision = Cell::new(1);
     let appended_by = |it: &Committed| {
         let has_events = previous_revision.replace(it.revision) < it.revision;

@@ -1,5 +1,5 @@
-//! Polls each member's status during a run, for the HTML report and for the conditions that start
-//! or end faults.
+//! Polls each member's status during a run. The HTML report shows the results. They are also used
+//! to decide when to start or end a fault that waits for a condition in the cluster.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,7 +15,8 @@ use crate::cluster::{Cluster, State};
 
 /// The interval between status requests to one member.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A member's status is unknown if it does not respond within this time.
+/// The timeout for a status request. If a member does not respond in time, its status is recorded
+/// as unknown.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Holds the latest status of each member, or `None` where the last poll failed.
@@ -30,7 +31,8 @@ impl StatusPoller {
         }
     }
 
-    /// Polls one member until the task is aborted, and records each status change in the journal.
+    /// Polls one member's status until the task is aborted. Records each status change in
+    /// `journal`, the run's event log.
     pub(super) async fn poll(
         self: Rc<Self>,
         cluster: Rc<RefCell<Cluster>>,
@@ -78,8 +80,8 @@ impl StatusPoller {
     }
 }
 
-/// The cluster state on which a fault's start or end condition is evaluated: each member's polled
-/// status, and whether its process is running.
+/// The view of the cluster against which a fault's start and end conditions are evaluated. For each
+/// member, it has the last polled status and whether the member's process is running.
 pub(super) struct PolledView<'a> {
     pub(super) poller: &'a StatusPoller,
     pub(super) cluster: &'a Cluster,

@@ -13,11 +13,12 @@ use crate::network::LinkQuality;
 /// etcd rejects an election timeout that is shorter than this many heartbeat intervals.
 const ELECTION_TICKS_MIN: u32 = 5;
 
-/// A scenario whose random choices have been made for one seed, and which can run against real
-/// processes.
+/// A scenario that can run against real server processes. Its random choices have already been
+/// resolved for one seed.
 #[derive(Clone, Debug)]
 pub struct SupportedScenario {
-    /// The options that the seed selects from the scenario.
+    /// The options of this run. Where the scenario allows several values, the run's seed has
+    /// selected one.
     pub options: Options,
     /// The clients to run.
     pub crowd: ClientWorkload,
@@ -25,8 +26,8 @@ pub struct SupportedScenario {
     pub remarks: Vec<&'static str>,
 }
 
-/// Makes the random choices of `scenario` for `seed`. Fails with the reason if the result cannot
-/// run against real processes.
+/// Uses `seed` to choose the values that `scenario` leaves to chance. If the resulting scenario
+/// cannot run against real processes, returns an error that says why.
 pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Result<SupportedScenario, String> {
     let options = scenario.options(seed);
     if scenario.case(seed).policies != Policies::default() {
@@ -168,9 +169,9 @@ fn check_triggers(fault: &Fault) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns whether `field`, which a fault's start or end condition refers to, can be observed from
-/// outside the server. `Last` and `Durable`, the last appended and the last fsynced Raft index,
-/// count as observable because the commit index approximates them.
+/// Returns whether `field` can be observed from outside the server, so that a fault's start or end
+/// condition can use it. `Last` (the last appended Raft index) and `Durable` (the last fsynced Raft
+/// index) count as observable, because the commit index approximates them.
 fn is_observable(subject: Subject, field: Field) -> bool {
     match field {
         Field::Begun

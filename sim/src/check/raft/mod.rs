@@ -42,21 +42,23 @@ impl fmt::Display for Position {
     }
 }
 
-/// The checker for Raft's invariants, with everything that it has observed in the run.
+/// The log starts with entries that add the initial members, and this is the index of the last such
+/// entry. The entries up to this index count as committed without a quorum.
 #[derive(Debug)]
 pub struct Raft {
     members: MemberMap<TrackedMember>,
-    /// The index of the last of the entries at the start of the log that add the initial members.
-    /// These entries count as committed without a quorum.
+    /// The Raft log starts with entries that add the initial members. This is the index of the last
+    /// such entry. Entries up to this index count as committed without a quorum.
     bootstrap_index: u64,
     /// The cluster membership at each index.
     pub history: MembershipHistory,
     /// The heartbeat responses that each leader has received.
     pub confirmations: Confirmations,
-    /// The peer URLs at each index.
+    /// The expected peer URLs of all members, as of each Raft log index.
     pub addresses: Addresses,
-    /// For each committed entry, the leader's applied index just before it committed the entry. The
-    /// membership at that applied index is the one in which the leader needed a quorum.
+    /// For each committed entry, the leader's applied index just before it committed the entry.
+    /// This index determines which membership was in effect, and so which voters counted toward the
+    /// quorum.
     applied_before_commit: Vec<u64>,
     /// For each committed entry, the term of the leader that committed it.
     commit_terms: Vec<u64>,
@@ -71,8 +73,8 @@ pub struct Raft {
 struct TrackedMember {
     shadow: Shadow,
     position: Position,
-    /// Whether the member has restarted and not yet reported its state. The first applied index
-    /// that it reports comes from its checkpoint, and may exceed its commit index.
+    /// Whether the member has restarted and not yet reported its state. In the first report after a
+    /// restart, the applied index comes from the checkpoint, so it can exceed the commit index.
     just_restarted: bool,
     /// The applied index that the member first reported after its last restart.
     applied_at_restart: u64,
@@ -117,8 +119,8 @@ impl Raft {
         self.members.insert(member, TrackedMember::default());
     }
 
-    /// Returns whether a committed entry is synced on a quorum of the configuration that committed
-    /// it, or of a later configuration.
+    /// Returns whether a quorum has synced the committed `entry` to disk. The quorum can be from
+    /// the Raft configuration in which the entry was committed, or from any later configuration.
     pub fn on_quorum(&self, entry: &Entry) -> bool {
         let after = self.applied_before_commit.get(entry.index as usize - 1);
         self.on_quorum_since(entry, after.copied().unwrap_or(0))
@@ -135,8 +137,9 @@ impl Raft {
         tracked.is_some_and(|it| it.shadow.durable.entry(entry.index) == Some(entry))
     }
 
-    /// Describes how many voters have synced `entry`, for reporting that it was committed without a
-    /// quorum. The voters are those of the membership at `index`.
+    /// Describes how many voters have synced `entry`. The text is part of the failure message for
+    /// an entry that was committed without a quorum. The voters are taken from the membership at
+    /// `index`.
     fn describe_replicas(&self, entry: &Entry, index: u64) -> &'static str {
         let voters = &self.history.at(index).voters;
         let replicas = voters.iter().filter(|it| self.has_synced(**it, entry));
@@ -169,8 +172,9 @@ impl Raft {
         })
     }
 
-    /// Records a WAL write that a member has emitted. Checks that it is in sequence, leaves no gap,
-    /// overwrites no committed entry and satisfies log matching.
+    /// Records a WAL write that a member has requested. Checks that the write has the next sequence
+    /// number, leaves no gap in the Raft log, overwrites no committed entry and satisfies Raft's
+    /// log matching property.
     pub fn on_write(
         &mut self,
         facts: &mut Facts,
@@ -250,9 +254,10 @@ impl Raft {
         self.leaders.get(&term).copied()
     }
 
-    /// Checks that `leader` proposes membership changes one at a time. Of the newly appended
-    /// `entries`, only those from its current `term` are its own proposals. `applied` is its
-    /// applied index.
+    /// Checks that `leader` proposes membership changes one at a time.
+    ///
+    /// `entries` are the entries that the leader has just appended. Only entries from its current
+    /// `term` count as its own proposals. `applied` is the leader's applied index.
     pub fn check_proposed(
         &self,
         facts: &mut Facts,
@@ -266,9 +271,9 @@ impl Raft {
             .try_for_each(|entry| intersection::check_proposed(facts, leader, log, applied, entry))
     }
 
-    /// Checks that `learner` had caught up when `leader` accepted its promotion. Call this before
-    /// the next [`Self::on_position`] for the leader, which updates the log length that this check
-    /// uses.
+    /// Checks that `learner` had caught up when `leader` accepted its promotion. This check uses
+    /// the leader's recorded log length, so it must run before the next call to
+    /// [`Self::on_position`] for the leader updates that length.
     pub fn check_promotion(
         &self,
         facts: &mut Facts,
@@ -277,16 +282,19 @@ impl Raft {
     ) -> Result<(), Violation> {
         let tracked = &self.members[&leader];
         let (shadow, known_durable) = (&tracked.shadow, tracked.known_durable);
-        // Measure the leader's log without the durable entries that it has since truncated in
-        // memory.
+        // Find the leader's last durable index. Ignore entries that are still on disk but that the
+        // leader has already truncated from its in-memory log.
         let is_kept = |index: &u64| shadow.durable.term(*index) == shadow.memory.term(*index);
         let leader_index = (0..=known_durable).rev().find(is_kept).unwrap_or(0);
         let learner_index = self.members[&learner].max_durable_index;
         promotion::check_accepted(facts, leader, learner, leader_index, learner_index)
     }
 
-    /// Checks an outgoing message. A vote or append acknowledgment must already be durable, a
-    /// member votes once per term, and a term has only one leader.
+    /// Checks an outgoing Raft message against three rules:
+    ///
+    /// - A member makes a vote or appended entries durable before it acknowledges them.
+    /// - A member votes for only one candidate per term.
+    /// - A term has only one leader.
     pub fn on_send(
         &mut self,
         facts: &mut Facts,
@@ -380,8 +388,9 @@ impl Raft {
         })
     }
 
-    /// Checks the Raft state that a member reports after processing its inputs, and appends newly
-    /// committed entries to `ledger`.
+    /// Checks the term, role, commit index and applied index that a member reports after processing
+    /// its inputs. Appends newly committed entries to `ledger`, the checker's copy of the committed
+    /// Raft log.
     pub fn on_position(
         &mut self,
         facts: &mut Facts,
@@ -482,8 +491,8 @@ impl Raft {
                 }
                 self.applied_before_commit.push(before.applied);
                 // Record the term in which the entry was committed. If the member was leader in its
-                // previous state, use that state's term, because it may have committed and then
-                // seen a higher term.
+                // previously observed state (`before`), use the term of that state. The member may
+                // have committed the entry as leader, and moved to a higher term only afterward.
                 let as_leader = if before.leads { before } else { position };
                 self.commit_terms.push(as_leader.term);
                 ledger.push(entry);
@@ -498,8 +507,8 @@ impl Raft {
         tracked.position.leads = false;
     }
 
-    /// Checks that a restarting member has recovered everything that it had synced, and resets its
-    /// tracked state to the recovered log.
+    /// Checks that a restarting member has recovered everything that it had synced. Then resets the
+    /// checker's record of that member to match the recovered log, `found`.
     pub fn on_restart(
         &mut self,
         facts: &mut Facts,
@@ -533,10 +542,11 @@ impl Raft {
         };
         tracked.just_restarted = true;
         if self.members.len() == 1 {
-            // The only member of a cluster becomes leader before its vote is durable, so after a
-            // crash it may lead the same term again and write different entries at the same
-            // indexes. Forget the entries that it lost, so that this does not count as a log
-            // mismatch. No other member has seen them.
+            // In a single-member cluster, the member becomes leader before its vote is durable.
+            // After a crash, it can therefore lead the same term again and write different entries
+            // at the same indexes. Forget the entries that were lost in the crash, so that the new
+            // entries are not reported as a log mismatch. No other member has seen the lost
+            // entries.
             self.entries
                 .retain(|_, (entry, _)| found.entry(entry.index) == Some(entry));
         }
@@ -544,8 +554,8 @@ impl Raft {
     }
 }
 
-/// Describes why the change from `before` to `now` violates the property `raft.monotone`. `last` is
-/// the last index of the member's log.
+/// Describes how a member's Raft state became invalid between `before` and `now`, as the message
+/// for a violation of the property `raft.monotone`. `last` is the last index of the member's log.
 fn describe_regression(before: Position, now: Position, last: u64) -> String {
     let counters = [
         ("term", before.term, now.term),

@@ -79,7 +79,7 @@ impl Run {
             .on_restart(&mut self.facts, &self.ledger, member, &found)
     }
 
-    /// Returns a run in which A has committed entry 1 as the leader in term 1.
+    /// Returns a test fixture in which member A is the leader in term 1 and has committed entry 1.
     fn with_committed_entry() -> Self {
         let mut run = Self::new();
         for member in [A, B] {

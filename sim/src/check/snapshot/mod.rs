@@ -115,8 +115,9 @@ impl CheckpointChecker {
         self.check_same_on_all_members(facts, member, index, contents)
     }
 
-    /// Checks that all checkpoints at one index have the same metadata (versions, alarms, users and
-    /// member attributes). This covers the fields that the reference model does not track.
+    /// Checks that all checkpoints with the same applied index have the same metadata: versions,
+    /// alarms, users and member attributes. Comparing checkpoints with each other verifies the
+    /// fields that the reference model does not track.
     fn check_same_on_all_members(
         &mut self,
         facts: &mut Facts,
@@ -191,9 +192,9 @@ impl CheckpointChecker {
                  {found}, but the committed log gives {version}"
             )
         })?;
-        // Check only the members whose attributes were committed to the Raft log. A checkpoint may
-        // have names for the others too, because initial members know each other's names from their
-        // configuration.
+        // Check only the members whose name and client URLs were committed to the Raft log. The
+        // checkpoint can also contain names that were never committed, because the initial members
+        // learn each other's names from their configuration.
         let wrong = contents.members.iter().find(|it| {
             let value = names.get(&it.id);
             value.is_some_and(|(name, urls)| (name, urls) != (&it.name, &it.client_urls))
@@ -220,8 +221,8 @@ pub(crate) fn load(checkpoint_bytes: Bytes) -> Result<(Contents, Vec<Row>), Data
     Ok((contents, rows.collect::<Result<_, _>>()?))
 }
 
-/// Checks that a checkpoint has exactly the key versions (`rows`) that compaction must keep,
-/// including versions that no read can return.
+/// Checks that `rows`, the key versions in a checkpoint, are exactly the versions that the
+/// reference model keeps after compaction. The check also covers versions that no read can return.
 fn check_rows(
     facts: &mut Facts,
     ledger: &Ledger,

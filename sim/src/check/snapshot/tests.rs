@@ -140,8 +140,8 @@ fn detects_wrong_cluster_version_or_member_attributes() {
     assert_eq!(check(|it| it.members[0].name.clear()), detected);
 }
 
-/// Returns a committed Raft log that puts `k` twice, deletes `k`, puts `l` and compacts to
-/// `revision`, together with the key versions in the resulting checkpoint.
+/// Returns a committed Raft log, and the key versions in the checkpoint that results from applying
+/// it. The log puts `k` twice, deletes `k`, puts `l`, and then compacts to `revision`.
 fn compacted_to(revision: i64) -> (Ledger, Vec<Row>) {
     let mut ledger = ledger_of([put("k", ""), put("k", ""), delete("k", ""), put("l", "")]);
     commit(&mut ledger, compact(revision));

@@ -7,7 +7,7 @@ use super::GroupSearch;
 use crate::history::compile::{ABSENT, Action, ActionResult, Completed, Condition};
 use crate::history::state::State;
 
-/// A condition that a key must satisfy for a response to match.
+/// A condition that a key must satisfy for the store's state to explain a response in the history.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Requirement {
     Is(Condition),
@@ -16,8 +16,9 @@ pub(super) enum Requirement {
 }
 
 impl GroupSearch<'_> {
-    /// Returns the keys that may have to change in `state` to explain the response of `completed`.
-    /// Each is given as its index in the key group and the condition that it must then satisfy.
+    /// Returns the keys whose value in `state` may not fit the response of the operation
+    /// `completed`. Each result holds the key's index in the group of keys being searched, and the
+    /// requirement that the key must meet to explain the response.
     pub(super) fn requirements(
         &self,
         state: &State,
@@ -51,9 +52,9 @@ impl GroupSearch<'_> {
         for (key, condition) in compares.clone().filter(|_| completed.succeeded) {
             need(self.local_index(*key), *condition);
         }
-        // A failed comparison, or the number of keys that a delete removed, does not reveal the
-        // state of any particular key. Any change to one of the keys involved might explain the
-        // response.
+        // Two kinds of result do not reveal the state of any particular key: a failed comparison,
+        // and the number of keys that a delete removed. In both cases, any change to one of the
+        // keys involved might explain the response.
         let deletes = completed.executed().filter_map(|(action, _)| match action {
             Action::Delete(keys) => Some(keys.clone()),
             _ => None,
@@ -66,8 +67,9 @@ impl GroupSearch<'_> {
         requirements
     }
 
-    /// Returns the writes without a response that may satisfy `requirements`, as (write ID,
-    /// revision at which it could have taken effect). No revision is above `last`.
+    /// Returns the writes that could satisfy `requirements`, chosen from the writes that received
+    /// no response. Each result is a write ID and a revision, at most `last`, at which that write
+    /// could have taken effect.
     pub(super) fn candidates(
         &self,
         state: &State,
@@ -124,13 +126,20 @@ impl GroupSearch<'_> {
         write_ids.find(|write_id| self.is_available(state, *write_id, last))
     }
 
-    /// Returns the writes to try for the key at `index`, among those that received no response and
-    /// whose value no operation read or compared.
+    /// Returns the writes that the search should try as explanations for a change to the key at
+    /// `index`. A write is a candidate only if it received no response, and no operation read or
+    /// compared its value.
     ///
-    /// A compare-and-swap that would succeed and has an unused revision available is preferred over
-    /// a put, because the put is more likely to remain usable later. If `is_thorough` is set, both
-    /// are returned, because choosing the put may leave a revision free for another write. A
-    /// compare-and-swap that would fail is returned only if there is no other candidate.
+    /// The order of preference is:
+    ///
+    /// - A compare-and-swap that would succeed, and for which an unused revision is available.
+    ///   Choosing it saves the put, which is more likely to remain usable later.
+    /// - An unconditional put.
+    /// - The remaining compare-and-swaps, such as those that would fail. They are returned only if
+    ///   there is no other candidate.
+    ///
+    /// If `is_thorough` is set, both of the first two choices are returned, because choosing the
+    /// put can leave a revision free for another write.
     fn unobserved_puts(&self, state: &State, index: usize, last: i64) -> Vec<u32> {
         let writers = &self.writers[index];
         let available = writers.swaps.iter().copied();
@@ -160,11 +169,12 @@ impl GroupSearch<'_> {
             .collect()
     }
 
-    /// Returns the revisions up to `last` at which `write_id`, a write without a response, may have
-    /// taken effect.
+    /// Returns the revisions up to `last` at which the write `write_id` could have taken effect.
+    /// That write got no response, so its revision is unknown.
     ///
-    /// If `at` is set, only that revision is considered. Otherwise, the candidates are the mod
-    /// revisions with which reads returned the write's value, and revisions that no operation saw.
+    /// If `at` is set, only that revision is considered. Otherwise, there are two kinds of
+    /// candidates: the mod revisions that reads returned together with the written value, and
+    /// revisions that no operation observed.
     fn candidate_revisions(
         &self,
         state: &State,
@@ -195,9 +205,10 @@ impl GroupSearch<'_> {
             }
         }
         if may_be_unobserved {
-            // Try the earliest unused revision, which leaves the later ones for other writes. Also
-            // try the first unused revision after the latest comparison on this key, because an
-            // earlier write might change that comparison's outcome.
+            // Try two revisions for the write. The first is the earliest unused revision, which
+            // leaves the later revisions for other writes. The second is the first unused revision
+            // after the last transaction that compared this key, because placing the write before
+            // that transaction might change the comparison's outcome.
             let last_compared = key.comparisons.iter().map(|(at, ..)| *at).max();
             for after in [Some(after), last_compared.filter(|at| *at > after)] {
                 let Some(after) = after else { continue };

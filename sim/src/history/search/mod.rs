@@ -1,18 +1,21 @@
-//! The linearizability search: decides which indeterminate writes (writes that received no
-//! response) took effect. It processes each independent group of keys separately, in revision
-//! order.
+//! The linearizability search. It decides which indeterminate writes (writes that received no
+//! response) took effect. Each independent group of keys is searched separately, in revision order.
 //!
 //! The search keeps the set of distinct store states that explain all responses so far. If the next
 //! response does not match a state, the search assumes that more indeterminate writes took effect,
 //! until the response matches. A state that cannot be made to match is dropped. If no state
 //! remains, the history is not linearizable.
 //!
-//! Each assumed write gets a revision of its own. That revision must be unused by completed writes,
-//! higher than every revision returned before the write started, and consistent with earlier reads.
+//! Each write that is assumed to have taken effect gets a revision of its own. That revision must
+//! be unused by completed writes, higher than every revision returned before the write started, and
+//! consistent with earlier reads.
 //!
-//! Assuming writes only when a response requires it is sufficient: a write has no visible effect
-//! until one of its keys is read or compared, and it can still be given an earlier revision then.
-//! Among writes that differ only in values that were never read or compared, only one is tried.
+//! The search applies an indeterminate write only when a response requires it. This misses no valid
+//! ordering, because a write has no visible effect until one of its keys is read or compared. At
+//! that point, the search can still give the write an earlier revision.
+//!
+//! If several writes differ only in their values, and those values were never read or compared, the
+//! search tries only one of the writes.
 
 mod candidates;
 
@@ -24,23 +27,25 @@ use super::state::State;
 use super::{CheckStats, HistoryError};
 use candidates::Requirement;
 
-/// The maximum number of writes without a response that the search may assume to have taken effect
-/// in order to explain one response.
+/// Limits how many indeterminate writes (writes that received no response) the search can assume to
+/// have taken effect while it tries to explain one response.
 const ASSUMED_WRITES_MAX: u32 = 8;
 
-/// The writes without a response that may change one key, as indexes into
-/// [`Compiled::indeterminate`]. Each list is sorted by start time.
+/// The indeterminate writes to one key. Such a write got no response, so it may or may not have
+/// taken effect. Each list holds indexes into [`Compiled::indeterminate`], sorted by the start time
+/// of the write.
 #[derive(Clone, Debug, Default)]
 struct Writers {
-    /// The writes that fit none of the lists below, for example because they touch several keys or
-    /// because some operation read their value. Keyed by the ID of the written value, or [`ABSENT`]
-    /// for a delete.
+    /// The writes that do not belong in `puts`, `swaps` or `deletions`, such as a write to several
+    /// keys, or a write whose value some operation read. The map key is the ID of the written
+    /// value, or [`ABSENT`] for a delete.
     by_value: BTreeMap<u32, Vec<u32>>,
-    /// Unconditional puts of values that no operation read or compared.
+    /// Unconditional puts whose written value was never read or compared by any operation in the
+    /// history.
     puts: Vec<u32>,
-    /// Compare-and-swap operations that write values that no operation read or compared.
+    /// Compare-and-swap operations whose new value was never read or compared by any operation.
     swaps: Vec<u32>,
-    /// Unconditional deletes of only this key.
+    /// The unconditional deletes that affect this key and no other key.
     deletions: Vec<u32>,
 }
 
@@ -50,24 +55,29 @@ struct Mismatch(String);
 /// The search over one independent group of keys.
 struct GroupSearch<'a> {
     compiled: &'a Compiled,
-    /// Maps a key ID to the key's index within its group. All keys of a range that an operation
-    /// uses are in one group, so they map to consecutive indexes.
+    /// Maps a key ID to the key's index within its group. If an operation uses a key range, all
+    /// keys in that range belong to the same group, so they have consecutive indexes.
     local_index_of: &'a [u32],
     /// The IDs of the group's keys, in ascending order.
     keys: Vec<u32>,
-    /// For each key of the group, the writes without a response that may change it.
+    /// For each key of the group, the indeterminate writes (writes that received no response) that
+    /// might have changed that key.
     writers: Vec<Writers>,
     steps: u64,
     steps_max: u64,
-    /// Whether the step limit or [`ASSUMED_WRITES_MAX`] cut the search short for the current
-    /// operation. If so, finding no matching state does not prove a violation.
+    /// Whether the search for the current operation stopped early, because it reached `steps_max`
+    /// or [`ASSUMED_WRITES_MAX`]. If so, the history might be linearizable even if the search found
+    /// no state that explains the operation's response.
     hit_limit: bool,
-    /// Whether to try both a put and a compare-and-swap when either could explain a response.
-    /// Otherwise, only the compare-and-swap is tried, which is faster but can miss a valid order.
+    /// Whether to try both a put and a compare-and-swap when either write could have produced an
+    /// observed result. If `false`, the search tries only the compare-and-swap, which is faster but
+    /// can miss a valid linearization.
     is_thorough: bool,
 }
 
-/// Checks each key group independently, within a total of `steps_max` steps.
+/// Checks that the history is linearizable. The keys are partitioned into groups that no operation
+/// spans, and each group is searched separately. All searches together take at most `steps_max`
+/// steps.
 pub(super) fn search(compiled: &Compiled, steps_max: u64) -> Result<CheckStats, HistoryError> {
     let mut stats = CheckStats {
         unknown: compiled.indeterminate.len(),
@@ -97,9 +107,9 @@ pub(super) fn search(compiled: &Compiled, steps_max: u64) -> Result<CheckStats, 
         let mut group = GroupSearch::new(compiled, &local_index_of, keys, steps_max - stats.steps);
         let mut found = group.run(&completed, &mut stats.states_max);
         if matches!(found, Err(HistoryError::Violation { .. })) {
-            // The first pass skips some alternatives for speed. That almost always suffices, but
-            // can miss a valid order, so search again with those alternatives before reporting a
-            // violation.
+            // For speed, the first pass skips some possible orders of the operations. That almost
+            // always suffices, but it can miss a valid order. Search again, including the skipped
+            // orders, before reporting a violation.
             group.is_thorough = true;
             found = group.run(&completed, &mut stats.states_max);
         }
@@ -166,8 +176,8 @@ impl<'a> GroupSearch<'a> {
         self.local_index_of[key as usize] as usize
     }
 
-    /// Processes the group's completed operations in revision order, and returns one final state
-    /// that explains them all.
+    /// Replays the completed operations on this group of keys in revision order. Returns one final
+    /// store state that is consistent with all their responses.
     fn run(
         &mut self,
         completed: &[&Completed],
@@ -217,8 +227,9 @@ impl<'a> GroupSearch<'a> {
         Ok(states.swap_remove(0))
     }
 
-    /// Tries to make `state` match the response of `completed`, by assuming that up to `depth_left`
-    /// writes without a response took effect. Adds each matching state to `into`.
+    /// Searches for a way to make `state` match the response of `completed`. Some writes received
+    /// no response, so their outcome is unknown. The search assumes that up to `depth_left` of them
+    /// took effect, and adds each resulting state that matches to `into`.
     fn explain(
         &mut self,
         state: &State,
@@ -245,9 +256,9 @@ impl<'a> GroupSearch<'a> {
         }
     }
 
-    /// Returns the states that result if `write_id`, a write without a response, took effect at
-    /// `write_revision`. If its comparisons hold only after other such writes, those writes are
-    /// applied first.
+    /// Assumes that `write_id`, a write that got no response, took effect at `write_revision`, and
+    /// returns the possible resulting states. If the write's comparisons do not hold in `state`,
+    /// first applies other writes without a response that make the comparisons hold.
     fn assume(
         &mut self,
         state: &State,
@@ -283,9 +294,11 @@ impl<'a> GroupSearch<'a> {
         states
     }
 
-    /// Applies `write_id`, a write without a response, to a copy of `state` at `write_revision`.
-    /// Returns `None` if the write would change nothing, or would contradict a response that was
-    /// already processed.
+    /// Applies the write `write_id` to a copy of `state`, assuming that it committed at
+    /// `write_revision`. The write is indeterminate: its client received no response.
+    ///
+    /// Returns `None` if the write would change nothing, or would contradict a response that the
+    /// search has already processed.
     fn apply_indeterminate(
         &self,
         state: &State,
@@ -297,9 +310,9 @@ impl<'a> GroupSearch<'a> {
         let mut holds = true;
         for (key, condition) in &it.request.compares {
             let key = &mut next.keys[self.local_index_of[*key as usize] as usize];
-            // Evaluate the comparison only if the key's last change precedes `write_revision`.
-            // Otherwise, the key's state at that revision is no longer known, so assume that the
-            // comparison held.
+            // `key` holds only the key's latest state. If the key last changed before
+            // `write_revision`, the write saw that state, so evaluate the comparison. Otherwise,
+            // the state that the write saw is no longer known, so assume that the comparison held.
             if write_revision > key.changed {
                 holds &= key.holds(*condition);
                 key.comparisons
@@ -405,12 +418,13 @@ impl<'a> GroupSearch<'a> {
         Ok(())
     }
 
-    /// Applies a completed operation whose response matches `state`, and records what its reads and
-    /// comparisons revealed about each key.
+    /// Applies a completed operation to `state`. The operation's response must match `state`. Also
+    /// records what the operation's reads and comparisons revealed about each key.
     fn apply_completed(&self, state: &mut State, completed: &Completed) {
         let revision = completed.revision;
         let is_single = completed.request.compares.len() == 1;
-        // A write evaluates its comparisons at the revision before its own.
+        // If the operation writes, it creates `revision`, so its comparisons saw the state at
+        // `revision - 1`. A read-only operation saw the state at `revision`.
         let compared_at = revision - i64::from(completed.writes);
         for (key, condition) in &completed.request.compares {
             let key = &mut state.keys[self.local_index(*key)];

@@ -12,8 +12,8 @@ use quorate_proto::etcdserverpb as pb;
 use super::{Applied, Auth, Changed, Permitted, ROOT, User, insert_new};
 
 impl Auth {
-    /// Returns the response to an auth request that changes no state, or `None` for any other
-    /// request.
+    /// Handles an auth request that changes no state, and returns its response. Returns `None` for
+    /// any other request.
     pub(super) fn apply_query(
         &self,
         index: u64,

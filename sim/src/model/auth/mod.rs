@@ -98,9 +98,11 @@ impl Auth {
         Err(RequestError::PermissionDenied)
     }
 
-    /// Returns whether the permissions of `roles` together cover the range from `key` to `end`. A
-    /// cursor starts at `key`, and repeatedly advances to the furthest end of any permission that
-    /// contains it.
+    /// Returns whether the permissions of `roles` together cover the range from `key` to `end`.
+    ///
+    /// The check moves a cursor through the range, starting at `key`. Each step finds the
+    /// permissions whose ranges contain the cursor, and moves the cursor to the furthest end of
+    /// those ranges.
     fn covers(&self, roles: &BTreeSet<String>, key: &[u8], end: &[u8], writes: bool) -> bool {
         let allows = |permission: &&Permission| {
             let kind = permission.perm_type();
@@ -127,9 +129,10 @@ impl Auth {
             let Some(furthest) = furthest else {
                 return true;
             };
-            // The range is covered if it ends at or before `furthest`, which is never true for an
-            // unbounded range (`end` is `\0`). If `end` is empty or before `key`, only `key` itself
-            // needs permission.
+            // The permissions cover everything from `key` up to `furthest`. That is enough if the
+            // requested range ends at or before `furthest`, but not if the range is unbounded
+            // (`end` is `\0`). If `end` is empty or sorts before `key`, only `key` itself needs
+            // permission.
             if end != b"\0" && (end.is_empty() || end <= &furthest[..]) {
                 return true;
             }
@@ -204,8 +207,9 @@ impl Auth {
         }
     }
 
-    /// Checks that a user may access every key attached to `lease`, because revoking a lease
-    /// deletes its keys.
+    /// Checks that `caller` has permission for every key attached to `lease`: write permission if
+    /// `writes` is set, and read permission otherwise. Access to a lease depends on its keys,
+    /// because revoking the lease deletes them.
     pub(super) fn check_lease(
         &self,
         caller: AuthCaller<'_>,
@@ -369,10 +373,10 @@ impl Auth {
         had.then_some(true).ok_or(RequestError::RoleNotGranted)
     }
 
-    /// Grants a permission to a role. If the role's first permission with the same start key also
-    /// has the same range end, its type is updated in place. Otherwise, the new permission is
-    /// inserted after all permissions with that start key, even if a later one of them has the same
-    /// range.
+    /// Grants a permission to a role. Only the role's first permission with the same start key is
+    /// checked for a match. If its range end is also the same, its type is updated in place.
+    /// Otherwise, the new permission is inserted after all permissions with that start key, even if
+    /// this duplicates the range of one of the others.
     fn grant_permission(&mut self, grant: &pb::AuthRoleGrantPermissionRequest) -> Changed {
         let permission = grant.perm.clone();
         let permission = permission.ok_or(RequestError::PermissionNotGiven)?;

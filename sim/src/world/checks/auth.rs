@@ -11,8 +11,8 @@ use crate::world::workload::auth::ROOT;
 use crate::world::workload::call::{Call, Reply, key};
 
 impl Checkers {
-    /// Returns the member's decision on whether `identity` may read every range in `call`, after
-    /// checking it against the reference model.
+    /// Returns whether the member allows `identity` to read every range in `call`. Fails if the
+    /// member's decision differs from that of the reference model.
     pub(crate) fn may_read(
         &mut self,
         process: &Process,
@@ -37,10 +37,12 @@ impl Checkers {
         Ok(true)
     }
 
-    /// Checks a member's decision on whether a user may access a lease against the reference model.
-    /// The decision depends on the keys attached to the lease at that moment. Those keys are known
-    /// only if the member had applied all committed entries before this node step, so the check is
-    /// skipped otherwise.
+    /// Checks that a member allowed or denied a user's access to a lease as the reference model
+    /// does.
+    ///
+    /// The decision depends on the keys that are attached to the lease at that moment. The checker
+    /// knows those keys only if the member had applied all committed entries before it processed
+    /// its current inputs. Otherwise, the check is skipped.
     pub(crate) fn check_lease_permission(
         &mut self,
         process: &Process,

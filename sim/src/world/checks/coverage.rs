@@ -19,7 +19,7 @@ use crate::world::workload::call::Call;
 /// as a leader change.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage {
-    /// The counters by name. A `HashMap` keeps the run deterministic here, because no behavior
+    /// The counters by name. Using a `HashMap` does not break determinism, because no behavior
     /// depends on its iteration order.
     counts: HashMap<&'static str, u64, BuildHasherDefault<NameHasher>>,
     /// The number of membership changes observed so far.
@@ -74,8 +74,9 @@ impl Coverage {
         }
     }
 
-    /// Counts the case in which a client acquires a lock, or wins an election, that a different
-    /// client acquired in an earlier Raft term.
+    /// Records that `client` acquired a lock or won an election in Raft term `term`. Increments a
+    /// coverage counter if the previous holder was another client and acquired it in an earlier
+    /// term.
     pub(crate) fn on_lock_acquired(&mut self, client: u64, term: u64) {
         let before = self.lock.replace((client, term));
         if before.is_some_and(|(holder, since)| holder != client && since < term) {
@@ -131,8 +132,9 @@ impl Coverage {
         }
     }
 
-    /// Counts a new watch by where it starts. `start` is `None` for a resumed watch, `next` is the
-    /// start revision that the watch requested, and `revision` is the member's current revision.
+    /// Increments a coverage counter for a new watch, depending on where the watch starts. `start`
+    /// is `None` for a resumed watch. `next` is the requested start revision, and `revision` is the
+    /// member's current revision.
     pub(crate) fn on_watch(&mut self, start: Option<WatchStart>, next: i64, revision: i64) {
         let kind = match start {
             None => "watch resumed",

@@ -1,4 +1,5 @@
-//! Works out which injected data corruption the members' hash comparisons are able to detect.
+//! Determines whether the members' corruption checks, which compare hashes, are able to detect the
+//! corruption that the simulator injected.
 
 use quorate_core::mvcc::{HashKv, View};
 use quorate_core::types::{MemberId, Revision};
@@ -31,7 +32,7 @@ impl Checkers {
         })
     }
 
-    /// Returns the leader's view of the store and the views of the other running members.
+    /// Returns read handles for the stores of the leader and of each other running member.
     fn views(&self, machines: &Machines) -> Option<(View, Vec<(MemberId, View)>)> {
         let leader = self.leader(machines)?;
         let view = |member: MemberId| {
@@ -43,8 +44,9 @@ impl Checkers {
         Some((view(leader)?, others.collect()))
     }
 
-    /// Describes a difference between the leader's store and a peer's that the leader's periodic
-    /// `HashKV` comparison must find. Returns `None` if there is none or that check is disabled.
+    /// Looks for a peer whose store differs from the leader's in a way that the leader's periodic
+    /// `HashKV` check must detect, and describes the mismatch. Returns `None` if there is no such
+    /// peer, or if that check is disabled.
     pub(crate) fn full_check_mismatch(&self, machines: &Machines) -> Option<String> {
         if self.setup.options.comparisons.everything.is_zero() {
             return None;
@@ -52,9 +54,9 @@ impl Checkers {
         let (leader_view, others) = self.views(machines)?;
         let hash = leader_view.hash_kv(Revision(0)).ok()?;
         let differing = others.iter().find(|(_, other)| {
-            // A peer that is ahead of the leader also counts as a mismatch. However, a peer that
-            // has compacted the leader's revision returns only an error, so the leader cannot tell
-            // that the peer is ahead.
+            // A peer that is ahead of the leader also counts as a mismatch. The exception is a peer
+            // that has compacted the revision that the leader hashed. Such a peer returns only an
+            // error, so the leader cannot tell that the peer is ahead.
             let can_hash = other.hash_kv(hash.hash_revision).is_ok();
             let is_ahead = other.revision() > leader_view.revision()
                 || other.compact_revision() > leader_view.compact_revision();
@@ -64,8 +66,9 @@ impl Checkers {
         Some(format!("{member} has different data than the leader"))
     }
 
-    /// Describes a difference between the leader's latest compaction hash and a peer's, which the
-    /// compaction hash check must find. Returns `None` if there is none or that check is disabled.
+    /// Compares the leader's latest compaction hash with the hashes of its peers, and describes a
+    /// mismatch if there is one. The leader's own compaction hash check is required to detect that
+    /// mismatch. Returns `None` if there is no mismatch or the check is disabled.
     pub(crate) fn compaction_check_mismatch(&self, machines: &Machines) -> Option<String> {
         self.setup.options.comparisons.compactions?;
         let (leader_view, others) = self.views(machines)?;
@@ -78,9 +81,9 @@ impl Checkers {
         ))
     }
 
-    /// Returns an error message if no member has a hash for the compaction at revision `compacted`.
-    /// The simulator requested that compaction while the cluster was idle, so it must have produced
-    /// a hash.
+    /// Returns an error message if no member has stored a hash for the compaction at revision
+    /// `compacted`. The simulator requested that compaction while the cluster was idle, so the
+    /// compaction must have produced a hash. Does nothing if the run has no compaction hash checks.
     pub(crate) fn missing_compaction_hash(
         &self,
         machines: &Machines,

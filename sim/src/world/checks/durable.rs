@@ -1,8 +1,8 @@
-//! Checks of what members write to disk: WALs, checkpoints, snapshots and backups.
+//! Checks the data that members write to disk: WALs, checkpoints, snapshots and backups.
 //!
-//! The `inspect_` methods are too slow for a normal run, so a normal run often fails long after the
-//! state first went wrong. When a failure is investigated, these methods find the first event that
-//! left the state wrong. They do not change the run.
+//! A normal run does not call the `inspect_` methods, because they are too slow. It therefore often
+//! fails long after the state first became incorrect. When a failure is investigated, these methods
+//! are used to find the first event that left the state incorrect. They do not change the run.
 
 use bytes::Bytes;
 use quorate_core::checkpoint::DATABASE;
@@ -22,7 +22,8 @@ const AUDIT_DURABLE_PPM: u32 = 150_000;
 const AUDIT_CHECKPOINT_PPM: u32 = 200_000;
 
 impl Checkers {
-    /// Notes the checkpoint from which a member has started, and occasionally verifies its WAL.
+    /// Records the index of the checkpoint from which a member has started. On a random fraction of
+    /// starts, also checks that the member's WAL would survive a power loss.
     pub(crate) fn on_start(&mut self, machine: &Machine) -> Result<(), Violation> {
         let Process { member, node, .. } = machine.process();
         self.checkpoints.on_checkpoint(*member, node.applied().0);
@@ -43,8 +44,8 @@ impl Checkers {
         durability::check_power_loss(&mut self.facts, member, disk, &options, shadow)
     }
 
-    /// Checks the ranges of WAL entries that the WAL writer has read for backups: there must be
-    /// `requested` of them, and each must match the member's Raft log.
+    /// Checks `copies`, the ranges of entries that the member read from its WAL for backups. The
+    /// number of ranges must equal `requested`, and each range must match the member's Raft log.
     pub(crate) fn check_wal_copies(
         &mut self,
         member: MemberId,
@@ -61,7 +62,8 @@ impl Checkers {
         copies.try_for_each(|it| durability::check_copy(&mut self.facts, member, it, shadow))
     }
 
-    /// Notes a checkpoint that a member has written. A random sample is read back and verified.
+    /// Records that a member has written a checkpoint. A randomly chosen fraction of checkpoints is
+    /// also read back and verified.
     pub(crate) fn on_checkpoint(
         &mut self,
         member: MemberId,
@@ -78,7 +80,9 @@ impl Checkers {
         }
     }
 
-    /// Checks that a checkpoint, snapshot or backup matches the committed log at `index`.
+    /// Checks that a checkpoint, snapshot or backup holds the state that results from applying the
+    /// committed Raft log up to `index`. Skips the check if injected corruption has altered the
+    /// member's data.
     pub(crate) fn check_snapshot_contents(
         &mut self,
         member: MemberId,
@@ -111,7 +115,8 @@ impl Checkers {
             .map_err(|it| it.with_summary("a snapshot was sent with the wrong membership"))
     }
 
-    /// Checks that the member's WAL holds what it has reported as written, even after a power loss.
+    /// Checks that every WAL write that the member has reported as complete is in its WAL, and
+    /// would survive a power loss.
     pub(crate) fn inspect_wal(&self, member: MemberId, disk: &SimDisk) -> Result<(), Violation> {
         let (facts, shadow) = (&mut Facts::new(), self.raft.shadow(member));
         self.raft.check_written(facts, member)?;
@@ -119,8 +124,9 @@ impl Checkers {
             .map_err(|it| it.with_summary("a power loss now would lose synced data"))
     }
 
-    /// Checks that the checkpoint that would survive a power loss is valid and at least as recent
-    /// as the checkpoint that the member relies on.
+    /// Checks the checkpoint (`db` file) that would be on the member's disk after a power loss. The
+    /// file must be valid, and its Raft index must not be lower than the checkpoint index that the
+    /// member has reported.
     pub(crate) fn inspect_checkpoint(
         &self,
         member: MemberId,
@@ -148,9 +154,9 @@ impl Checkers {
             );
             return Err(Violation::new("durable.platter", detail));
         }
-        // A running member's checkpoint must be at the index that the member reported. A stopped
-        // member may have exited after renaming a newer checkpoint into place but before reporting
-        // it, so use the index in the file.
+        // For a running member, the checkpoint must be at the index that the member reported. For a
+        // stopped member, use the index in the file: the member may have renamed a newer checkpoint
+        // into place, and then exited before it could report the new index.
         let index = if has_process { expected } else { found };
         let Some(loaded) = loaded.filter(|_| is_durable) else {
             return Ok(());

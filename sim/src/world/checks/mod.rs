@@ -1,7 +1,7 @@
 //! Connects the simulation to the checkers in `crate::check`.
 //!
-//! [`Checkers`] owns the reference model and all checker state. It can read the machines, but never
-//! changes them and never schedules an event.
+//! [`Checkers`] owns the reference model and all checker state. It can read the state of the
+//! simulated machines, but never changes that state and never schedules an event.
 
 mod auth;
 mod coverage;
@@ -53,13 +53,15 @@ pub(crate) struct Checkers {
     pub(crate) corruption: Corruption,
     pub(crate) leases: Leases,
     pub(crate) history: HistoryRecorder,
-    /// Whether requests skip the server's quota check. This is set while the run tests that the
-    /// CORRUPT alarm is raised and rejects writes.
+    /// Whether the quota check is disabled, so that writes are not rejected for lack of space. This
+    /// is set in the phase of a run that tests corruption detection: the CORRUPT alarm must be
+    /// raised, and writes must then be rejected.
     pub(crate) is_quota_bypassed: bool,
     hashes: Hashes,
     snapshots: CheckpointChecker,
     locks: Locks,
-    /// The members that applied a write over their quota and have not raised NOSPACE yet.
+    /// The members that applied a write while over their storage quota, and that must still raise
+    /// the NOSPACE alarm.
     owes_alarm: BTreeSet<MemberId>,
     /// Randomness for choosing when the expensive checks run.
     audit_stream: Stream,
@@ -133,11 +135,12 @@ impl Checkers {
         !members.voters.contains(&member) && !members.learners.contains(&member)
     }
 
-    /// Returns whether the members in `healed` form a quorum in every Raft configuration that any
-    /// of them may still be using.
+    /// Returns whether the members in `healed`, which no longer have faults, form a quorum. They
+    /// must do so in every Raft configuration that one of them could still be using.
     ///
-    /// A membership change takes effect on a member only when it is applied. A lagging member still
-    /// holds elections under the old configuration, in which a newly promoted voter does not count.
+    /// Several configurations can be in use, because a membership change takes effect on a member
+    /// only when that member applies it. A lagging member still holds elections under the old
+    /// configuration, in which a newly promoted voter does not count.
     pub(crate) fn has_quorum(&self, machines: &Machines, healed: &BTreeSet<MemberId>) -> bool {
         let oldest = healed.iter().map(|member| {
             let machine = &machines[member];
@@ -151,7 +154,8 @@ impl Checkers {
         configurations.all(|members| members.have_quorum(|it| healed.contains(&it)))
     }
 
-    /// Forgets the volatile state of a member whose process has exited.
+    /// Clears the checkers' record of a member's in-memory state, because the member's process has
+    /// exited.
     pub(crate) fn on_exit(&mut self, member: MemberId) {
         self.raft.on_stop(member);
         self.owes_alarm.remove(&member);
@@ -176,9 +180,9 @@ impl Checkers {
             .on_acquired(&mut self.facts, &self.ledger, client, acquisition)
     }
 
-    /// Adds the start of an operation to the history that is checked for linearizability. Only
-    /// register clients, which treat each key as an independent read/write register, take part in
-    /// that check.
+    /// Adds the start of an operation to the history that is checked for linearizability. Call this
+    /// only for clients of the `register` workload, which treat each key as an independent
+    /// read/write register.
     pub(crate) fn history_invoke(&mut self, now_ns: u64, client: u64, call: &Call) {
         let operation = match call {
             Call::Propose(request) => history::operation(client, now_ns, request),
@@ -205,8 +209,9 @@ impl Checkers {
         });
     }
 
-    /// Checks that the history of single-key operations that clients observed is linearizable. This
-    /// black-box check runs at the end of the run.
+    /// Checks that the clients' history of single-key operations is linearizable. This check runs
+    /// at the end of the run, and is a black-box check: it is based on the responses that clients
+    /// received.
     pub(crate) fn check_client_history(&mut self) -> Result<(), Violation> {
         let recorded = self.history.take();
         record::add(|record| record.registers = recorded.clone());
@@ -233,8 +238,9 @@ impl Checkers {
         hashed: MemberHash,
     ) -> Result<(), Violation> {
         let hash = hashed.hash;
-        // Skip a member with injected corruption. Also skip a revision at which the store is empty,
-        // because etcd's hash then depends on timing (see core/src/mvcc/hash.rs).
+        // Skip a member with injected corruption. Also skip a revision at which no key exists,
+        // because the hash then depends on whether the member has compacted yet, as in etcd (see
+        // `core/src/mvcc/hash.rs`).
         let has_stable_hash = !self.ledger.model().is_empty_at(hash.hash_revision.0);
         if self.corruption.is_altered(member) || !has_stable_hash {
             return Ok(());
@@ -242,7 +248,8 @@ impl Checkers {
         self.hashes.record(&mut self.facts, member, hash)
     }
 
-    /// Traces and checks the findings of a member's corruption check.
+    /// Adds the findings of a member's corruption check to the run's event trace, and verifies that
+    /// they are correct.
     pub(crate) fn check_corruption_findings(
         &mut self,
         member: MemberId,
@@ -264,8 +271,9 @@ impl Checkers {
             .on_compared(&mut self.facts, voters, member, findings)
     }
 
-    /// Checks that a member starts if and only if no peer with the same compact revision reported a
-    /// different hash.
+    /// Checks the outcome of a member's initial corruption check. The member must refuse to start
+    /// if any peer reported the same compact revision but a different hash. Otherwise, the member
+    /// must start.
     pub(crate) fn check_initial_hash_verdict(
         &mut self,
         member: MemberId,
@@ -303,8 +311,9 @@ impl Checkers {
     }
 }
 
-/// Creates the lease checker. If leaders checkpoint remaining TTLs in the Raft log, a fault-free
-/// run gets a stricter expiry check, because a new leader then knows each lease's remaining TTL.
+/// Creates the lease checker. With lease checkpointing, leaders write the remaining TTLs to the
+/// Raft log, so a new leader knows them. A fault-free run can then use a stricter check for leases
+/// that expire late.
 fn lease_checker(setup: &Setup) -> Leases {
     let options = &setup.options;
     let has_fault_free_ending = !options.core_first && !options.final_power_loss;

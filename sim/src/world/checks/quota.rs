@@ -52,8 +52,9 @@ impl Checkers {
         }
         let first = process.applied_before + 1;
         let last = self.raft.position(member).applied;
-        // The database can grow and shrink within one node step, so its peak size is not
-        // observable. Compute an upper bound on the peak from the entries that the step applied.
+        // The database can grow and then shrink while the node processes one batch of inputs (a
+        // step), so the checker cannot observe the peak size. Compute an upper bound on the peak
+        // from the entries that were applied in the step.
         let applied = (first..=last).filter_map(|index| self.ledger.get(index));
         let added: u64 = applied
             .map(|it| 2 * it.entry.payload().len() as u64 + ROW_BYTES_MAX)
@@ -69,7 +70,9 @@ impl Checkers {
         Ok(true)
     }
 
-    /// Checks the database size that a member reports against the keys and values that it holds.
+    /// Checks that the database size that `member` reports is at least the size of an empty
+    /// database plus the member's current keys and values. Does nothing unless the run sets
+    /// `quota_room_bytes`.
     pub(crate) fn check_reported_size(
         &mut self,
         member: MemberId,
@@ -85,7 +88,8 @@ impl Checkers {
         quota::check_size(&mut self.facts, member, sizes, &kvs)
     }
 
-    /// Checks that a committed NOSPACE alarm names a known member in a run that has a quota.
+    /// Checks that a committed NOSPACE alarm is plausible: the run must have a storage quota, and
+    /// the alarm must name a known member.
     pub(crate) fn check_no_space_alarm(
         &mut self,
         machines: &Machines,

@@ -1,8 +1,9 @@
 //! Serves reads from a member's store and checks their results.
 //!
 //! As in the server, a linearizable read waits for ReadIndex, and a serializable read accesses the
-//! store immediately. The checkers decide for themselves which consistency level a request
-//! requires, so they catch the server code treating a linearizable read as serializable.
+//! store immediately. The checkers determine each request's required consistency level
+//! independently of the server code. They can therefore detect a bug in which the server code
+//! treats a linearizable read as serializable.
 
 use quorate_core::boundary::Response;
 
@@ -14,8 +15,9 @@ use crate::world::workload::call::Call;
 use crate::world::workload::client::ReadResult;
 
 impl Checkers {
-    /// Serves a read without ReadIndex. `last_read_revision` is the revision of the member's
-    /// previous such read. Returns `None` if the read fails.
+    /// Serves a read directly from the member's store, without a ReadIndex round.
+    /// `last_read_revision` is the revision of the previous read that this member served in this
+    /// way. Returns `None` if the read fails.
     pub(crate) fn local_read(
         &mut self,
         process: &Process,
@@ -29,8 +31,8 @@ impl Checkers {
         self.read(process, call, "serializable.read", last_read_revision)
     }
 
-    /// Serves a linearizable read after ReadIndex has completed. Returns `None` if the read
-    /// fails.
+    /// Serves a linearizable read after ReadIndex has completed, and checks the result. Returns
+    /// `None` if the store rejects the read, or a `Violation` if the result is wrong.
     pub(crate) fn linearizable_read(
         &mut self,
         process: &Process,

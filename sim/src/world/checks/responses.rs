@@ -119,8 +119,9 @@ impl Checkers {
         contract::check_error(&mut self.facts, kind, error, waited, timeout)
     }
 
-    /// Returns whether a `NotLeader` error is wrong: the member has been leader since the request
-    /// arrived, and had applied all entries from earlier terms.
+    /// Returns whether `error` is a `NotLeader` error that the member should not have returned.
+    /// That is the case if the member has been leader ever since the request arrived, and had
+    /// already applied all entries from earlier terms.
     fn is_false_not_leader(
         &self,
         process: &Process,
@@ -135,16 +136,17 @@ impl Checkers {
             && last_applied.is_some_and(|last_applied| last_applied.entry.term == position.term)
     }
 
-    /// Returns whether `error` is one that cannot occur without an injected fault: a timeout or a
-    /// failed leadership transfer, for a request that arrived after the cluster had elected a
-    /// leader.
+    /// Returns whether only an injected fault can explain `error`. That is the case if the error is
+    /// a timeout or a failed leadership transfer, and the request arrived after the cluster had
+    /// elected a leader.
     fn needs_fault(&self, pending: &PendingRequest, error: &RequestError) -> bool {
         let is_late = matches!(
             error,
             RequestError::Timeout | RequestError::TimeoutDueToLeaderFail
         );
-        // A leadership transfer needs several messages and fsyncs, so it is required to succeed
-        // only if each of them takes at most 1% of the election timeout.
+        // A leadership transfer needs several messages and fsyncs. A failed transfer therefore
+        // counts only if the network delay and the fsync latency are each at most 1% of the
+        // election timeout.
         let Options { network, disk, .. } = &self.setup.options;
         let step_ns = network.delay_ns.max(disk.sync_ns);
         let is_failed_transfer = matches!(pending.call, Call::Transfer)
@@ -262,8 +264,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// Checks the response to a lease listing or a time-to-live request. A member without a leader
-    /// may list stale leases.
+    /// Checks the response to a `LeaseLeases` or `LeaseTimeToLive` request. A member that has no
+    /// leader is allowed to return a stale list of leases.
     pub(crate) fn check_lease_query(
         &mut self,
         now_ns: u64,
@@ -280,8 +282,9 @@ impl Checkers {
             Ok(Response::LeaseTimeToLive(response)) => {
                 let granted = self.leases.granted(response.id);
                 check_remaining_ttl(&mut self.facts, member, response, granted, now_ns)?;
-                // Check the lease's attached keys only if this node step applied no entries.
-                // Otherwise the store may have changed since the member built the response.
+                // Check the lease's attached keys only if the member applied no entries in the step
+                // that produced this response. Otherwise the store may have changed since the
+                // response was built. Also skip a member whose data may be corrupted.
                 if process.node.applied().0 == process.applied_before
                     && !self.corruption.is_altered(member)
                 {
@@ -296,9 +299,9 @@ impl Checkers {
         check_listed(facts, &self.ledger, member, committed, about, &reported)
     }
 
-    /// Checks a lease listing against the reference model. The model holds the leases only as of
-    /// the last committed entry, so the check is skipped unless the member had applied that entry
-    /// before this node step.
+    /// Checks a `LeaseLeases` response against the reference model. The model knows only which
+    /// leases exist after the last committed entry. The check is therefore skipped unless the
+    /// member had already applied that entry before it processed the current batch of inputs.
     fn check_lease_list(&mut self, process: &Process, result: &Reply) -> Result<(), Violation> {
         let member = process.member;
         let last = self.ledger.last();

@@ -1,5 +1,5 @@
-//! The checks that follow a node step, in which a member's node processes its queued inputs and
-//! produces outputs.
+//! The checks that run after each step of a member. In one step, the member's state machine
+//! (`Node`) processes its queued inputs and produces outputs.
 
 use std::collections::BTreeMap;
 
@@ -17,17 +17,19 @@ use crate::world::machine::{Machine, Machines, PendingRequest, Process, Promotio
 use crate::world::recorder::Recorder;
 use crate::world::workload::watcher::{Watcher, watcher_on};
 
-/// The fraction of node steps after which the whole store is compared with the reference model, in
-/// parts per million.
+/// The probability that a member's whole store is compared with the reference model after a
+/// simulation step of that member, in parts per million.
 const AUDIT_CONTENT_PPM: u32 = 5_000;
-/// The fraction of node steps after which the durable WAL is verified, in parts per million.
+/// The probability that the simulator verifies a member's durable WAL after the member has
+/// processed a batch of inputs, in parts per million.
 const AUDIT_DURABLE_PPM: u32 = 300;
-/// The member's internal invariant checks run after one in this many node steps on average:
-/// whenever the number of trace events is a multiple of this value.
+/// How often a member's internal invariants are checked. After a member has processed a batch of
+/// inputs, the checks run if the number of simulation events so far is a multiple of this value. On
+/// average, they therefore run once per this many batches.
 const INVARIANT_CHECK_INTERVAL: u64 = 16;
 
 impl Checkers {
-    /// Checks the WAL writes that a node step has requested.
+    /// Checks the WAL writes in `outputs`, which the member's node emitted for one batch of inputs.
     pub(crate) fn check_writes(
         &mut self,
         member: MemberId,
@@ -48,8 +50,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// Checks the membership changes that a leader proposed in this step, and the learner
-    /// promotions that it accepted.
+    /// Checks the membership changes that a leader proposed, and the learner promotions that it
+    /// accepted, while it processed its latest batch of inputs.
     pub(crate) fn check_membership_proposals(
         &mut self,
         process: &Process,
@@ -73,8 +75,9 @@ impl Checkers {
                 Output::Reply { ticket, .. } => *ticket == promotion.ticket,
                 _ => false,
             };
-            // A promotion counts as accepted if its request is still pending and this step did not
-            // respond to it. A request that is no longer pending may have timed out.
+            // Check only the learner promotions that the leader accepted: the request is still
+            // pending, and `outputs` has no reply to it. Skip a request that is no longer pending,
+            // because it may have timed out.
             let is_pending = process.pending.contains_key(&promotion.ticket);
             if is_pending && !outputs.iter().any(is_response) {
                 self.raft
@@ -116,8 +119,9 @@ impl Checkers {
         Ok(position)
     }
 
-    /// Counts a leader change and examines the newly committed entries. `before` holds the member's
-    /// term, role and indexes from before its node step.
+    /// Updates the coverage counters if `member` has just become leader, and examines the newly
+    /// committed entries. Called after the member's node has processed a batch of inputs. `before`
+    /// holds the member's term, role and indexes from before that batch.
     pub(crate) fn on_progress(
         &mut self,
         machines: &Machines,
@@ -168,7 +172,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// Checks that a committed CORRUPT or NOSPACE alarm is justified.
+    /// If a committed request raises a CORRUPT or NOSPACE alarm, checks that the alarm is
+    /// justified.
     fn check_alarm(
         &mut self,
         machines: &Machines,
@@ -189,8 +194,8 @@ impl Checkers {
         }
     }
 
-    /// Checks that the last peer list that the node gave its transport matches the membership at
-    /// its applied index.
+    /// Checks the last peer list in `outputs`, which is the list that the Raft node gives to its
+    /// transport. The list must match the cluster membership at the node's applied index.
     pub(crate) fn check_peer_list(
         &mut self,
         member: MemberId,
@@ -224,8 +229,9 @@ impl Checkers {
         configuration::check(&mut self.facts, member, applied, &found, expected)
     }
 
-    /// Checks, after a node step, that no request was committed twice, that no lease expired at the
-    /// wrong time, and that each revocation deleted exactly the lease's keys.
+    /// Runs three checks after a member has processed a batch of inputs. No request was committed
+    /// twice, no lease expired at the wrong time, and each revocation deleted exactly the lease's
+    /// keys.
     pub(crate) fn check_leases_after_step(
         &mut self,
         now_ns: u64,
@@ -253,8 +259,8 @@ impl Checkers {
             .check_keys(&mut self.facts, &self.ledger, member, span, &view)
     }
 
-    /// Checks that, after a node step, no pending request is past its timeout by more than one Raft
-    /// tick.
+    /// Checks that the member times out requests promptly: after its Raft state machine has handled
+    /// a batch of inputs, no pending request may be overdue by more than one heartbeat interval.
     pub(crate) fn check_pending_timeouts(
         &mut self,
         process: &Process,
@@ -329,8 +335,9 @@ impl Checkers {
         let view = process.node.view();
         state::check_content(&mut self.facts, &self.ledger, member, &view)?;
         self.check_reported_size(member, &view)?;
-        // Hash at the current revision (0), and also at the latest multiple of 8, so that members
-        // at slightly different revisions have a hash in common to compare.
+        // Hash at the current revision, which is requested by passing 0. Also hash at that revision
+        // rounded down to a multiple of 8, so that members at slightly different revisions have a
+        // hash in common to compare.
         let current = view.revision().0;
         for revision in [0, current / 8 * 8] {
             let at = if revision == 0 { current } else { revision };
@@ -367,8 +374,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// Runs all checks of a member's in-memory state. This is too slow for a normal run, and is
-    /// used to find the event at which a failed run first went wrong.
+    /// Runs all checks of a member's in-memory state. These checks are too slow for a normal run.
+    /// They are used only to find the event at which a failed run first went wrong.
     pub(crate) fn inspect_memory(
         &mut self,
         process: &Process,
@@ -412,9 +419,9 @@ impl Checkers {
         convergence::check(&mut self.facts, &states)
     }
 
-    /// Returns a revision halfway between the compact revision and the current revision, with its
-    /// hash. Returns `None` if the store is empty at that revision, because the hash then depends
-    /// on timing (see core/src/mvcc/hash.rs).
+    /// Returns the revision halfway between the compact revision and the current revision, and the
+    /// store's hash at that revision. Returns `None` if no key exists at that revision, because the
+    /// hash then depends on whether the member has compacted yet (see `core/src/mvcc/hash.rs`).
     fn earlier_hash(&self, view: &View) -> Option<(i64, u32)> {
         let (now, compacted) = (view.revision().0, view.compact_revision().0);
         let at = (now + compacted.max(1)) / 2;

@@ -14,16 +14,19 @@ use quorate_core::types::MemberId;
 use super::state::Faults;
 use crate::world::machine::Machines;
 
-/// The text that follows the file name in the panic message for a corrupted file-backed value.
+/// Part of the message with which a member panics when it reads a corrupted value from a file. The
+/// message starts with the file's name.
 const CORRUPTION_MESSAGE: &str = "has changed on the disk";
 /// The path prefixes of the files from which a member may read values instead of holding them in
 /// memory.
 const BACKING_FILES: [&str; 2] = [DATABASE, "member/wal"];
 
 impl Faults {
-    /// Flips a bit in one value that the target of fault `number` reads from the file at `path`.
-    /// Returns whether a value was corrupted. Reading the value later panics, and the panic does
-    /// not identify the member, so only one member at a time may have such a value.
+    /// Flips a bit in one stored value that a member reads from the file at `path`. The member is
+    /// the target of the fault with index `number`. Returns whether a value was corrupted.
+    ///
+    /// A later read of the value panics, and the panic does not identify the member. To keep the
+    /// member identifiable, only one member at a time is allowed to hold a corrupted value.
     pub(super) fn corrupt_file_backed_value(
         &mut self,
         number: usize,
@@ -45,7 +48,9 @@ impl Faults {
         has_rotted
     }
 
-    /// Returns the member whose current process may hold a corrupted file-backed value.
+    /// Returns the member, if any, that is at risk of reading a value that an injected bit flip
+    /// corrupted on disk. Returns `None` once the process that was running at the time of the bit
+    /// flip has exited.
     pub(crate) fn member_with_bit_rot(&self, machines: &Machines) -> Option<MemberId> {
         let (member, incarnation) = self.rotted_process?;
         (machines[&member].incarnation == incarnation).then_some(member)

@@ -6,7 +6,8 @@ use super::state::FaultState;
 use crate::plan::{Direction, Shape};
 
 impl FaultState {
-    /// Returns the (from, to) links that a partition around the fault's target cuts.
+    /// Returns the links to cut, as (from, to) pairs, to create a network partition around the
+    /// member that this fault targets.
     pub(super) fn links_to_cut(
         &mut self,
         members: &[MemberId],
@@ -31,9 +32,11 @@ impl FaultState {
         links
     }
 
-    /// Returns, for each member, a bitmask of the sides of the partition that it is on. Two members
-    /// can reach each other if their masks share a bit. Bit 0 is the side of the fault's target,
-    /// except in `Shape::Shatter`, where it is the side of the first member.
+    /// Assigns each member to one or more sides of a network partition, and returns one bitmask of
+    /// sides per member. Two members can reach each other if their masks share a bit.
+    ///
+    /// Bit 0 is the side that contains the fault's target member. The exception is
+    /// `Shape::Shatter`, which isolates every member: there, member `i` gets bit `i`.
     fn assign_sides(&mut self, members: &[MemberId], shape: Shape) -> Vec<u64> {
         let (member, stream) = (self.member(), &mut self.stream);
         let side = |is_with_target| if is_with_target { 1 } else { 2 };

@@ -29,8 +29,8 @@ use alteration::{alter_rows, replace_checkpoint};
 use quorum_loss::RecoveryTest;
 use state::FaultStage;
 
-/// The delay before the simulator tries again to corrupt the checkpoint of a member that had no
-/// data yet.
+/// The delay before the simulator retries a fault that corrupts a checkpoint. The fault is retried
+/// if the member does not have a checkpoint with live keys yet.
 const CORRUPTION_RETRY_NS: u64 = 250_000_000;
 
 impl World {
@@ -62,7 +62,8 @@ impl World {
         if self.inject(number, member, &kind)? {
             self.count(kind.name());
         } else if matches!(kind, Kind::Alter(_)) {
-            // The member has no checkpoint with live keys yet, so retry later.
+            // `Kind::Alter` corrupts a live (undeleted) key in the member's checkpoint. The member
+            // has no checkpoint with such a key yet, so retry the fault later.
             self.faults.states[number].stage = FaultStage::Pending;
             self.schedule_after(CORRUPTION_RETRY_NS, Event::FaultBegins(number));
         }
@@ -107,8 +108,9 @@ impl World {
             }
             Kind::ClockRate(rate) => {
                 machine.clock.set_rate(self.now_ns, rate);
-                // Inform the lease checker now: a paused process takes no node steps, but its
-                // leases still age at the new rate.
+                // Report the new clock rate to the lease checker now, instead of when the member's
+                // node next runs. A paused process does not run its node, but its leases still age
+                // at the new rate.
                 self.checks.leases.on_rate(rate);
                 self.wake(member); // Waking the member reschedules its timers for the new clock rate.
             }
@@ -186,8 +188,8 @@ impl World {
         true
     }
 
-    /// Applies `link_fault` to all links of the fault's target, in both directions. Returns `false`
-    /// if the target has no peers.
+    /// Applies `link_fault` in both directions to all links of the member that fault `number`
+    /// targets. Returns `false` if that member has no peers.
     fn degrade(&mut self, number: usize, link_fault: LinkFault) -> bool {
         let member = self.faults.states[number].member();
         let peers = self.machines.peers_of(member);
@@ -216,8 +218,8 @@ impl World {
         lost > 0
     }
 
-    /// Removes the link faults caused by fault `number`, and schedules the delivery of the messages
-    /// that the cut links had buffered.
+    /// Ends the effects of fault `number` on the network links. If a link buffered messages while
+    /// it was down, schedules their delivery.
     fn heal_links(&mut self, number: usize) {
         let held = self.network.end_fault(self.now_ns, number);
         self.schedule_deliveries(held);
@@ -350,9 +352,11 @@ impl World {
         }
     }
 
-    /// Handles `event` while `member` may hold a value whose bytes on disk are corrupted. Reading
-    /// such a value panics, which this function treats as an exit of `member`. Other panics
-    /// propagate.
+    /// Handles `event` while one of `member`'s values might be corrupted on disk. The member panics
+    /// if it reads that value, and this function treats that panic as an exit of the member's
+    /// process. Other panics propagate.
+    ///
+    /// If `event` is `Event::Heal`, which ends all faults, the member is crashed first.
     pub(super) fn handle_with_bit_rot(
         &mut self,
         member: MemberId,

@@ -1,8 +1,9 @@
 //! Tests disaster recovery after the permanent loss of a quorum.
 //!
-//! The test picks a minority of survivors and works on copies of their durable data, so the run
-//! itself is unaffected. Like an operator running `quorateutl recover`, it turns the survivor with
-//! the most up-to-date log into a new single-member cluster. It checks that:
+//! The test picks a minority of the members as survivors. It works on copies of their durable data,
+//! so the simulated cluster is unaffected. Like an operator running `quorateutl recover`, the test
+//! turns the survivor with the most up-to-date log into a new single-member cluster. It checks
+//! that:
 //!
 //! - Each survivor keeps every entry that it knew to be committed.
 //! - Recovery is rejected while another member still acts as leader.
@@ -96,9 +97,10 @@ impl RecoveryTest<'_> {
         Ok(true)
     }
 
-    /// Checks that `quorateutl recover` would refuse to run while another member is still leader.
-    /// The test uses the live cluster, in which no member is actually lost. Each running peer
-    /// randomly reports its status, responds with an error, or is unreachable.
+    /// Checks that `quorateutl recover` would refuse to recover from `survivor` while another
+    /// member is still leader. The check uses the state of the running cluster, and no member is
+    /// actually lost. For each running peer, it randomly chooses what the tool would see: the
+    /// peer's status, an error response, or no response.
     fn check_no_split_brain(&mut self, survivor: &Survivor) -> Result<(), Violation> {
         let mut evidence = Vec::new();
         let mut may_serve = None;
@@ -175,9 +177,9 @@ impl RecoveryTest<'_> {
             return Ok(None);
         };
         let committed = found.summary().committed;
-        // Read the data again, keeping only the WAL entries up to the commit index. The result can
-        // still end after that index, because the checkpoint may be ahead of the commit index
-        // stored in the WAL.
+        // Read the data directory again, keeping only the WAL entries up to the commit index. The
+        // last index of the result can still be higher, because the checkpoint can be ahead of the
+        // commit index stored in the WAL.
         let Some(known) = read(Some(committed.0))? else {
             return Ok(Some(found));
         };

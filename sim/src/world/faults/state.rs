@@ -1,4 +1,5 @@
-//! The progress of the planned faults, and the choice of their targets.
+//! Tracks the state of each fault that is scheduled for a run, and chooses the member that each
+//! fault targets.
 
 use quorate_core::types::MemberId;
 
@@ -9,10 +10,12 @@ use crate::world::machine::Machines;
 /// The runtime state of all faults that were planned for the run, in the planned order.
 pub(crate) struct Faults {
     pub(super) states: Vec<FaultState>,
-    /// The faults that are waiting for a condition to start or end.
+    /// The indexes in `states` of the faults that will start or end when a condition on the
+    /// cluster's state becomes true.
     pub(super) conditional: Vec<usize>,
-    /// The last process in which bit rot hit a value that is read from a file, identified by its
-    /// member and `Machine::incarnation`.
+    /// The member and `Machine::incarnation` of the last process that had a file-backed value
+    /// corrupted by bit rot. A file-backed value is one that the store reads from the WAL or a
+    /// checkpoint instead of from the heap.
     pub(super) rotted_process: Option<(MemberId, u64)>,
 }
 
@@ -24,8 +27,9 @@ pub(crate) struct FaultState {
     pub(super) stream: Stream,
     /// The member that the fault was injected into.
     pub(super) target: Option<MemberId>,
-    /// The target machine's `incarnation`, which identifies its process, right after injection. It
-    /// keeps the end of the fault from affecting a later process.
+    /// Identifies the process of the target member: this is the machine's `incarnation` right after
+    /// the fault was injected. When the fault ends, this number is checked so that a process that
+    /// was started later is not affected.
     pub(super) incarnation: u64,
     pub(super) stage: FaultStage,
     /// The number of steps taken by a multi-step fault.
@@ -65,8 +69,8 @@ impl Faults {
         }
     }
 
-    /// Returns, for each fault, the time at which it starts unless its condition triggers it
-    /// earlier.
+    /// Returns the latest start time of each fault. A fault that has a start condition starts
+    /// earlier if the condition becomes true before that time.
     pub(crate) fn start_times(&self) -> Vec<u64> {
         let faults = self.states.iter();
         faults.map(|fault| fault.plan.from.latest_ns()).collect()
@@ -78,9 +82,11 @@ impl Faults {
         faults.any(|it| it.stage != FaultStage::Pending && !it.plan.kind.spec().changes_members)
     }
 
-    /// Marks fault `number` as ended if it is in `stage`, and stops evaluating its trigger
-    /// condition. Returns `false` if the fault is in another stage. To start a lasting fault, the
-    /// caller follows this with `activate`.
+    /// Marks fault `number` as ended, and stops evaluating the condition that it was waiting for.
+    /// Returns `false` and changes nothing if the fault is not in `stage`.
+    ///
+    /// This method is also the first step in starting a fault. If the fault has a duration, the
+    /// caller then calls `activate`, which marks it as active instead.
     pub(super) fn leave_stage(&mut self, number: usize, stage: FaultStage) -> bool {
         if self.states[number].stage != stage {
             return false;

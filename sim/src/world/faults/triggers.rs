@@ -1,4 +1,5 @@
-//! Conditional fault triggers: evaluates their predicates after every node step.
+//! Starts and ends the faults that are triggered by a condition on the cluster's state. The
+//! conditions are evaluated each time a member has processed its inputs.
 
 use quorate_core::types::MemberId;
 
@@ -9,8 +10,8 @@ use crate::world::event::Event;
 use crate::world::machine::Machines;
 
 impl Faults {
-    /// Returns the start or end event of each fault whose trigger condition now holds, and stops
-    /// watching those conditions.
+    /// Finds the faults that were waiting for a condition that is now true, and returns the event
+    /// that starts or ends each of them. Those conditions are not evaluated again.
     pub(super) fn take_triggered(&mut self, machines: &Machines, checks: &Checkers) -> Vec<Event> {
         let mut events = Vec::new();
         let mut waiting = std::mem::take(&mut self.conditional);

@@ -1,11 +1,11 @@
 //! Checks that the cluster detects silent data corruption.
 //!
-//! The corrupted member's responses cannot be checked, so the run ends with these steps instead of
-//! the usual convergence checks:
+//! A corrupted member can return wrong data, so its responses cannot be checked. A run with such a
+//! member therefore skips the usual convergence checks, and ends with these steps:
 //!
 //! - All faults end, and all members catch up.
-//! - The simulator restarts the corrupted members and requests a compaction, which gives each kind
-//!   of corruption check a chance to run.
+//! - The simulator restarts the corrupted members and requests a compaction. Together, these
+//!   actions give each kind of corruption check a chance to run.
 //! - If the members' hashes differ, the cluster must raise the CORRUPT alarm.
 //! - Once the alarm is raised, all members must reject writes.
 
@@ -20,8 +20,8 @@ use crate::check::{Violation, show};
 use crate::world::World;
 use crate::world::workload::call::{Call, compact, delete_key, grant_lease, probe_key, probe_put};
 
-/// The step of `run_detection_step` that compacts the store. It is the first step that can remove
-/// the corrupted revision.
+/// The step number at which `run_detection_step` compacts the store. Compaction can remove the
+/// corrupted revision, whereas the earlier steps cannot.
 const COMPACTION_STEP: u64 = 3;
 
 impl World {
@@ -34,9 +34,12 @@ impl World {
         self.schedule_poll();
     }
 
-    /// Checks whether the injected corruption has been detected, and otherwise takes the next step
-    /// to expose it. `steps` is the number of steps taken so far, and `compacted` is the revision
-    /// at which the last step compacted, once it has. Returns `false` when the run is over.
+    /// Checks whether the cluster has detected the injected corruption. If not, takes the next of
+    /// four steps that expose it: checkpoint, restart, write and compaction. Returns `false` when
+    /// the run is over.
+    ///
+    /// `steps` is the number of steps taken so far. `compacted` is the revision of the compaction
+    /// step, or `None` until that compaction has happened.
     pub(super) fn poll_corruption_detection(
         &mut self,
         steps: u64,
@@ -57,10 +60,12 @@ impl World {
             self.checks.expect("converge.live", is_live, || missing)?;
             return Ok(!is_late);
         }
-        // The next step compacts, which may remove the corrupted revision, so first wait for the
-        // leader's periodic `HashKV` comparison to find it. The compaction hash check cannot be
-        // relied on yet: the hashes of earlier compactions may have been compared before the
-        // corruption, and are never compared again.
+        // The next step compacts the store, which can remove the corrupted revision. So first wait
+        // for the leader's periodic `HashKV` comparison to find the corruption.
+        //
+        // The other periodic check, which compares compaction hashes, might not find it yet. That
+        // check compares each hash only once, and it might have done so before the corruption was
+        // injected.
         if steps == COMPACTION_STEP && !failed_start {
             let difference = self.checks.full_check_mismatch(&self.machines);
             if self.await_corrupt_alarm(is_late, difference)? {
@@ -88,8 +93,9 @@ impl World {
         Ok(waits)
     }
 
-    /// Returns whether to keep waiting for the CORRUPT alarm, which is the case if `difference`
-    /// describes a detectable mismatch. Fails if the deadline has passed.
+    /// Returns whether to keep waiting for the CORRUPT alarm. `difference` describes a mismatch
+    /// between the members' hashes that the cluster should detect. If it is `None`, there is
+    /// nothing to wait for. Otherwise, reports a violation if the deadline has passed (`is_late`).
     fn await_corrupt_alarm(
         &mut self,
         is_late: bool,
@@ -105,12 +111,12 @@ impl World {
         Ok(true)
     }
 
-    /// Runs the next of four steps that give the members' hash comparisons a chance to find the
-    /// injected corruption.
+    /// Runs one of four steps that give the members' corruption checks a chance to find the
+    /// injected corruption. `steps` is the number of steps already taken.
     ///
-    /// Steps 0 and 1 checkpoint and restart the corrupted members, so that the comparison at
-    /// startup covers all of their data. Steps 2 and 3 write a new revision and compact at it,
-    /// which hashes all remaining data.
+    /// Step 0 checkpoints the corrupted members and step 1 restarts them, so that the hash
+    /// comparison at startup covers all of their data. Step 2 writes a new revision and step 3
+    /// compacts at that revision. The compaction hashes all data that it keeps.
     fn run_detection_step(&mut self, steps: u64) -> Result<(), Violation> {
         let Some(leader) = self.leader().filter(|it| self.machines.can_be_probed(*it)) else {
             return Ok(());
@@ -145,8 +151,9 @@ impl World {
         Ok(())
     }
 
-    /// Checks that, once CORRUPT is raised, every member reports the alarm, rejects writes and
-    /// serves reads. Returns `false` when the run is over.
+    /// Checks that every member reports the CORRUPT alarm once it is raised, and that every member
+    /// then rejects writes but still serves reads. Returns `true` if the run must continue, and
+    /// `false` if it is over.
     fn check_writes_rejected(&mut self) -> Result<bool, Violation> {
         let alarms = self.checks.ledger.model().alarms();
         let last = self.checks.ledger.last();

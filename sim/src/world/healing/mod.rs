@@ -1,21 +1,22 @@
 //! The liveness and convergence checks that end a run, after the workload and the faults stop.
 //!
-//! The run goes through these phases:
+//! To *heal* a member is to end the faults that affect it. The run goes through these phases:
 //!
-//! - Some runs first heal only a quorum, which must converge while the other members stay faulty.
-//! - All members are healed and must converge. They must then hold equal state.
-//! - All members write a checkpoint, and the files must be byte-identical.
-//! - Some runs then cut power on all machines and repeat the previous two phases.
-//! - The remaining leases must expire on time.
+//! 1. Some runs first heal only a quorum, which must converge while the other members stay faulty.
+//! 2. All members are healed and must converge. They must then hold equal state.
+//! 3. All members write a checkpoint, and the files must be byte-identical.
+//! 4. Some runs then cut power on all machines and repeat phases 2 and 3.
+//! 5. The remaining leases must expire on time.
 //!
-//! The first phase is waived only if too many disks are corrupted for a quorum to work. A run with
-//! injected data corruption ends differently; see `corruption.rs`.
+//! A run that includes phase 1 waives it only if too many disks are corrupted for a quorum to work.
+//! A run with injected data corruption ends differently; see `corruption.rs`.
 //!
 //! The healed members have *converged* when:
 //!
 //! - Each member is running, has applied the whole Raft log and has no pending request.
 //! - Each member has served a new write, a new linearizable read and a watch event.
-//! - A lease that the simulator requested was granted and, if only a quorum is healed, has expired.
+//! - The cluster has granted a lease that the simulator requested. In phase 1, that lease must also
+//!   have expired.
 //! - The leader is stable, and every watch has received all of its events.
 
 mod corruption;
@@ -35,12 +36,14 @@ use crate::check::{Violation, convergence, show};
 use crate::network::LinkFault;
 use state::{Phase, Round};
 
-/// The fault index that tags the link faults of members that stay faulty while only a quorum is
-/// healed. No planned fault has this index.
+/// Some runs end by healing only a quorum at first, while the other members stay faulty. The link
+/// faults of those other members are registered under this index, which no entry in the run's list
+/// of faults has.
 const UNHEALED_FAULT: usize = usize::MAX;
-/// The approximate latency cap for the links of a member that stays slow while a quorum is healed.
-/// A linearizable read takes four such hops, each with a long-tailed delay. With this cap, the read
-/// takes longer than the member's retry interval, but less than the client's timeout.
+/// The approximate maximum latency of a member's links, if that member stays slow while only a
+/// quorum is healed. A linearizable read on the member needs four messages in sequence, each with a
+/// long-tailed delay. The value is chosen so that the read outlasts the member's retry interval,
+/// but finishes before the client's timeout.
 const SLOW_NS_MAX: u64 = 100_000_000;
 /// The interval between convergence checks.
 const POLL_NS: u64 = 100_000_000;
@@ -74,8 +77,8 @@ impl World {
         Ok(())
     }
 
-    /// Heals a random quorum and keeps the other members faulty. The quorum must make progress on
-    /// its own.
+    /// Ends the faults on a randomly chosen quorum of members, and keeps the other members faulty.
+    /// The quorum must make progress without the other members.
     fn heal_quorum(&mut self, members: &[MemberId]) -> Result<(), Violation> {
         let quorum = members.len() / 2 + 1;
         let mut candidates = self.machines.intact();
@@ -106,9 +109,10 @@ impl World {
         Ok(())
     }
 
-    /// Skips the check that a quorum makes progress on its own, because too many disks are
-    /// corrupted. First verifies that too few disks are really intact, then repairs all disks and
-    /// heals all members.
+    /// Skips the check that a quorum makes progress while the other members are still faulty. The
+    /// check cannot pass when too many disks are corrupted. This function first verifies that at
+    /// most half of the members have intact disks. It then repairs all disks and ends the faults of
+    /// all members.
     fn waive_liveness(&mut self) -> Result<(), Violation> {
         let (intact, members) = (self.machines.intact().len(), self.machines.members().len());
         convergence::check_stall_is_justified(&mut self.checks.facts, intact, members)?;
@@ -117,8 +121,9 @@ impl World {
         Ok(())
     }
 
-    /// Gives a member outside the healed quorum a lasting fault: a crash, a full or one-way
-    /// partition, or slow links.
+    /// Injects a lasting fault into `member`: a crash, a full or one-way partition, or slow links.
+    /// Some runs end by first repairing only a quorum, and this method keeps the other members
+    /// faulty.
     fn keep_faulty(&mut self, member: MemberId) {
         let mut fault = self.healing.stream.below(5);
         if !self.setup.options.pre_vote {
@@ -217,11 +222,13 @@ impl World {
         }
     }
 
-    /// Runs the periodic check for the current phase of recovery, and advances to the next phase
-    /// when the check passes. Returns `false` when the run is over.
+    /// Runs the periodic check of the run's current phase, such as whether the members have
+    /// converged after the faults ended. Advances to the next phase if the check passes. Returns
+    /// `false` when the run is over.
     pub(super) fn poll_healing(&mut self) -> Result<bool, Violation> {
-        // Track how long the leader has been stable. If only a quorum is healed, the leader may be
-        // one of the members that are still faulty, as long as the quorum serves requests.
+        // Track how long the current leader has been the leader. Some runs first undo the faults on
+        // only a quorum of members. The leader is then allowed to be a member that is still faulty,
+        // provided that the quorum serves requests.
         let leader = self.leader();
         if self.healing.leader.0 != leader {
             self.healing.leader = (leader, self.now_ns);
@@ -238,7 +245,7 @@ impl World {
         }
     }
 
-    /// Requires members that joined after the faults healed to converge as well.
+    /// Adds members that joined after the faults ended to the set of members that must converge.
     fn include_new_members(&mut self) {
         if let Phase::Converging(round) = &mut self.healing.phase
             && !round.is_partial
@@ -287,17 +294,21 @@ impl World {
         unmet.or_else(|| healing.unstable_leader(self.now_ns, self.setup.election_ns()))
     }
 
-    /// Returns whether a member of the healed quorum is down with a corrupted disk, and too few
-    /// intact disks remain to form a quorum.
+    /// Returns whether both of these conditions hold: a member that is required to recover
+    /// (`round.healed`) is down with a corrupted disk, and too few members have intact disks to
+    /// form a quorum.
     fn healed_quorum_is_corrupted(&self, round: &Round) -> bool {
         let machines = &self.machines;
         let is_lost = |it: &MemberId| !machines.is_running(*it) && machines[it].disk.is_corrupted();
         round.healed.iter().any(is_lost) && 2 * machines.intact().len() <= machines.members().len()
     }
 
-    /// Sends the requests that prove liveness. Each healed member gets a write, a read and a lease
-    /// listing, until it has served a write and a read and has delivered a watch event. One member
-    /// is also asked to grant the lease `round.lease`, until that succeeds.
+    /// Sends the requests that prove liveness after the faults have ended.
+    ///
+    /// Each member in `round.healed` is sent a write, a read and a request to list leases. A member
+    /// is skipped once it has served a write and a read and has delivered a watch event. One member
+    /// is also sent a request to grant the lease `round.lease`, unless that lease has already been
+    /// granted.
     fn send_probes(&mut self, round: &Round) {
         for &member in &round.healed {
             let (writes, reads) = round.served.get(&member).copied().unwrap_or_default();
@@ -314,7 +325,7 @@ impl World {
         if self.checks.leases.has_ended(round.lease).is_none()
             && let Some(member) = healed.find(|it| self.machines.can_be_probed(*it))
         {
-            // A TTL of 1 is raised to the cluster's minimum.
+            // Request a TTL of 1 second, which the cluster raises to its minimum lease TTL.
             let grant = grant_lease(round.lease, 1);
             self.probe(member, grant).expect(PROBES_PASS);
         }
@@ -329,8 +340,9 @@ impl World {
         Ok(())
     }
 
-    /// Waits until all members have written a checkpoint at the same index, then checks that the
-    /// files are byte-identical. Returns `false` when the run is over.
+    /// Checks that the members' checkpoint files are byte-identical, once all members have written
+    /// a checkpoint at the same index. Until then, it schedules another attempt. Returns `true` if
+    /// the run continues, and `false` if the run is over.
     fn compare_final_checkpoints(&mut self, is_final: bool) -> Result<bool, Violation> {
         let members = self.machines.members();
         if let Some(member) = members.iter().find(|it| !self.machines.can_be_probed(**it)) {
@@ -385,8 +397,8 @@ impl World {
         Ok(true)
     }
 
-    /// Checks that all leases expire on time now that no client renews them. Returns `false` once
-    /// all have expired.
+    /// Checks that all leases expire on time, now that no client renews them. Returns whether to
+    /// keep waiting: `true` while any lease remains, and `false` once all have expired.
     fn await_lease_expiry(&mut self) -> Result<bool, Violation> {
         let (since_ns, election_ns) = (self.healing.leader.1, self.setup.election_ns());
         let (facts, leases) = (&mut self.checks.facts, &self.checks.leases);

@@ -13,27 +13,31 @@ use crate::world::machine::Machines;
 use crate::world::workload::Workload;
 use crate::world::workload::call::{Call, Reply};
 
-/// The base for the IDs of the leases that the simulator requests to test liveness. It is above any
-/// ID that clients use.
+/// The simulator grants its own leases to test liveness. Their IDs are offsets from this number,
+/// which is higher than any lease ID that the clients use.
 const PROBE_LEASES: i64 = 1 << 40;
 /// The cluster counts as recovered only once it has had the same leader for this many election
 /// timeouts.
 const STABLE_ELECTIONS: u64 = 2;
-/// The number of detection steps (checkpoint, restart, write, compaction) after which every
-/// corruption check has had a chance to find the mismatch.
+/// The number of steps that the simulator takes to expose injected corruption: a checkpoint, a
+/// restart, a write and a compaction. After these steps, each of the cluster's corruption checks
+/// has had a chance to find the corruption.
 pub(super) const DETECTION_STEPS: u64 = 4;
 
 /// The state of the cluster's recovery from the injected faults.
 pub(crate) struct Healing {
     pub(crate) phase: Phase,
-    /// Whether a leader must still start its periodic `HashKV` comparison of all members before the
-    /// cluster counts as converged.
+    /// Whether the cluster still needs a leader to start the periodic corruption check, which
+    /// compares the `HashKV` results of all members. The cluster does not count as converged until
+    /// then.
     pub(crate) awaits_corruption_check: bool,
     /// Randomness for choosing which members heal first.
     pub(super) stream: Stream,
-    /// The number of times that the run has entered `Phase::Converging`.
+    /// The number of times that the run has started to wait for members to converge
+    /// (`Phase::Converging`).
     rounds: i64,
-    /// The current leader, and the time at which it was first observed in this phase.
+    /// The current leader, and the time at which the simulator first saw that member as leader
+    /// during the current phase.
     pub(super) leader: (Option<MemberId>, u64),
     /// The time by which the current phase must end.
     pub(super) deadline_ns: u64,
@@ -43,43 +47,52 @@ pub(crate) struct Healing {
 pub(crate) enum Phase {
     /// The workload runs while faults are injected.
     FaultInjection,
-    /// The faults have healed, and the healed members must converge.
+    /// The injected faults have ended, and the members that are healthy again must converge to the
+    /// same state.
     Converging(Round),
     /// A member's data was silently corrupted, and the cluster must detect it.
     DetectingCorruption(Detection),
-    /// All members write a checkpoint, so that the files can be compared. Unless `is_final` is set,
-    /// all machines then lose power and must converge again.
+    /// All members write a checkpoint, so that the simulator can compare the files. If `is_final`
+    /// is false, all machines then lose power, and the members must converge again.
     Checkpointing { is_final: bool },
-    /// The run waits for the remaining leases to expire. A new leader restarts the lease timers.
+    /// The run waits for the remaining leases to expire. A leader change prolongs this wait,
+    /// because the new leader restarts the lease timers.
     ExpiringLeases,
 }
 
-/// One wait for a set of members to catch up and serve requests again. A run can have up to three:
-/// for a quorum, for all members, and after a final power loss.
+/// A recovery phase, in which the simulator waits for a set of members to catch up and serve
+/// requests again. A run has up to three rounds: one for a quorum, one for all members, and one
+/// after a final power loss.
 #[derive(Clone)]
 pub(crate) struct Round {
-    /// The members that must converge: all members, or a quorum.
+    /// The members that must catch up and serve requests again in this round: either all members or
+    /// a quorum.
     pub(crate) healed: BTreeSet<MemberId>,
-    /// Whether only a quorum is healed, while the other members stay faulty.
+    /// Whether faults have ended on only a quorum of the members. The other members stay faulty.
     pub(super) is_partial: bool,
-    /// Whether this is the run's last round. If it is not, either the remaining members are healed
-    /// or all machines lose power, and another round follows.
+    /// Whether this is the last time in the run that the members must converge. If not, another
+    /// round follows, after the remaining members' faults are healed or after all machines lose
+    /// power.
     pub(super) is_final: bool,
-    /// The ID of a lease that the simulator requests to test liveness. The lease must be granted
-    /// and, if `is_partial` is set, must also expire.
+    /// The ID of the test lease that the simulator requests to check that the cluster makes
+    /// progress. The cluster must grant the lease. If only a quorum is healed (`is_partial`), the
+    /// cluster must also expire it.
     pub(super) lease: i64,
-    /// The number of (writes, reads) that each member has served in this round.
+    /// The number of writes and the number of reads, in that order, that each member has served
+    /// while the simulator waits for the members in `healed` to converge.
     pub(super) served: BTreeMap<MemberId, (u64, u64)>,
 }
 
-/// The progress of the phase in which the cluster must detect injected corruption, with the
-/// members' responses to the simulator's test requests.
+/// The state of the run's phase in which the cluster must detect injected corruption. It includes
+/// how each member responded to the simulator's test requests.
 #[derive(Default)]
 pub(crate) struct Detection {
-    /// The number of detection steps taken so far.
+    /// The number of steps that the simulator has taken so far to trigger the members' corruption
+    /// checks. The steps are a checkpoint, a restart, a write and a compaction.
     pub(super) steps: u64,
-    /// The revision of the compaction that the last detection step requested, once it has
-    /// succeeded. The cluster was otherwise idle at that time.
+    /// The revision of the compaction that the simulator requests as its final step to expose the
+    /// corruption. `None` until that compaction has succeeded. The cluster is otherwise idle during
+    /// the compaction.
     pub(super) compacted: Option<Revision>,
     /// The number of writes that each member rejected because of the CORRUPT alarm.
     pub(super) rejected_writes: BTreeMap<MemberId, u64>,
@@ -127,8 +140,8 @@ impl Healing {
         }
     }
 
-    /// Counts a member's response to one of the simulator's test requests, during the phase in
-    /// which the cluster must detect injected corruption.
+    /// Records a member's response to a request that the simulator sent to test the cluster. Does
+    /// nothing unless the run is in the phase in which the cluster must detect injected corruption.
     pub(crate) fn track_corruption_probe(&mut self, member: MemberId, call: &Call, result: &Reply) {
         let Phase::DetectingCorruption(probes) = &mut self.phase else {
             return;
@@ -144,7 +157,8 @@ impl Healing {
                 let compaction = request.compaction.as_ref();
                 probes.compacted = compaction.map(|it| Revision(it.revision));
             }
-            // Other results prove nothing: the member may not have applied the CORRUPT alarm yet.
+            // Ignore all other results. They do not show a bug, because the member may not have
+            // applied the CORRUPT alarm yet.
             _ => {}
         }
     }
@@ -212,7 +226,8 @@ impl Healing {
         })
     }
 
-    /// Describes the problem if the cluster has not had one leader for long enough.
+    /// Returns a description of the problem if the cluster has no leader, or if the leader changed
+    /// within the last `STABLE_ELECTIONS` election timeouts.
     pub(super) fn unstable_leader(&self, now_ns: u64, election_ns: u64) -> Option<String> {
         let (leader, since_ns) = self.leader;
         if leader.is_none() {

@@ -23,7 +23,8 @@ const PASSWORD_HASH: &str = "cGFzc3dvcmQ=";
 const PASSWORD_HASHES: [&str; 5] = [PASSWORD_HASH, "bmV3", "b2xk\r\nZXI=", "", "?"];
 
 impl Client {
-    /// Generates an auth client's next operation and chooses the user that sends it.
+    /// Generates the next operation of a client in the auth workload, and chooses the user that
+    /// sends the operation.
     pub(crate) fn sample_auth_call(&mut self) -> Call {
         self.user = ROOT;
         match self.operation {
@@ -49,9 +50,10 @@ impl Client {
         }
     }
 
-    /// Generates the permission check that the server makes before it lists, inspects or renews
-    /// leases. The lease ID is one of the first eight IDs that one of the first three clients would
-    /// request.
+    /// Generates a lease permission check, like the one that the server makes before it lists,
+    /// inspects or renews leases. The check covers either all leases or a single lease. For a
+    /// single lease, picks one of the first three clients, and then one of that client's first
+    /// eight lease IDs.
     fn sample_lease_permission(&mut self) -> Call {
         let stream = &mut self.stream;
         let (client, lease) = (stream.between(1, 3), stream.between(1, 8));

@@ -50,8 +50,8 @@ pub(crate) enum Call {
 }
 
 impl Call {
-    /// Encodes the operation as bytes for the trace hash. For a proposal, these bytes are the
-    /// protobuf request without its header.
+    /// Encodes the operation as bytes, which are added to the hash of the run's event trace. A
+    /// proposal is encoded as its protobuf request without the header.
     pub(crate) fn digest(&self) -> Vec<u8> {
         match self {
             Self::Propose(request) => request.encode_to_vec(),

@@ -124,7 +124,8 @@ impl Client {
         }
     }
 
-    /// Returns the member and call of `operation`, if the client is still waiting for it.
+    /// If the client is still waiting for the response to operation number `operation`, returns the
+    /// target member and the request.
     pub(crate) fn awaited(&self, operation: u64) -> Option<&(MemberId, Call)> {
         self.current
             .as_ref()

@@ -46,8 +46,9 @@ impl Workload {
         }
     }
 
-    /// Returns the authenticated user and auth revision that `process` attaches to the client's
-    /// request, based on the current auth state of that process.
+    /// Returns the user and auth revision for a request from `client`, as the member's `process`
+    /// would determine them from its current auth state. The identity is empty if auth is disabled
+    /// or the client is anonymous.
     pub(crate) fn identity(&self, process: &Process, client: usize) -> Identity {
         let rules = process.node.auth().rules();
         let client = self.clients.get(client);
@@ -62,8 +63,8 @@ impl Workload {
         }
     }
 
-    /// Creates or resets the probe watcher of `member`: a watcher that connects only to that
-    /// member, to verify that it delivers events after the faults end. Returns the watcher's index.
+    /// Creates or resets the watcher that checks whether `member` delivers events after the faults
+    /// end. This watcher connects only to `member`. Returns its index in `watchers`.
     pub(crate) fn start_probe_watcher(&mut self, seed: u64, member: MemberId) -> usize {
         let is_probe = |watcher: &Watcher| watcher.probed_member == Some(member);
         let number = self.watchers.iter().position(is_probe).unwrap_or_else(|| {
@@ -76,16 +77,17 @@ impl Workload {
         number
     }
 
-    /// Lets the watcher that was tied to `member` for the liveness check connect to other members,
-    /// because `member` has been removed.
+    /// Handles the removal of `member`. The liveness check restricts one watcher to that member.
+    /// This lifts the restriction, so that the watcher can connect to other members.
     pub(crate) fn unpin_probe_watcher(&mut self, member: MemberId) {
         for watcher in &mut self.watchers {
             watcher.probed_member = watcher.probed_member.filter(|probed| *probed != member);
         }
     }
 
-    /// Returns whether `member` has delivered an event to the watcher that tests its liveness after
-    /// the faults end.
+    /// Returns whether `member` has passed the watch liveness check: after the faults end, a
+    /// dedicated watcher on the member must receive an event. Also returns `true` if the member has
+    /// no such watcher.
     pub(crate) fn has_delivered_watch_event(&self, member: MemberId) -> bool {
         let mut watchers = self.watchers.iter();
         watchers.all(|it| it.probed_member != Some(member) || it.events > 0)

@@ -15,8 +15,9 @@ use crate::load::Work;
 
 /// The size of each client's range of lease IDs.
 pub(crate) const LEASES_PER_CLIENT: u64 = 100_000;
-/// The prefix of the keys that serve as read/write registers for the linearizability check. It
-/// sorts before the other workload keys, so open-ended range deletes never remove a register.
+/// The prefix of the keys that serve as read/write registers for the linearizability check. The
+/// prefix sorts before all other workload keys, so a range delete that starts at one of those keys
+/// never removes a register, even if the range has no upper bound.
 const REGISTER_PREFIX: &str = "cell-";
 
 /// Returns the key of the register with this number. A register is a key whose history is checked

@@ -44,7 +44,7 @@ pub(crate) struct Session {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SessionKind {
-    /// The session only attaches keys to its lease.
+    /// The session holds a lease and attaches keys to it, but uses no lock or election.
     Lease,
     Lock,
     Election,
@@ -296,8 +296,9 @@ impl Session {
         grant_lease(id, stream.between(1, self.work.ttl_max) as i64)
     }
 
-    /// Returns a put that attaches a key to the lease. Occasionally revokes or abandons the lease
-    /// instead.
+    /// Returns the session's next call, which is usually a put that attaches a key to `lease`.
+    /// Occasionally the session instead revokes the lease, or stops renewing it and queries its
+    /// TTL.
     fn put_with_lease(&mut self, lease: &Lease, stream: &mut Stream) -> Call {
         if stream.chance(60_000) {
             if stream.chance(self.work.silent_ppm) {
@@ -332,8 +333,9 @@ impl Session {
         })
     }
 
-    /// Returns a transaction like etcd's `Election.Proclaim`: it updates the value of the session's
-    /// key, provided that the key with which the session won the election still exists.
+    /// Returns a transaction like etcd's `Election.Proclaim`. It updates the value of the session's
+    /// election key, provided that the key still has `create_revision`, as it did when the session
+    /// won the election.
     fn proclaim(&self, lease: &Lease, create_revision: i64, revision: i64) -> Call {
         let own_key = self.own_key(lease);
         let put = put_key(
@@ -375,7 +377,8 @@ impl Session {
         key.into()
     }
 
-    /// Returns a request for all contenders' keys, sorted by create revision.
+    /// Returns a range request for the keys of all clients that compete for this lock or election,
+    /// sorted by create revision.
     fn all_contenders(&self, order: SortOrder) -> pb::RangeRequest {
         let prefix = self.prefix();
         let mut range_end = prefix.to_vec();

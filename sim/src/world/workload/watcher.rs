@@ -19,7 +19,9 @@ use crate::world::machine::Process;
 
 /// The watch ID of a deliberately invalid create request, which every member must reject.
 const INVALID_WATCH_ID: i64 = 1_000;
-/// In one of this many runs, idle watches must receive a progress notification before the run ends.
+/// Only one run in every `RUNS_PER_PROGRESS`, on average, checks that idle watches receive a
+/// progress notification before the run ends. The check is rare because notifications take a long
+/// time to arrive.
 const RUNS_PER_PROGRESS: u64 = 8;
 
 /// A simulated client with one watch stream.
@@ -31,11 +33,11 @@ pub(crate) struct Watcher {
     /// The probability that the watcher sends a progress request or reconnects after reading
     /// responses, in parts per million.
     pub(crate) churn_ppm: u32,
-    /// The only member that this watcher connects to. It is set for a probe watcher, which verifies
-    /// that this member delivers events after the faults end.
+    /// If set, the watcher connects only to this member. The simulator uses such a watcher to
+    /// verify that the member delivers events after the faults end.
     pub(crate) probed_member: Option<MemberId>,
-    /// The number of events received. For a watcher with a `probed_member`, it is reset whenever
-    /// the simulator starts waiting for the cluster to converge.
+    /// The number of events received. If `probed_member` is set, the simulator resets this count
+    /// whenever it starts waiting for the cluster to converge.
     pub(crate) events: u64,
     /// Whether the watcher is still waiting for a periodic progress notification.
     awaits_progress: bool,
@@ -89,8 +91,9 @@ impl Watcher {
         }
     }
 
-    /// Creates a probe watcher, which verifies that `probed_member` delivers events. It watches the
-    /// key that the simulator writes to test liveness.
+    /// Creates a watcher that verifies that `probed_member` delivers events after the faults end.
+    /// It connects only to that member, and watches a key that the simulator itself writes to check
+    /// that members still serve requests.
     pub(crate) fn probe(seed: u64, number: u64, probed_member: MemberId) -> Self {
         let mut watcher = Self::new(seed, number, &Group::of(Work::Put), WatchWork::DEFAULT);
         watcher.probed_member = Some(probed_member);
@@ -108,8 +111,9 @@ impl Watcher {
         watcher
     }
 
-    /// Forgets the events received so far, so that the liveness check waits for a new event and, if
-    /// enabled, a progress notification.
+    /// Resets the count of received events, so that the simulator's liveness check waits for this
+    /// watcher to receive a new event. If `progress_notify` is set, the check also waits for a
+    /// progress notification.
     pub(crate) fn reset_probe(&mut self) {
         (self.events, self.awaits_progress) = (0, self.progress_notify);
     }
@@ -207,8 +211,9 @@ impl Watcher {
         self.start_revisions = self.watches.iter().map(|watch| watch.next).collect();
     }
 
-    /// Reassembles a watch response and checks it against the committed log. A progress response
-    /// with watch ID -1 applies to all watches on the stream.
+    /// Handles a watch response: joins it with any earlier fragments, and checks the result against
+    /// the committed log. A progress response with watch ID -1 applies to all watches on the
+    /// stream.
     pub(crate) fn on_response(
         &mut self,
         facts: &mut Facts,

@@ -81,9 +81,12 @@ impl Pods {
         assert!(output.status.success(), "{output:?}");
     }
 
-    /// Follows the instructions in the chart's `NOTES.txt`. A shell runs them with a stub `kubectl`
-    /// that prints the arguments of `kubectl exec`. The printed command then runs in the first pod,
-    /// and its output is returned.
+    /// Runs the instructions in the chart's `NOTES.txt`, and returns their output. This takes two
+    /// steps:
+    ///
+    /// 1. A shell runs the instructions with a stub `kubectl`, which prints the command that was
+    ///    passed to `kubectl exec`.
+    /// 2. The printed command runs in the first pod.
     pub(crate) fn run_notes(&self, release: &Release) -> Output {
         let kubectl =
             r#"kubectl() { if [ "$1" = get ]; then echo "$SECRET"; else printf '%s\n' "$@"; fi; }"#;
@@ -188,8 +191,8 @@ impl Pods {
             }
             paths.push(path);
         }
-        // The caller moves the returned paths below `root`. Exclude `/tmp`, because the test's own
-        // temporary directory is usually below it.
+        // The caller redirects everything under the returned paths to `root`. Exclude `/tmp` from
+        // the list, because the test's own temporary directory is usually inside `/tmp`.
         paths.retain(|path| *path != "/tmp");
         paths
     }

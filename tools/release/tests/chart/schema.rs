@@ -35,8 +35,8 @@ fn all_features_on() -> Value {
 struct Case {
     path: Vec<String>,
     value: Value,
-    /// Whether the chart must accept the value. False for boundary values and for strings that YAML
-    /// or the server might misparse.
+    /// Whether the Helm chart must accept the value. The chart is allowed to reject boundary
+    /// values, and strings that the YAML parser or the server might misparse.
     must_render: bool,
 }
 
@@ -148,8 +148,8 @@ fn every_combination_of_tls_values_forms_a_cluster() {
 }
 
 /// Checks the field types in `release`, starts its pods, and runs the commands in its `NOTES.txt`.
-/// `started` holds the process configurations that were already run, and a repeated configuration
-/// is not started again.
+/// `started` holds the pod configurations that earlier calls have run. If this release's
+/// configuration is among them, only the field types are checked.
 fn check(release: &Release, values: &Value, started: &mut BTreeSet<String>) {
     release.objects.iter().for_each(check_types);
     let process_spec = |kind| {

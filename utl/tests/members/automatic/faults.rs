@@ -1,7 +1,8 @@
-//! Tests automatic backups of real members with cloned clusters, deleted backup objects, leader
-//! changes and an upgrade. The unit tests of the backup state machine cover event orderings. The
-//! tests here cover the server code that drives that state machine, and the `quorateutl backup`
-//! commands.
+//! Tests the automatic backups of real member processes. The cases include cloned clusters, deleted
+//! backup objects, leader changes and an upgrade.
+//!
+//! The unit tests of the backup state machine cover event orderings. The tests here cover the
+//! server code that drives that state machine, and the `quorateutl backup` commands.
 
 use std::path::Path;
 
@@ -86,8 +87,9 @@ async fn a_restore_drill_with_the_same_cluster_id_does_not_hide_an_idle_cluster(
     let revision = put(&production, 0).await.unwrap();
     until_restorable(target, revision).await;
 
-    // Rehearse a restore while the production member is running. Restoring with production's peer
-    // URL gives the copy, `drill`, the same cluster ID. The copy then starts on its own address.
+    // Rehearse a restore while the `production` member is running. Restore the backup into a second
+    // member, `drill`, using the peer URL of `production` so that both get the same cluster ID.
+    // Then start `drill` on its own address.
     let mut drill = backed_up_to(target, Member::single());
     let drill_url = std::mem::replace(&mut drill.peer_url, production.peer_url.clone());
     restore(target, &drill, &[]);
@@ -162,9 +164,9 @@ async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
     let later = put(&members[next], 1).await.unwrap();
     until_restorable(target, later).await;
 
-    // Restoring to `time` must include the first write. If the machine stalled, the backup may not
-    // know when that write happened and may report an error instead, but it must never return an
-    // older state.
+    // Restoring to `time` must include the first write, and must never yield an older state. An
+    // error is also acceptable, because after a machine stall the backup might not know when that
+    // write happened.
     let arguments = ["backup", "verify", &target.address, "--time", &time];
     let output = quorateutl(".", &arguments);
     let combined = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -225,8 +227,8 @@ async fn a_relative_symlink_with_foreign_files_works_as_the_target() {
 #[tokio::test]
 async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
     let target = &TestTarget::new();
-    // Enable backups on only one member, `first`, and make it the leader. No later leader can then
-    // upload the writes that `first` leaves out when it shuts down.
+    // Enable backups on only one member, `first`, and make it the leader. If `first` shuts down
+    // without uploading some writes, no later leader can upload them in its place.
     let mut members = Cluster::temporary(3).started();
     let follower = (members.leader().await + 1) % 3;
     let mut first = members.remove(follower);

@@ -153,8 +153,9 @@ async fn total_cluster_loss_loses_at_most_ten_seconds_of_writes() {
     member.start();
     let found = stored_numbers(&member).await;
     let last = *found.last().unwrap();
-    // Writes are numbered from 0, so `last` equals the count if the write in flight at the kill was
-    // committed but not acknowledged.
+    // Writes are numbered from 0, so the last acknowledged write is `acknowledged.len() - 1`.
+    // `last` can be one higher: the write that was in flight when the member was killed may have
+    // been committed without being acknowledged.
     assert!(last <= acknowledged.len(), "write {last} was never issued");
     assert!(last > 2 * KEYS, "{output}");
     let expected: Vec<_> = (last + 1 - KEYS..=last).collect();
@@ -168,10 +169,13 @@ async fn total_cluster_loss_loses_at_most_ten_seconds_of_writes() {
     }
 }
 
-/// Creates a backup from a member that performs 40 puts, restarts, compacts, and performs 50 more.
+/// Creates a backup by running a member that performs 40 puts, restarts, compacts, and performs 50
+/// more puts. Returns, in this order:
 ///
-/// Returns the stopped member, the KV hash at revision 30, the last revision with its KV hash, and
-/// the time of the restart, at which the revision was 41.
+/// - The stopped member.
+/// - The KV hash at revision 30.
+/// - The last revision and its KV hash.
+/// - The time of the restart. The revision at that time was 41.
 async fn write_backup_history(target: &TestTarget) -> (Member, u32, (i64, u32), String) {
     let mut member = start_member(target);
     for number in 0..40 {

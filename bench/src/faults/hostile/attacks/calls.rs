@@ -139,8 +139,8 @@ async fn ranges(mut stream: TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Requests all keys 20 times at once with a zero flow control window, so the server cannot send
-/// any response data.
+/// Sends 20 concurrent range requests for all keys. The HTTP/2 flow control window is zero, so the
+/// server cannot send any response data.
 async fn stuck_ranges(mut stream: TcpStream) -> io::Result<()> {
     wire::send_preface(&mut stream, &[(INITIAL_WINDOW, 0)]).await?;
     for number in (1..).step_by(2).take(20) {

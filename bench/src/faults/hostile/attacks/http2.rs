@@ -136,8 +136,8 @@ async fn many_headers(mut stream: TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// HPACK bomb: adds a 4,000-byte header to the dynamic table, then references it about 16,000 times
-/// per request with one byte each.
+/// HPACK bomb: adds a 4,000-byte header to the dynamic table. Each later request then references
+/// that header about 16,000 times, at a cost of one byte per reference.
 async fn header_bomb(mut stream: TcpStream) -> io::Result<()> {
     wire::send_preface(&mut stream, &[]).await?;
     let mut indexed = wire::header("x-bomb", &[b'a'; 4_000]);

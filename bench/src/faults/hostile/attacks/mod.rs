@@ -1,8 +1,9 @@
 //! The catalog of attacks, and the loop that runs an attack on many concurrent connections.
 //!
-//! An attack is a function that takes a new connection. The loop keeps reconnecting and calling it
-//! until the attack's duration has passed. The function returns an error when the server closes the
-//! connection, which is the server's correct reaction to most attacks.
+//! An attack is a function that takes a new connection. The loop repeatedly opens a connection and
+//! passes it to that function, until the attack's duration has passed. The function returns an
+//! error when the server closes the connection. For most attacks, closing the connection is the
+//! correct reaction.
 
 mod calls;
 mod http1;

@@ -65,8 +65,9 @@ impl Member {
         (0..len).map(|_| self.random.below(256) as u8).collect()
     }
 
-    /// Appends a put to the WAL and applies it to both stores. In the WAL, every second put is
-    /// wrapped in a nested transaction, so that the offloader must find values there too.
+    /// Appends a put to the WAL, and applies it to both `store` and the reference store `oracle`.
+    /// Every second put is wrapped in a nested transaction in the WAL, to test that the offloader
+    /// can also locate values inside transactions.
     fn put(&mut self, key: &str, value: &[u8]) {
         self.index += 1;
         let put = pb::PutRequest {
@@ -204,8 +205,9 @@ fn rows_moved_by_compaction_do_not_pin_old_files() {
     }
     member.run_until_idle();
     member.checkpoint();
-    // Compact in the middle of the scan that moves values to the checkpoint. The compaction can
-    // move rows behind the scan's cursor, and those rows must still end up in the checkpoint.
+    // Compact while the offloader is scanning the rows to replace their values with references to
+    // the checkpoint. The compaction can move a row to a position that the scan has already passed.
+    // Such a row must still end up referring to the checkpoint.
     member.offloader.poll();
     (0..4).for_each(|_| assert!(member.offloader.step()));
     member.compact();
@@ -244,8 +246,9 @@ fn corrupt_copies_are_never_used() {
     member.run_until_idle();
     member.assert_matches_oracle();
 
-    // `first` stayed on the heap, because its copy in the WAL is corrupt, and `second` is backed by
-    // a WAL segment. Corrupt both in the new checkpoint: neither value may move there.
+    // The value `first` stayed on the heap, because its copy in the WAL is corrupt. The value
+    // `second` is read from a WAL segment. Now corrupt the copies of both values in a new
+    // checkpoint. The store must not switch to reading either value from that checkpoint.
     member.checkpoint();
     member.corrupt(DATABASE, &first);
     member.corrupt(DATABASE, &second);

@@ -1,12 +1,12 @@
-//! Tests that a range response which is still being sent when a checkpoint is replaced does not
-//! keep the old checkpoint file on disk.
+//! Tests that a slow client does not keep an old checkpoint file on disk. The checkpoint is
+//! replaced while the client's range response is still being sent.
 
 use super::*;
 use crate::mvcc::{Listing, StreamedListing};
 
 const KEYS: usize = 40;
 
-/// A client that is partway through a streamed range of all keys.
+/// A client that has received only part of a streamed range response. The range covers all keys.
 struct Reader {
     stream: StreamedListing,
     received: Vec<u8>,
@@ -69,8 +69,9 @@ fn stalled_readers_follow_the_store_to_each_new_checkpoint() {
     let mut readers = Vec::new();
     for _ in 0..5 {
         readers.push(Reader::begin(&member, false));
-        // Overwrite one key and compact its old value away. The open readers must copy that value
-        // to memory, so that only the new checkpoint stays mapped.
+        // Overwrite one key, and remove its old value by compaction. The open readers still need
+        // that value, so they must copy it to memory. The old checkpoint file can then be unmapped,
+        // which leaves only the new one mapped.
         member.overwrite_and_checkpoint(1);
         member.run_until_idle();
         assert_eq!(member.disk.live_maps(), 1);

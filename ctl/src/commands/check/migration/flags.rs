@@ -106,8 +106,8 @@ pub(super) fn ignored(arguments: &[String]) -> Vec<&str> {
         .collect()
 }
 
-/// Returns the flags that Quorate rejects because they enable the v2 API or v2 proxy, which etcd
-/// 3.6 also lacks.
+/// Returns the flags in `arguments` that enable the v2 API or the v2 proxy. Quorate rejects these
+/// flags. etcd 3.6 does not have these features either.
 pub(super) fn rejected(arguments: &[String]) -> Vec<&str> {
     let is_rejected = |parsed: &Flag<'_>| match (parsed.name, parsed.value) {
         ("enable-v2", value) => {

@@ -49,8 +49,8 @@ struct Report {
     auth: Option<bool>,
     members: Vec<MemberSummary>,
     obstacles: Vec<Obstacle>,
-    /// Messages that predict the membership and the dropped v2 keys after a migration from etcd 3.5
-    /// or older. Empty for newer versions.
+    /// Messages that describe the expected result of a migration from etcd 3.5 or older: the
+    /// resulting membership, and the v2 keys that will be dropped. Empty for newer versions.
     outcome: Vec<String>,
     #[serde(rename = "there")]
     migration: Vec<Step>,
@@ -93,8 +93,8 @@ async fn inspect(member: &Member, now: i64) -> InspectedMember {
     let (facts, findings) = match (&fetched, &member.client) {
         (Ok(state), Ok(client)) => {
             // Pass 0 as the cluster's commit index, so that replication lag is never reported. Lag
-            // matters only while another member is stopped, and the migration steps wait for a
-            // health check before they stop the next member.
+            // matters only while a member is stopped for migration, and the migration procedure
+            // already waits for a passing health check before it stops the next member.
             let findings = diagnosis::diagnose_member(state, 0, now);
             (Some(Facts::fetch(client, state).await), findings)
         }

@@ -8,8 +8,8 @@ use serde::Serialize;
 use super::facts::major_minor;
 use super::{InspectedMember, flags, known_facts};
 
-/// Largest data size that does not block a migration. Quorate keeps its data in memory, and above
-/// this size snapshots and startup take too long.
+/// The largest data size that the migration check accepts. Quorate keeps its data in memory, and
+/// with more data than this, snapshots and startup take too long.
 const DATA_BYTES_MAX: i64 = 8 << 30;
 
 /// The etcd 3 minor versions whose members Quorate can replace in place.
@@ -42,7 +42,8 @@ impl ObstacleMap {
     }
 }
 
-/// Returns all obstacles of the members and of the cluster, blockers first.
+/// Returns all obstacles to a migration, whether they concern individual members or the whole
+/// cluster. Obstacles that block the migration come before advisory notes.
 pub(super) fn find(members: &[InspectedMember]) -> Vec<Obstacle> {
     let mut notes = ObstacleMap::default();
     for member in members {
@@ -153,9 +154,9 @@ fn check_cluster(members: &[InspectedMember], notes: &mut ObstacleMap) {
         let downgrade = facts.status.downgrade_info.as_ref()?;
         downgrade.enabled.then(|| downgrade.target_version.clone())
     });
-    // An enabled downgrade is not always a blocker, because rolling back from Quorate to an older
-    // etcd also enables one. It blocks the migration only while some etcd member does not yet run
-    // the downgrade's target version.
+    // A downgrade in progress does not always block the migration, because a rollback from Quorate
+    // to an older etcd also starts a downgrade. The migration is blocked only while some etcd
+    // member is not yet running the downgrade's target version.
     if let Some(target) = target
         && versions
             .iter()

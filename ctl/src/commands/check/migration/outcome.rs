@@ -1,5 +1,5 @@
-//! Predicts which membership Quorate starts with, and which v2 keys it drops, when it takes over a
-//! data directory of etcd 3.5 or older.
+//! Predicts what happens when Quorate takes over a data directory of etcd 3.5 or older: which
+//! membership it starts with, and which v2 keys it drops.
 //!
 //! These etcd versions build their member list from the v2 store and the WAL, not from the
 //! `members` bucket in bbolt. Quorate rebuilds the membership from the same sources, so it will
@@ -14,7 +14,8 @@ use super::{InspectedMember, known_facts};
 /// owns them.
 const V2_KEYS_SHOWN: usize = 20;
 
-/// Returns one message per prediction, or an empty list if no member runs etcd 3.5 or older.
+/// Returns messages that predict the outcome of the migration: which membership Quorate will start
+/// with, and which v2 keys it will drop. Returns an empty list if no member runs etcd 3.5 or older.
 pub(super) fn predict(members: &[InspectedMember]) -> Vec<String> {
     let old: Vec<_> = known_facts(members)
         .filter(|facts| facts.version().is_some_and(|version| version <= (3, 5)))

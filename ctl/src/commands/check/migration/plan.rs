@@ -14,10 +14,10 @@ use crate::cobra::NAME;
 /// The etcd version that Quorate is compatible with. Rolling back to it needs no downgrade.
 const COMPATIBLE_VERSION: (u64, u64) = (3, 7);
 
-/// The downgrades needed to roll back to an older etcd, one minor version at a time. The downgrade
-/// to 3.6 is enabled while the members run Quorate, and the downgrade to 3.5 while they run etcd
-/// 3.6. `expected_output` appears in the output of `endpoint status` once a member has persisted
-/// the target version.
+/// The downgrades needed to roll back to an older etcd, one minor version at a time. The operator
+/// enables the downgrade to 3.6 while the members run Quorate, and the downgrade to 3.5 while they
+/// run etcd 3.6. Once a member has persisted the target version, `endpoint status` prints
+/// `expected_output` for that member.
 const DOWNGRADES: [Downgrade; 2] = [
     Downgrade {
         minor: 6,
@@ -66,7 +66,7 @@ pub(super) enum Action {
     Await,
     /// Stop the member's service with SIGTERM.
     Stop,
-    /// Start the member's service with this command.
+    /// Start the member's service with the step's `command`.
     Start,
 }
 
@@ -144,9 +144,10 @@ impl<'a> Planner<'a> {
         vec![Step::new("", Action::Run, save)]
     }
 
-    /// Returns the steps that lower the cluster version so that an older etcd can join. The
-    /// operator must repeat `downgrade enable` until it succeeds, because it fails while the
-    /// negotiated cluster version is still lower than the version that the members run.
+    /// Returns the steps that lower the cluster version so that an older etcd can join.
+    ///
+    /// `downgrade enable` fails until the negotiated cluster version has caught up with the version
+    /// that the members run. The operator must therefore repeat that command until it succeeds.
     fn downgrade_steps(&self, downgrade: &Downgrade) -> Vec<Step> {
         let all = self.all_endpoints();
         let enable = self.ctl_command(&all, &["downgrade", "enable", downgrade.target]);

@@ -31,7 +31,7 @@ pub(super) use self::upload::BucketUpload;
 use super::BackupTargetError;
 use super::http::{Failure, HttpClient, Request};
 
-/// How long a presigned URL is valid. The margin allows for a request that arrives late, and for
+/// How long a presigned URL is valid. The period is long enough to tolerate a delayed request, and
 /// clock skew between this host and the server.
 const SIGNATURE_TTL: Duration = Duration::from_secs(300);
 

@@ -11,8 +11,8 @@ pub(super) struct RetryPolicy {
     pub(super) attempts_max: u32,
     pub(super) backoff_first: Duration,
     pub(super) backoff_max: Duration,
-    /// The deadline for starting a retry, measured from the first attempt. It limits the total time
-    /// when attempts time out.
+    /// No retry starts later than this long after the first attempt. This bounds the total time if
+    /// the attempts are slow because they time out.
     pub(super) elapsed_max: Duration,
 }
 

@@ -20,7 +20,8 @@ use crate::storage::http::{Failure, Request};
 /// The minimum part size. An upload buffers one part in memory. S3's own minimum is 5 MiB.
 const PART_BYTES_MIN: usize = 16 << 20;
 
-/// The number of parts to aim for in a very large object. S3 allows at most 10,000.
+/// The approximate maximum number of parts in a multipart upload. A very large object gets larger
+/// parts to stay near this number. S3 allows at most 10,000 parts.
 const PARTS_MAX: u64 = 9_000;
 
 /// An upload in progress.
@@ -130,8 +131,8 @@ impl BucketUpload {
         Ok(())
     }
 
-    /// Records the failure and tries once to abort the multipart upload. The abort is awaited
-    /// because the process may exit as soon as the error is returned.
+    /// Records the failure, and makes one attempt to abort the multipart upload. Waits for the
+    /// abort to finish, because the process may exit as soon as the error is returned.
     async fn fail(&mut self, failure: Failure) -> BackupTargetError {
         if let Some(multipart) = &self.multipart
             && multipart.abort(&self.bucket, &self.key).await.is_ok()
@@ -187,9 +188,9 @@ impl Multipart {
         let Err(failure) = result else {
             return Ok(());
         };
-        // The upload may have completed with only the response lost, so look for the object. An S3
-        // key is never reused for different content, so an object of the expected size proves
-        // success.
+        // The upload might have succeeded even though its response was lost, so check whether the
+        // object exists. An S3 key is never reused for different content, so an object of the
+        // expected size proves success.
         if failure.is_transient || failure.code == "NoSuchUpload" {
             let page = bucket.list_page(key, None).await?;
             let mut objects = page.contents.iter();

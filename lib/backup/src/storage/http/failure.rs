@@ -19,7 +19,8 @@ const TRANSIENT_CODES: [&str; 11] = [
     "ThrottlingException",
 ];
 
-/// Error codes that are permanent although they come in the body of a 200 response.
+/// S3 can report an error in the body of a 200 response. Such an error is treated as transient
+/// unless its code is in this list.
 const PERMANENT_CODES: [&str; 6] = [
     "AccessDenied",
     "EntityTooSmall",

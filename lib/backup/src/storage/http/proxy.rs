@@ -13,8 +13,9 @@ pub(in crate::storage) struct Proxy {
 }
 
 impl Proxy {
-    /// Returns the proxy for `endpoint`, or `None` for a direct connection. `variable` returns the
-    /// first of the named environment variables that is set.
+    /// Returns the proxy for `endpoint`, or `None` for a direct connection. The callback `variable`
+    /// takes a list of environment variable names, and returns the value of the first variable that
+    /// is set.
     pub(in crate::storage) fn for_endpoint(
         endpoint: &Url,
         variable: impl Fn(&[&str]) -> Option<String>,

@@ -15,25 +15,29 @@ use crate::{Moment, RestoreError, RestorePoint};
 const RETENTION: Duration = Duration::from_secs(60);
 const FAULTY_SECONDS: i64 = 180;
 
-/// The fault-free time at the end of each simulation. It covers the longest fault plus the time
-/// that a leader needs to repair the backup.
+/// The length of the final phase of each simulation, in which no new faults start. The phase is
+/// long enough for the longest fault to end, and for a leader to then repair the backup.
 const QUIET_SECONDS: i64 = 110;
 
-/// Seeds that reach rare cases: a deposed leader deletes expired objects, segments overlap, or a
-/// copy of the cluster continues a backup timeline that the original cluster has left or is still
-/// writing.
+/// Seeds that reach these rare cases:
+///
+/// - A deposed leader deletes expired objects.
+/// - Log segments in the backup overlap.
+/// - A clone of the cluster appends to the original cluster's timeline (the directory with the
+///   backup of its Raft log), either while the original still writes there or after it has left.
 const REGRESSION_SEEDS: [u64; 7] = [140, 274, 1199, 1227, 1619, 1897, 3206];
 
 struct Run {
     world: World,
-    /// The index in `world.clusters` of the production cluster. Every other cluster is a clone with
-    /// the same ID, and is destroyed before the test ends.
+    /// The index in `world.clusters` of the original cluster. Every other cluster is a clone that
+    /// has the same cluster ID. The clones are destroyed before the test ends.
     production: usize,
     has_clones: bool,
     has_deletions: bool,
     /// The maximum clock skew, in milliseconds.
     skew_max: i64,
-    /// The states that a leader has reported as backed up, each with the time of the last report.
+    /// The store states that a leader has reported as fully backed up. Each is paired with the time
+    /// at which it was most recently reported.
     reported_durable: Vec<(State, i64)>,
     event_counts: BTreeMap<&'static str, u32>,
 }
@@ -103,9 +107,10 @@ impl Run {
                     let state = world.clusters[cluster].state_at(applied);
                     world.add_restored(state, Duration::from_secs(1))
                 };
-                // Sometimes the clone replaces the production cluster and gets its retention
-                // period. Skip that if the clone's source has a different retention period: a copy
-                // initially shares its source's backup, so the two must agree on retention.
+                // Sometimes the clone replaces the production cluster and takes over the production
+                // retention period. Skip this if the cluster that was cloned has a different
+                // retention period. A copy initially shares the backup of its source cluster, so
+                // both must use the same retention period.
                 let is_drill = world.clusters[cluster].retention != RETENTION;
                 if world.random.one_in(3) && !is_drill {
                     world.clusters[clone].retention = RETENTION;
@@ -138,8 +143,11 @@ impl Run {
         }
     }
 
-    /// Checks that no timeline in the backup mixes entries from different Raft logs, and that a
-    /// state reported as backed up stays restorable within the retention period.
+    /// Checks two properties of the backup:
+    ///
+    /// - No timeline (a directory that holds one gapless Raft log) mixes entries from different
+    ///   Raft logs.
+    /// - A state that was reported as backed up stays restorable within the retention period.
     fn check_timelines(&mut self) {
         let (world, inventory) = (&self.world, self.world.inventory());
         let names = || inventory.timelines().iter().map(|it| Some(it.name()));
@@ -163,8 +171,9 @@ impl Run {
         }
     }
 
-    /// Checks that restores of the newest state, of a revision and of a time return the expected
-    /// state when no timeline is specified. Valid only while there is a single cluster.
+    /// Restores three points from the backup: the newest state, a past revision and a past time.
+    /// Checks that each successful restore returns the expected state. The restores do not specify
+    /// which Raft log history (timeline) to use, so call this only while there is a single cluster.
     fn check_restores(&mut self) {
         let time = self.world.now - self.world.random.below(70_000) as i64;
         let (world, inventory) = (&self.world, self.world.inventory());

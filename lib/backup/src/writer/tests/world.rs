@@ -99,8 +99,8 @@ pub(super) struct World {
     pub(super) is_flaky: bool,
     /// Whether every request to list all of a cluster's backup objects hangs forever.
     pub(super) listing_hangs: bool,
-    /// The writes and deletions that members sent to the backup target before they crashed, each
-    /// with the time at which it still takes effect.
+    /// The writes and deletions that were in flight to the backup target when their sender crashed.
+    /// They still take effect, each at the time stored with it.
     in_flight_after_crash: Vec<(Action, i64)>,
 }
 
@@ -280,8 +280,8 @@ impl World {
                 })
             });
             let is_connected = member.is_connected(time) && cluster.leader.is_some();
-            // For two ticks after a pause, the member's Raft status is not updated, so the writer
-            // first acts on its stale status.
+            // Keep the member's Raft status stale for two ticks after the member resumes from a
+            // pause. This makes the backup writer act on outdated information first.
             let is_connected = is_connected && time >= member.paused_until + 2 * TICK_MS;
             if is_connected {
                 member.applied = cluster.log.len() as u64;

@@ -39,7 +39,7 @@ fn public_key_verifies_signatures_of_its_private_key() {
     }
 }
 
-/// An HMAC secret is the exact contents of its file, so etcd treats a byte order mark as part of
+/// etcd uses the exact contents of the key file as the HMAC secret, so a byte order mark is part of
 /// the secret.
 #[test]
 fn byte_order_mark_is_ignored_in_pem_but_kept_in_hmac_secret() {

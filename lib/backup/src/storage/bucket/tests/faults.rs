@@ -153,7 +153,8 @@ async fn interrupted_downloads_resume_without_repeating_bytes() {
         .map(|number| (number % 251) as u8)
         .collect();
     // If the server honors `Range`, every attempt makes progress, so the download survives 12
-    // interruptions, which is more than the retry limit. A server that ignores `Range` gets only 3.
+    // interruptions, which is more than the retry limit. If the server ignores `Range`, every
+    // attempt starts over, so the test injects only 3 interruptions.
     for (ignores_range, interruptions) in [(false, 12), (true, 3)] {
         let (mock, bucket) = start().await;
         mock.state().objects.insert("key".into(), content.clone());
