@@ -18,8 +18,8 @@ use tokio::time::Instant;
 
 use crate::error::Context as _;
 
-/// After sending a snapshot, etcd keeps all Raft log entries in memory for this long, so that the
-/// member that received the snapshot can catch up.
+/// How long to wait for etcd to resume Raft log compaction after it has sent a snapshot. Until
+/// then, etcd keeps all log entries in memory, so that the snapshot's receiver can catch up.
 const ETCD_LOG_RETENTION: Duration = Duration::from_secs(31);
 
 /// A cluster member and its process.
@@ -44,7 +44,8 @@ pub(crate) struct Fleet {
     /// The number of members created so far. A new member's name contains this count, so names are
     /// never reused.
     members_created: usize,
-    /// The last time that a member received, or may have received, a snapshot.
+    /// The last time that any member received a snapshot. Adding a member is assumed to send one.
+    /// etcd suspends Raft log compaction for a while after it sends a snapshot.
     snapshot_at: Instant,
 }
 
@@ -103,8 +104,9 @@ impl Fleet {
         Ok(url)
     }
 
-    /// Records that a member has just received a snapshot, which starts the period that
-    /// [`Fleet::wait_for_log_retention_to_end`] waits for.
+    /// Records that a member has just received a snapshot. etcd suspends Raft log compaction for a
+    /// while after it sends a snapshot. [`Fleet::wait_for_log_retention_to_end`] measures that
+    /// pause from this call.
     pub(crate) fn on_snapshot(&mut self) {
         self.snapshot_at = Instant::now();
     }

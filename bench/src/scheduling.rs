@@ -30,11 +30,11 @@ pub(crate) fn raise_priority() {
     }
 }
 
-/// Switches the calling thread to `SCHED_FIFO`, and returns whether that was permitted.
+/// Switches the calling thread to `SCHED_FIFO`, and returns whether the switch was permitted.
 ///
-/// With this policy, the thread runs as soon as it wakes. Lowering its nice value would not be
-/// enough, because the running thread could still finish its time slice first. Use this only for
-/// mostly idle threads. Child threads do not inherit the policy.
+/// With this policy, the thread runs as soon as it wakes. A lower nice value would not achieve
+/// that, because another thread that is already on the CPU could finish its time slice first. Use
+/// this function only for threads that are mostly idle. Child threads do not inherit the policy.
 pub(crate) fn set_realtime_priority() -> bool {
     let thread = gettid().as_raw_nonzero().to_string();
     let changed = Command::new("chrt")

@@ -15,8 +15,8 @@ use crate::error::Context as _;
 use crate::http2::Connection;
 use crate::usage;
 
-/// Flags for a benchmark's servers: an 8 GiB quota, and a log level that keeps logging from
-/// affecting the results.
+/// The flags for servers under benchmark. They set an 8 GiB quota, and log only errors so that
+/// logging does not affect the results.
 pub(crate) const BENCHMARK_FLAGS: [&str; 2] =
     ["--quota-backend-bytes=8589934592", "--log-level=error"];
 /// The interval between readiness checks. It is short, because it limits the precision of measured
@@ -64,7 +64,7 @@ impl Server {
         })
     }
 
-    /// Configures a single member that is named after its binary.
+    /// Configures a single-member cluster, and names it after the file name of `binary`.
     pub(crate) fn single(
         binary: &Path,
         parent: Option<&Path>,

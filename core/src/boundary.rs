@@ -1,10 +1,12 @@
-//! The sans-IO interface between a node and its driver: the [`Input`] and [`Output`] enums.
+//! The sans-IO interface between a node (one member's Raft state machine) and its driver: the
+//! [`Input`] and [`Output`] enums.
 //!
-//! A driver (the server or the simulator) passes inputs to `Node::handle`, calls `Node::flush` once
-//! per batch and executes the outputs in order. The driver needs no knowledge of Raft, because
-//! `flush` releases a message or reply only after all state that the message or reply depends on is
-//! durable. The driver has only one obligation: it must report [`Input::Written`] for a WAL write
-//! after that write and all earlier writes are on disk.
+//! The driver is either the server or the simulator. It passes inputs to `Node::handle`, calls
+//! `Node::flush` once per batch, and executes the outputs in order.
+//!
+//! The driver needs no knowledge of Raft, because `flush` holds back each message or reply until
+//! the state that it depends on is durable. The driver has one obligation: it must report
+//! [`Input::Written`] for a WAL write once that write and all earlier writes are on disk.
 
 use bytes::Bytes;
 use quorate_proto::raftpb;
@@ -20,7 +22,8 @@ pub use crate::request_ids::RequestIds;
 pub use crate::response::Response;
 use crate::types::{Index, LeaseId, MemberId, Revision, Term, Ticket, WriteNumber};
 
-/// An event that is passed to the node by its driver (the server or the simulator).
+/// An input event for the node (one member's Raft state machine). The server or the simulator
+/// delivers these events.
 #[derive(Debug)]
 pub enum Input {
     /// A timer wakeup, which only advances the node's clock.
@@ -117,8 +120,8 @@ pub enum Request {
     /// applied every entry that was committed when the request arrived. The caller may then read
     /// the store.
     ReadIndex,
-    /// Renews a lease. Only the leader serves renewals. It writes no Raft entry, but first has a
-    /// quorum confirm its leadership.
+    /// Renews a lease. Only the leader serves renewals. A renewal writes no Raft entry, but it
+    /// waits until a quorum has confirmed that this member is still the leader.
     LeaseRenew(LeaseId),
     /// Returns a lease's remaining TTL and optionally its keys. Only the leader serves this.
     LeaseTimeToLive {
@@ -129,10 +132,10 @@ pub enum Request {
     },
     /// Lists all leases.
     LeaseLeases,
-    /// Checks a user's access to a lease's keys against this member's applied state. Used for the
-    /// lease RPCs that bypass the Raft log.
+    /// Checks whether a user may access the keys that are attached to a lease. The check uses the
+    /// state that this member has applied. It authorizes the lease RPCs that bypass the Raft log.
     PermitLease {
-        /// The user.
+        /// The user whose access is checked.
         who: Identity,
         /// The lease, or `None` for all leases.
         id: Option<LeaseId>,
@@ -196,11 +199,11 @@ pub enum Output {
     /// The store's revision or compact revision advanced. The driver (the server or the simulator)
     /// should now deliver new events to its watch streams.
     StoreAdvanced,
-    /// Apply this change to the server's auth tokens. The driver must do so before it sends any
-    /// reply that the same call to `Node::flush` returned.
+    /// Apply this change to the server's auth tokens. Apply it before sending any reply from the
+    /// same batch of outputs, that is, from the same call to `Node::flush`.
     Token(TokenChange),
-    /// Request key-value hashes from peers through their peer ports, then report
-    /// [`Input::HashesGathered`].
+    /// Apply this change to the server's auth tokens. If the same call to `Node::flush` also
+    /// returned replies, the caller must apply the change before it sends them.
     GatherHashes {
         /// A sequence number that matches the result to this request.
         number: u64,
@@ -210,7 +213,7 @@ pub enum Output {
         /// The peers to query.
         peers: Vec<MemberId>,
     },
-    /// Log these findings of a corruption check.
+    /// Write these results of a corruption check to the server's log output.
     Compared(Vec<Finding>),
     /// The set of peers or their URLs changed. Connect to exactly these peers.
     Peers(Vec<Peer>),

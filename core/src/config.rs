@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::request_ids::RequestIds;
 use crate::types::{ClusterId, MemberId};
 
-/// etcd's value for [`Config::append_bytes_max`].
+/// etcd's size limit for the entries in one Raft append message. See [`Config::append_bytes_max`].
 pub const APPEND_BYTES_MAX: u64 = 1 << 20;
 
 /// A node's settings, which are fixed at startup.
@@ -40,12 +40,12 @@ pub struct Config {
     pub compact_hash_check_interval: Option<Duration>,
     /// Whether the LeaseCheckpoint feature gate is on.
     pub lease_checkpoint: bool,
-    /// A checkpoint is due once the Raft entries applied since the last checkpoint total this many
-    /// bytes. If the store was larger than this at the last checkpoint, that larger size is the
-    /// threshold instead.
+    /// The minimum amount of applied Raft entries, in bytes, that makes the next checkpoint due.
+    /// The count starts at the last checkpoint. The actual threshold is the larger of this value
+    /// and the store's size at that checkpoint.
     pub checkpoint_bytes_min: u64,
-    /// The size limit for applied entries cached in memory for lagging followers. Older entries are
-    /// read from the WAL.
+    /// The size limit, in bytes, of the in-memory cache of applied Raft entries. The cache serves
+    /// followers that lag behind. Entries that are no longer cached are read from the WAL.
     pub log_bytes_in_memory_max: usize,
     /// A soft limit on the total size of the entries in one append message. A single larger entry
     /// is still sent.

@@ -71,9 +71,10 @@ pub struct Finding {
 pub enum CorruptionCheck {
     /// The initial check, before the member starts.
     Start,
-    /// The leader's periodic check of all data.
+    /// The leader's periodic comparison of each member's hash of the whole key-value store.
     Everything,
-    /// The leader's periodic check of compaction hashes.
+    /// The leader's periodic check that compares the hashes that the members computed during
+    /// compaction.
     Compaction,
 }
 
@@ -88,7 +89,7 @@ pub enum FindingKind {
         /// that a majority of the members reported. In the other checks, it is the local member's
         /// hash.
         own: HashKv,
-        /// The affected member's hash.
+        /// The hash that differs from the expected hash.
         other: HashKv,
     },
     /// The hashes are not comparable, because the members have different compact revisions.
@@ -196,9 +197,8 @@ pub struct InitialHash {
     /// The leader's hash.
     pub hash: HashKv,
     /// Whether healthy members are guaranteed to have equal hashes at the hashed revision (see
-    /// [`crate::mvcc::View::is_hash_comparable_at`]). If `false`, the corruption check ignores the
-    /// hashes. It then only verifies that no peer is ahead of the leader in revision or compact
-    /// revision.
+    /// [`crate::mvcc::View::is_hash_comparable_at`]). If `false`, the corruption check compares
+    /// only revisions: no peer's revision or compact revision is allowed to exceed the leader's.
     pub is_telling: bool,
 }
 

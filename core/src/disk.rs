@@ -20,7 +20,8 @@ pub trait Disk {
     /// An open file of this disk.
     type File: DiskFile;
 
-    /// Returns the sorted names (not paths) in `directory`, or an empty list if it does not exist.
+    /// Returns the sorted names (not paths) of the entries in `directory`. Returns an empty list if
+    /// `directory` does not exist.
     fn list(&self, directory: &str) -> Result<Vec<String>, DiskError>;
 
     /// Creates `directory` and its parents. Succeeds if it already exists.
@@ -34,8 +35,8 @@ pub trait Disk {
     /// Opens a file for reading and writing.
     fn open(&mut self, path: &str) -> Result<Self::File, DiskError>;
 
-    /// Memory-maps a file. The file must not be written again, but it may still be open through
-    /// another handle. The returned content stays valid after the file is replaced or removed.
+    /// Memory-maps a file. Other handles to the file can stay open, but nothing is allowed to write
+    /// to the file again. The returned content stays valid after the file is replaced or removed.
     fn map(&mut self, path: &str) -> Result<Content, DiskError> {
         self.open(path)?.content()
     }
@@ -50,10 +51,11 @@ pub trait Disk {
     fn sync_directory(&mut self, directory: &str) -> Result<(), DiskError>;
 
     /// Called when the WAL cannot continue because the disk is full. Returns whether the WAL should
-    /// retry. `_retries` is the number of earlier calls for the same file.
+    /// retry. `_retries` is the number of earlier calls for the same file. The default
+    /// implementation never retries.
     ///
-    /// If other threads use the same disk, the implementation sleeps before it returns. That gives
-    /// a checkpoint in progress the time either to finish, or to fail and free its space.
+    /// An implementation whose disk is shared with other threads sleeps before it returns. That
+    /// gives a checkpoint that is being written time to finish, or to fail and free its space.
     fn wait_for_space(&mut self, _retries: u32) -> bool {
         false
     }
@@ -108,7 +110,8 @@ pub trait DiskFile {
     /// Sets the file's length, either truncating it or extending it with preallocated zeros.
     fn truncate(&mut self, length: u64) -> Result<(), DiskError>;
 
-    /// Makes the file's content and length durable. Its name also needs [`Disk::sync_directory`].
+    /// Makes the file's content and length durable. To make the file's directory entry durable too,
+    /// call [`Disk::sync_directory`].
     fn sync(&mut self) -> Result<(), DiskError>;
 }
 
@@ -116,7 +119,8 @@ pub trait DiskFile {
 /// read from it.
 const UNRELEASED_BYTES_MAX: usize = 16 << 20;
 
-/// A file's bytes, usually memory-mapped, with a hook that releases the pages already read.
+/// The bytes of a file, which is usually memory-mapped. To limit resident memory, a callback
+/// releases the mapped pages after they have been read.
 #[derive(Clone)]
 pub struct Content {
     bytes: Bytes,

@@ -1,13 +1,16 @@
-//! Request ID generation in etcd's format, without reusing IDs across restarts.
+//! Generates request IDs in etcd's format, without reusing IDs across restarts.
 //!
-//! An applied entry is matched to its waiting request by ID, so reusing the ID of a request that is
-//! still in flight would deliver the wrong response. etcd prevents reuse by starting its IDs at the
-//! wall clock time. That is unreliable, because the clock can be set back or can start at the same
-//! time on every boot. Also, above 256 requests per millisecond, the IDs run ahead of the clock.
+//! A member uses the ID to match an applied Raft entry to the waiting request. If it reused the ID
+//! of a request that is still in flight, it would deliver the wrong response.
 //!
-//! A Quorate member therefore also looks up its own earlier IDs in its Raft log, and starts above
-//! them. It adds a margin for proposals that were in flight to the leader. It also adds a random
-//! offset of up to about a minute, in case it used other IDs that are not in the log.
+//! etcd prevents reuse by deriving its first ID from the wall clock. That is unreliable, because
+//! the clock can be set back or can start at the same time on every boot. Also, above 256 requests
+//! per millisecond, the timestamp in the IDs advances faster than the clock.
+//!
+//! A Quorate member therefore also looks up its own earlier IDs in its Raft log, and starts with a
+//! higher ID. It adds a margin to skip the IDs of proposals that were still in flight to the
+//! leader. In case it used other IDs that are not in the log, it also adds a random offset of up to
+//! about a minute to the timestamp.
 //!
 //! ```text
 //!   63        48 47                            8 7         0
@@ -28,20 +31,22 @@ const COUNT_BITS: u32 = 8;
 const TIME_BITS: u32 = 40;
 const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
 
-/// The gap between the last request ID in a restarted member's Raft log and the first ID that the
-/// member uses next. The gap is measured in the ID's timestamp field, in milliseconds.
+/// The gap that a restarted member leaves after the last of its own request IDs in the Raft log.
+/// The gap is added to the ID's timestamp field, so its unit is milliseconds.
 ///
-/// The gap skips the IDs of proposals that were still in flight to the leader. At 256,000 requests
-/// per second, a member takes a minute to use this many IDs.
+/// The gap avoids reusing the IDs of proposals that were still on their way to the leader when the
+/// member stopped. It covers one minute of IDs at 256,000 requests per second.
 const IN_FLIGHT_MS: u64 = 60_000;
 
-/// Request IDs include the process's start time plus a random offset, so that two restarts with the
-/// same clock reading use different IDs. The offset is below this many milliseconds.
+/// The exclusive upper bound, in milliseconds, of a random offset that is added to the process's
+/// start time. The sum is part of every request ID. The offset lets two restarts use different IDs
+/// even if the clock shows the same time at both.
 const JITTER_MS: u64 = 1 << 16;
 
-/// A generator of request IDs in etcd's format: 16 bits of member ID, 40 bits of start time, and an
-/// 8-bit counter. The counter deliberately overflows into the time bits. If a member has `n`
-/// generators, each generator takes every `n`th ID, so no two generators return the same ID.
+/// A generator of request IDs in etcd's format: 16 bits of member ID, 40 bits of the generator's
+/// start time, and an 8-bit counter. The counter deliberately overflows into the time bits. If a
+/// member has `n` generators, each starts at a different offset and counts in steps of `n`, so no
+/// two generators return the same ID.
 #[derive(Clone, Debug)]
 pub struct RequestIds {
     prefix: u64,
@@ -50,8 +55,9 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
-    /// Creates generator number `slot` (zero-based) for a member that has `slots` generators in
-    /// total. `begin_ms` is the initial value of the timestamp field in the IDs.
+    /// Creates one of a member's request ID generators. The member has `slots` generators, and
+    /// `slot` is the zero-based index of this one. `begin_ms` is the initial value of the timestamp
+    /// field in the IDs.
     pub fn new(member: MemberId, begin_ms: u64, slot: u64, slots: u64) -> Self {
         assert!(
             slot < slots,
@@ -73,10 +79,13 @@ impl RequestIds {
     }
 }
 
-/// Returns the timestamp at which the request IDs of a starting member begin.
+/// Returns the timestamp that a member puts into its first request ID after it starts.
 ///
-/// The base is the later of two times: the wall clock time, and a time past every ID that the
-/// member can have used before it restarted. Random jitter is added to that base.
+/// The result is the later of these two times, plus random jitter:
+///
+/// - The wall clock time.
+/// - A time later than the timestamp of every request ID that the member might have used before the
+///   restart.
 pub(crate) fn begin_ms(member: MemberId, unix_ms: u64, entropy: u64, entries: &[Entry]) -> u64 {
     let own_ids = entries
         .iter()
@@ -84,8 +93,8 @@ pub(crate) fn begin_ms(member: MemberId, unix_ms: u64, entropy: u64, entries: &[
         .filter(|id| id >> (TIME_BITS + COUNT_BITS) == member.0 & 0xffff);
     let begin_ms = own_ids.fold(unix_ms, |begin_ms, id| {
         let free_ms = (id >> COUNT_BITS) + 1 + IN_FLIGHT_MS;
-        // The 40-bit timestamp wraps every 35 years, so compare with wraparound: `free_ms` counts
-        // as later if it is less than half of that range ahead.
+        // The 40-bit timestamp wraps around every 35 years. `free_ms` therefore counts as later
+        // than `begin_ms` only if it is ahead by less than half of that period.
         let ahead_ms = free_ms.wrapping_sub(begin_ms) & TIME_MASK;
         let is_later = ahead_ms < 1 << (TIME_BITS - 1);
         begin_ms + if is_later { ahead_ms } else { 0 }

@@ -58,7 +58,7 @@ pub enum Response {
     Members(Vec<pb::Member>),
     /// Leadership transfer completed, and the given member is the leader.
     LeaderTransferred(MemberId),
-    /// The checkpoint is durable at this applied index.
+    /// A checkpoint is durable. It contains the effects of all Raft entries up to this index.
     Checkpointed(Index),
     /// A consistent view of the applied state, for a backup. Compaction is delayed while the view
     /// is held.

@@ -130,9 +130,9 @@ fn assert_exists(test: &str) {
     assert!(attribute.ends_with(']'), "{test} has no test attribute");
 }
 
-/// Checks that every bug in `etcd-bugs.md` names at least one test that exists. On that page, each
-/// bug is a list item, followed by one indented line per test. The line holds, in backticks, either
-/// `path::function` or the path of a simulator scenario file.
+/// Checks that every bug in `etcd-bugs.md` names at least one existing test. On that page, each bug
+/// is a list item, followed by one indented line per test. Each such line holds a name in
+/// backticks: either `path::function` or the path of a simulator scenario file.
 #[test]
 fn every_listed_etcd_bug_has_a_regression_test() {
     let page = read("docs/internals/etcd-bugs.md");

@@ -270,10 +270,12 @@ impl ImportGraph {
             None => self.reexports.get(name).map_or(ROOT, String::as_str),
         };
         let user = scope.module.first().map_or(ROOT, String::as_str);
-        // An import from `compat` or `museum` does not count as a dependency. `compat` holds
-        // aliases for old public names, which other modules re-export but never use. `museum` holds
-        // the bugs that the simulator can inject. Those bugs use the types of the modules that call
-        // them, but are absent from normal builds.
+        // Ignore imports from two modules:
+        //
+        // - `compat` holds aliases for old public names. Other modules re-export these aliases but
+        //   never use them.
+        // - `museum` holds the bugs that the simulator can inject. It depends on the modules that
+        //   call it, but this cycle is harmless because normal builds omit the bugs.
         if used != user && !["compat", "museum"].contains(&used) {
             self.edges
                 .entry((user.to_owned(), used.to_owned()))

@@ -10,14 +10,21 @@ fn root() -> PathBuf {
         .to_path_buf()
 }
 
-/// Enforces the crate layering, where `a -> b` means that `a` may depend on `b`:
-/// `server -> proxy -> net -> core -> proto`, `sim -> core`, `ctl -> net` and `bench -> net`. A
-/// crate may skip layers, and all command-line tools use `lib/etcd-cli`.
+/// Enforces the crate layering. Below, `a -> b` means that `a` is allowed to depend on `b`, and on
+/// the layers below `b`.
 ///
-/// `quorate-sim-clients` holds the simulator's socket-based clients and depends on `sim`. Two
-/// crates depend on those clients: `sim/shell`, which simulates whole servers, and `sim/real`,
-/// which runs real server processes and is also used by `bench`. Only `sim/shell` and `quorateutl`
-/// depend on the server; `quorateutl` reuses the server's disk and configuration code.
+/// - `server -> proxy -> net -> core -> proto`
+/// - `sim -> core`
+/// - `ctl -> net` and `bench -> net`
+///
+/// The command-line tools share `lib/etcd-cli`.
+///
+/// `quorate-sim-clients` holds the simulator's socket-based clients, and depends on `sim`. The
+/// clients are used by `sim/shell`, which simulates whole servers, and by `sim/real`, which runs
+/// real server processes. `bench` also uses the clients and `sim/real`.
+///
+/// Only `sim/shell` and `quorateutl` depend on the server. `quorateutl` reuses the server's disk
+/// and configuration code.
 #[test]
 fn dependencies_point_down() {
     // Each crate, without the prefix `quorate-`, and the crates that it may depend on.
@@ -72,8 +79,8 @@ fn top_level_directories_do_not_import_each_other() {
     }
     imports.retain(|(from, to)| from != to);
     assert!(imports.contains(&("server".into(), "testkit".into())));
-    // Detect cycles by repeatedly removing each edge `(from, to)` whose `to` directory imports
-    // nothing. If a round removes no edge, the remaining edges contain a cycle.
+    // Detect cycles in the import graph. Each round removes every edge `(from, to)` for which `to`
+    // has no remaining imports. If a round removes no edge, the remaining edges contain a cycle.
     while !imports.is_empty() {
         let importers: BTreeSet<_> = imports.iter().map(|(from, _)| from.clone()).collect();
         let before = imports.len();

@@ -122,12 +122,12 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// Formats a client error as etcd's Go client does. If the message of a gRPC status starts with
-/// `etcdserver:`, only the message is shown. Other statuses also show their code, except that
-/// `DeadlineExceeded` is shown as "context deadline exceeded".
+/// Formats a client error as etcd's Go client and etcdctl do:
 ///
-/// etcdctl also reports a connection failure as "context deadline exceeded". This function returns
-/// the same text, and logs the real cause to stderr.
+/// - A connection failure or a `DeadlineExceeded` status is shown as "context deadline exceeded".
+///   For a connection failure, the real cause is also logged to stderr.
+/// - A gRPC status whose message starts with `etcdserver:` is shown as that message alone.
+/// - Any other status is shown with both its code and its message.
 pub(crate) fn describe_error(error: &ClientError) -> String {
     match error {
         ClientError::Connect(reason) => {

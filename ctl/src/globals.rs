@@ -353,9 +353,9 @@ impl Context {
         }
     }
 
-    /// Returns the TLS and user flags from this command line, without the password.
-    /// `check migration` adds them to the commands that it suggests, so that those can connect to
-    /// the same servers.
+    /// Returns the TLS flags and the `--user` flag that were given on the command line, with any
+    /// password removed. `check migration` adds these flags to the commands that it suggests, so
+    /// that the suggested commands can connect to the same servers.
     pub(crate) fn connection_flags(&self) -> Vec<String> {
         let needed = ["cacert", "cert", "key", "insecure-skip-tls-verify", "user"];
         let given = needed

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-/// An encoded JSON value, and whether Go's `omitempty` would omit it.
+/// An encoded JSON value. `is_empty` tells whether Go's `omitempty` option would omit the value.
 #[derive(Clone, Debug)]
 pub(crate) struct Json {
     text: String,

@@ -12,9 +12,9 @@ type Decoded = (Vec<Message>, bool);
 
 /// Fuzzes the decoder of the streams that carry Raft messages between members.
 ///
-/// The first byte of `input` configures the run, and the rest is decoded as a stream. Bit 0 of that
-/// byte selects the format: 1 for the msgapp stream, 0 for the message stream. Bits 1-7, plus one,
-/// give the size of the chunks that are fed to the decoder.
+/// The first byte of `input` configures the run, and the remaining bytes are decoded as a stream.
+/// Bit 0 of the first byte selects the format: 1 for the msgapp stream, 0 for the message stream.
+/// Bits 1-7 hold a number N, and the decoder is fed chunks of N + 1 bytes.
 ///
 /// Checks that the result does not depend on how the input is split into chunks, and that decoded
 /// messages survive an encode and decode round trip.

@@ -1,12 +1,13 @@
 //! Serves HTTP/1 health checks from clients that close their write side after sending the request,
 //! as `nc -N` does.
 //!
-//! By default, hyper cancels a request when it reads EOF. With its `half_close` option, hyper does
-//! not read during a request, so it also misses real disconnects. An abandoned watch would then
-//! leak, and an abandoned lock request would still take the lock.
+//! By default, hyper cancels a request when it reads EOF, so such a client would get no response.
+//! hyper's `half_close` option avoids that by not reading during a request, but hyper then also
+//! misses real disconnects. A disconnected client's watch would leak, and its lock request would
+//! still take the lock.
 //!
-//! This module instead hides EOF from hyper only during a `GET` or `HEAD` request, until the
-//! response is flushed.
+//! This module therefore does not use that option. Instead, it hides EOF from hyper during `GET`
+//! and `HEAD` requests only, until the response has been flushed.
 
 use std::io;
 use std::sync::Arc;
@@ -19,13 +20,14 @@ use hyper::body::Body;
 
 use crate::intercept::{Intercepted, Interceptor};
 
-/// Path of the CPU profiling endpoint. A `GET` request normally keeps running after the client's
-/// EOF. This one must be canceled by EOF, because the client chooses how long the profile runs.
+/// The path of the CPU profiling endpoint. Unlike other `GET` requests, a profiling request is
+/// canceled when the client closes its write side (EOF). The client chooses the profile's duration,
+/// so an abandoned request could otherwise run for a long time.
 const CPU_PROFILE: &str = "/debug/pprof/profile";
 
-/// Lets a request handler hide a client's half-close (EOF) from hyper until the response is
-/// flushed, so that hyper does not cancel the request. Each connection has one `HalfClose`, whose
-/// clones share the same state.
+/// Keeps hyper from canceling a request when the client half-closes the connection. A request
+/// handler uses this type to hide the client's EOF from hyper until the response is flushed. Each
+/// connection has one `HalfClose`, whose clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct HalfClose(Arc<State>);
 

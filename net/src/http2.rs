@@ -11,27 +11,28 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use tonic::body::Body;
 
-/// Flow control window of one stream. The window is large enough for most of the bytes of a
-/// maximum-size value, so a client on a high-latency link rarely waits for window updates.
+/// Flow control window of one HTTP/2 stream. The window covers most of the largest allowed value,
+/// so a client on a high-latency link rarely waits for window updates.
 pub const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 
 /// Flow control window shared by all streams of a connection.
 ///
 /// The window is this large because the `h2` crate derives a second limit from it. `h2` charges 256
-/// bytes of overhead for each unread message, and limits the total overhead to half of this window
-/// (64 MiB).
+/// bytes of overhead for each unread message. The total overhead must not exceed 64 MiB, which is
+/// half of this window.
 ///
 /// The smallest gRPC message has 5 bytes. If such messages fill a stream's 1 MiB window, their
-/// overhead is about 50 MiB, which is below the limit. A client can therefore queue any number of
-/// lease renewals while the member waits for its leader.
+/// overhead is about 50 MiB, which is below the limit. A client can therefore keep sending lease
+/// renewals, which are tiny, while the member waits for its leader: flow control blocks the client
+/// before `h2`'s limit is reached.
 pub const CONNECTION_WINDOW_BYTES: u32 = 128 * 1024 * 1024;
 
-/// Maximum number of calls per connection that the client has canceled while they were still
-/// waiting for the server to accept them.
+/// Maximum number of calls on one connection that are already canceled by the client but not yet
+/// accepted by the server.
 ///
-/// Such calls accumulate when a client times out while the member is stalled. A canceled call costs
-/// the server as much as an open call. The effect on other connections is bounded, because the
-/// server gives each connection a limited time slice.
+/// Such calls accumulate when a client's calls time out while the server is stalled. A canceled
+/// call costs the server as much as an open call. Even so, these calls have a bounded effect on
+/// other connections, because each connection runs for only a limited time slice.
 pub const CANCELLED_CALLS_MAX: usize = 16_384;
 
 /// Maximum number of HTTP/2 stream errors over the lifetime of a connection. Each of these counts
@@ -41,19 +42,20 @@ pub const CANCELLED_CALLS_MAX: usize = 16_384;
 /// - A call that exceeds the limit on concurrent calls.
 /// - A frame that arrives too late, such as the body of a call that was already rejected.
 ///
-/// Exceeding the limit closes the connection. The limit is high because stream errors use no
-/// memory, whereas closing a connection with all its calls blocks the thread for milliseconds.
+/// A connection that exceeds this maximum is closed. The maximum is high because tolerating a
+/// stream error uses no memory, whereas closing a connection and all its calls blocks the thread
+/// for milliseconds.
 pub const STREAM_ERRORS_MAX: usize = 1 << 20;
 
-/// Maximum header size of one call, measured as RFC 9113 defines it. Auth tokens that list a user's
-/// groups can be tens of kilobytes long.
+/// Maximum total size of the headers of one call, measured as RFC 9113 defines it. The limit is
+/// high because an auth token that lists a user's groups can be tens of kilobytes long.
 pub const HEADER_BYTES_MAX: u32 = 1024 * 1024;
 
 /// If a call's headers total more than this many bytes, they count against the connection's
 /// [`HeaderBudget`].
 const LARGE_HEADER_BYTES: usize = 16 * 1024;
 
-/// Total size of large headers that the open calls of one connection may hold.
+/// The limit on the total size of large headers, summed over all open RPCs on one connection.
 const LARGE_HEADERS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Bytes that RFC 9113 adds to the size of each header field.

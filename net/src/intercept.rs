@@ -1,4 +1,5 @@
-//! A stream adapter that reports reads and flushes to an [`Interceptor`], and forwards all I/O.
+//! A stream wrapper that passes all I/O to the inner stream, and notifies an [`Interceptor`] of
+//! each read and flush.
 
 use std::io;
 use std::pin::Pin;
@@ -8,16 +9,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Callbacks for the I/O on an [`Intercepted`] stream.
 pub trait Interceptor {
-    /// Called with the byte count or the error of each completed read. If this method returns
-    /// `Pending`, the result is discarded and the reader never sees it. Return `Pending` only if
-    /// the next read will produce the same result again, as it does at EOF.
+    /// Called after each read completes, with its byte count or its error. Returning `Pending`
+    /// discards that result, so the reader never sees it. Do that only if the next read will
+    /// produce the same result, as at EOF.
     fn on_read(&mut self, context: &Context<'_>, read: Result<usize, &io::Error>) -> Poll<()>;
 
     /// Runs after each successful flush.
     fn on_flush(&mut self) {}
 }
 
-/// A stream with an [`Interceptor`].
+/// A stream wrapper that reports each read and flush to an [`Interceptor`].
 #[derive(Debug)]
 pub struct Intercepted<S, I> {
     stream: S,

@@ -1,7 +1,8 @@
 //! Decodes text files in UTF-8 or UTF-16, with or without a byte-order mark.
 //!
 //! All text files are read through this module: configuration, PEM certificates and keys, and
-//! passwords. Invalid input is rejected with its line number; other encodings are never guessed.
+//! passwords. Invalid input causes an error that includes the line number. The decoder never
+//! guesses at another encoding.
 
 pub use crate::compat::text::*;
 use std::borrow::Cow;

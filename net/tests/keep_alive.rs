@@ -49,8 +49,8 @@ async fn next_frame(stream: &mut UnixStream) -> u8 {
     head[3]
 }
 
-/// Returns the time until a client with this keepalive `interval` pings during a pending call, or
-/// `None` if it does not ping within an hour.
+/// Starts a call that gets no response, from a client with the given keepalive `interval`. Returns
+/// the time until the client's first ping, or `None` if it sends none within an hour.
 async fn ping_delay(interval: Duration) -> Option<Duration> {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("s");

@@ -66,7 +66,8 @@ pub mod authpb {
     include!(concat!(env!("OUT_DIR"), "/authpb.rs"));
 }
 
-/// Cluster metadata that is replicated in normal Raft entries rather than in conf changes.
+/// Requests that set a member's attributes, the cluster version or the downgrade state. They are
+/// replicated as normal Raft entries, not as conf changes.
 pub mod membershippb {
     include!(concat!(env!("OUT_DIR"), "/membershippb.rs"));
 }

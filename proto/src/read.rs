@@ -17,11 +17,11 @@ use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 use prost::{DecodeError, Message};
 
 /// Maximum nesting depth of protobuf messages from clients and peers, counting the outermost
-/// message.
+/// message. Decoding, validating and dropping a message are all recursive, so without a limit they
+/// could overflow a default-sized thread stack.
 ///
 /// In a Raft entry, `n` nested transactions take `2n + 4` levels of messages, so this limit allows
-/// 254 nested transactions. etcd's default settings allow 127. The limit exists because decoding,
-/// validating and dropping a message are recursive, and run on default-sized thread stacks.
+/// 254 nested transactions. etcd's default settings allow 127.
 pub const LEVELS_MAX: u32 = 512;
 
 /// The maximum nesting depth that Go's protobuf decoder accepts. An etcd server with a raised
@@ -51,19 +51,21 @@ impl fmt::Display for ReadError {
 
 impl Error for ReadError {}
 
-/// Decodes a message. Its `bytes` fields share the input buffer without copying.
+/// Decodes a protobuf message. The message's fields of protobuf type `bytes` share the input buffer
+/// without copying.
 ///
 /// # Errors
-/// Fails if Go would reject the input, or if the nesting exceeds [`LEVELS_MAX`].
+/// Fails if Go's protobuf decoder would reject the input, or if messages are nested more than
+/// [`LEVELS_MAX`] deep.
 pub fn decode<M: Fields>(bytes: impl Into<Bytes>) -> Result<M, ReadError> {
     decode_within(LEVELS_MAX, bytes)
 }
 
-/// Like [`decode`], but with a custom nesting limit. The calling thread needs enough stack for that
-/// depth.
+/// Like [`decode`], but allows messages to be nested up to `levels_max` deep. The calling thread
+/// needs enough stack for that depth.
 ///
 /// # Errors
-/// Fails if Go would reject the input, or if the nesting exceeds `levels_max`.
+/// Fails if Go's protobuf decoder would reject the input, or if nesting exceeds `levels_max`.
 pub fn decode_within<M: Fields>(levels_max: u32, bytes: impl Into<Bytes>) -> Result<M, ReadError> {
     let bytes = bytes.into();
     M::decode(bytes.clone()).or_else(|error| decode_fallback(levels_max, bytes, error))
@@ -99,8 +101,8 @@ pub trait Fields: Message + Default {
     }
 }
 
-/// The expected encoding of a field. The `List` variants are repeated numbers, which may be packed
-/// or unpacked.
+/// The expected protobuf encoding of a field. The `List` variants stand for repeated numeric
+/// fields, which are accepted in both packed and unpacked form.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wire {

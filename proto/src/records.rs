@@ -1,7 +1,8 @@
-//! Constructors for protobuf messages whose encoding must match etcd's exactly. Also provides
-//! accessors for enum fields, which report an unknown value as an error.
+//! Constructors and enum field accessors for protobuf messages that must be encoded exactly as in
+//! etcd.
 //!
-//! As in etcd, the constructors omit an empty `Bytes` or a zero request ID from the encoding.
+//! As in etcd, the constructors omit an empty `Bytes` or a zero request ID from the encoding. The
+//! accessors return an error if the field holds an unknown enum value.
 
 use bytes::Bytes;
 use prost::{Message as _, UnknownEnumValue};
@@ -57,7 +58,7 @@ impl Entry {
         }
     }
 
-    /// Returns the entry type, or an error if etcd does not define its number.
+    /// Returns the entry type. Fails if the stored type number is not one that etcd defines.
     pub fn kind(&self) -> Result<EntryType, UnknownEnumValue> {
         self.r#type
             .map_or(Ok(EntryType::EntryNormal), EntryType::try_from)

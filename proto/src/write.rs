@@ -10,7 +10,8 @@ use prost::Message;
 use crate::etcdserverpb::request_op::Request;
 use crate::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest};
 
-/// Maximum size of a field header: one byte for a tag below 16, plus a varint length.
+/// The maximum size of a protobuf field's header: a one-byte tag (enough for field numbers below
+/// 16), plus the field's length as a varint.
 const HEADER_BYTES_MAX: usize = 11;
 
 const TXN_IN_ENTRY: u8 = 6;
@@ -22,8 +23,8 @@ const OPERATION_PUT: u8 = 2;
 const OPERATION_DELETE_RANGE: u8 = 3;
 const OPERATION_TXN: u8 = 4;
 
-/// Encodes a request as the data of a Raft entry, in time linear in its size even if it contains
-/// deeply nested transactions.
+/// Encodes a request as the data of a Raft entry. Encoding takes time proportional to the request's
+/// size, even if the request contains deeply nested transactions.
 pub fn encode_entry(mut request: InternalRaftRequest) -> Vec<u8> {
     let Some(txn) = request.txn.take() else {
         return request.encode_to_vec();
@@ -43,7 +44,8 @@ pub fn encode_entry(mut request: InternalRaftRequest) -> Vec<u8> {
 /// A protobuf encoder that fills its buffer from back to front.
 struct ReverseEncoder {
     buffer: Vec<u8>,
-    /// Offset of the first byte written so far.
+    /// The offset in `buffer` at which the encoded bytes start. It decreases as bytes are
+    /// prepended.
     start: usize,
 }
 
@@ -94,7 +96,8 @@ impl ReverseEncoder {
         message.encode_raw(&mut target);
     }
 
-    /// Prepends the tag and length of a field whose contents are `self.start..end`.
+    /// Prepends a field's tag and length to its contents, which are already in
+    /// `self.buffer[self.start..end]`.
     fn prepend_header(&mut self, tag: u8, end: usize) {
         let length = end - self.start;
         self.start -= 1 + prost::length_delimiter_len(length);

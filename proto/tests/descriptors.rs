@@ -2,10 +2,11 @@
 //! and compares the result with `wire_numbers.txt`. Any change to `wire_numbers.txt` is a protocol
 //! change.
 //!
-//! The expected lines for the client API and for Raft requests were written from notes on etcd's
-//! API, independently of the `.proto` files, so a typo on either side fails the test. The lines for
-//! the Raft, WAL and snapshot packages were generated and then checked against etcd's field
-//! numbers; `vectors.rs` tests their encodings.
+//! In that file, the lines for the client API and for Raft requests were written from notes on
+//! etcd's API, not from the `.proto` files. A typo in either place therefore fails the test.
+//!
+//! The lines for the Raft, WAL and snapshot packages were generated, and then checked against
+//! etcd's field numbers. `vectors.rs` tests the encodings of those packages' messages.
 
 use expect_test::expect_file;
 use prost::Message;

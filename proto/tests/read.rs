@@ -12,9 +12,11 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::read::{Fields, LEVELS_MAX, ReadError, decode};
 
 /// Differential test against google.golang.org/protobuf 1.36.11 with etcd 3.7.4's types. Each line
-/// of `go_reads.txt` holds a message type, random input, Go's verdict (`read` or `refused`) and
-/// Go's re-encoding without unknown fields. In the random inputs, half of the fields with a known
-/// number deliberately have the wrong wire type.
+/// of `go_reads.txt` holds four columns: a message type, a random input, Go's verdict (`read` or
+/// `refused`), and Go's re-encoding of the message without its unknown fields.
+///
+/// Of the input fields whose number the message type defines, half deliberately have the wrong wire
+/// type.
 #[test]
 fn random_inputs_decode_as_in_go() {
     let mut mismatches = Vec::new();

@@ -218,9 +218,9 @@ fn append_message() {
 
 #[test]
 fn message_with_gogos_zeros_and_foreign_fields_decodes() {
-    // The input mixes fields that Quorate never writes. etcd 3.6 encodes every field even if it is
-    // zero, including an empty snapshot and `vote` (field 13), which has only local meaning.
-    // raft-rs adds `commit_term` (field 15).
+    // The input combines fields from etcd 3.6 and raft-rs that Quorate never writes. etcd 3.6
+    // encodes every field, even if it is zero. That includes an empty snapshot, and also `vote`
+    // (field 13), which only local messages use. raft-rs adds `commit_term` (field 15).
     let message = raftpb::Message {
         r#type: MessageType::MsgHeartbeatResp as i32,
         to: 1,

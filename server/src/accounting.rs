@@ -17,13 +17,13 @@ use quorate_net::rt::Remote;
 
 use crate::metrics::{Client, Cost, Costs};
 
-/// The client of one connection, and the cost that it has caused during the current poll of that
-/// connection.
+/// Tracks the resources (requests, bytes and time) that one connection's client has used during the
+/// current poll of that connection.
 struct Account {
     client: Arc<Client>,
     spent: Cost,
-    /// The accumulated costs of each client. `spent` is added to them after each poll of the
-    /// connection.
+    /// The total resource usage of every client. After each poll of this connection, `spent` is
+    /// added to the total for `client`.
     costs: Arc<Costs>,
 }
 

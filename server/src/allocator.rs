@@ -1,8 +1,9 @@
 //! Manages mimalloc: reports allocation failures, and returns free memory to the kernel.
 //!
-//! mimalloc caches free pages per thread, and a thread reclaims blocks that other threads freed
-//! only when it next allocates. An idle thread rarely allocates, so a member would keep its peak
-//! memory usage forever. Each thread therefore releases its free pages when it becomes idle.
+//! mimalloc caches free pages per thread. When one thread frees a block that another thread
+//! allocated, the allocating thread reclaims the block only at its next allocation. An idle thread
+//! rarely allocates, so a member would stay at its peak memory usage forever. Each thread therefore
+//! releases its free pages when it becomes idle.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::fs;
@@ -36,7 +37,8 @@ pub(crate) fn log_failures() {
 extern "C" fn on_error(code: c_int, _: *mut c_void) {
     static LOGGED: Once = Once::new();
     if code == libc::ENOMEM {
-        // Other threads whose allocations fail meanwhile wait here until the log line is flushed.
+        // Only the first thread that runs out of memory logs the error. Other threads block in
+        // `call_once` until the log line is flushed, so they cannot abort the process too early.
         LOGGED.call_once(quorate_daemon::log::out_of_memory);
         std::process::abort();
     }

@@ -14,14 +14,15 @@ use crate::io::handshakes::ListenerTls;
 #[derive(Debug)]
 pub(crate) struct ClientTls {
     clients: ServerTls,
-    /// The configuration of the metrics listeners. As in etcd, they also check that a client's
-    /// certificate matches the client's address.
+    /// The TLS configuration of the metrics listeners. It is the same as `clients`, except that it
+    /// also checks a client's certificate against the client's address, as etcd does.
     metrics: ServerTls,
     common_name_is_user: bool,
 }
 
 impl ClientTls {
-    /// Returns the TLS settings for one listener. `is_mixed` means that it also accepts plaintext.
+    /// Returns the TLS settings for one listener. `is_mixed` means that the listener accepts
+    /// plaintext as well as TLS.
     pub(crate) fn listener_tls(&self, traffic: Traffic, is_mixed: bool) -> ListenerTls {
         let tls = match traffic {
             Traffic::Metrics => &self.metrics,

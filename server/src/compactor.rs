@@ -12,8 +12,8 @@ use crate::event_loop::EventLoop;
 pub use crate::retention::Retention;
 use crate::services;
 
-/// How often auto-compaction checks whether to compact with `--auto-compaction-mode=revision`. The
-/// value is the same as in etcd.
+/// The interval between checks for a due compaction, if `--auto-compaction-mode` is `revision`.
+/// etcd uses the same interval.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 /// The longest interval between compactions in periodic mode, as in etcd.
 const COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(3600);

@@ -26,13 +26,13 @@ use crate::config::Config;
 use crate::queue::Queue;
 use crate::state::ServerState;
 
-/// A request from the core to fetch the KV hashes of some members for a corruption check.
+/// A request from the Raft node to fetch the KV hashes of some members for a corruption check.
 #[derive(Debug)]
 pub(crate) struct HashQuery {
     /// The ID of this query. The result carries the same ID.
     pub(crate) number: u64,
-    /// The revision to hash. `None` means: hash the local store first, and use the revision of that
-    /// hash.
+    /// The revision at which the peers must hash their stores. If it is `None`, this member hashes
+    /// its own store first, and the peers use the revision of that hash.
     pub(crate) revision: Option<Revision>,
     /// The members whose hashes are fetched.
     pub(crate) peers: Vec<MemberId>,

@@ -16,7 +16,7 @@ pub trait Director {
     /// queue. Thread names include `consensus`, `log` (the WAL writer) and `checkpoints`.
     fn work_time(&mut self, thread: &str) -> Duration;
 
-    /// Called when a member is about to append `write` to its WAL, before any of it is synced.
+    /// Called just before a member appends `write` to its WAL. No part of `write` is durable yet.
     fn on_write(&mut self, member: MemberId, write: &Write);
 }
 

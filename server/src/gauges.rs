@@ -75,7 +75,8 @@ impl Member for LocalMember<'_> {
     }
 }
 
-/// Returns the number of live keys. Counting takes one descent of the index, not a scan.
+/// Returns the number of live keys. The count is cheap, because the store computes it from its key
+/// index without visiting every key.
 pub(crate) fn key_count(state: &ServerState) -> Option<u64> {
     let everything = pb::RangeRequest {
         key: Bytes::from_static(b"\0"),
@@ -101,9 +102,9 @@ fn copy_peer_metrics(metrics: &Metrics, link: &PeerStatus) {
     if let Some(round_trip) = link.round_trip
         && peer.round_trip.snapshot().count() < link.probes
     {
-        // Each metrics scrape adds only the latest round-trip time to the histogram. Few samples
-        // are lost, because the transport measures a peer's round-trip time about once per scrape
-        // interval.
+        // Each metrics scrape adds only the latest round-trip time to the histogram, and skips any
+        // earlier measurements since the previous scrape. Few measurements are skipped, because the
+        // transport takes only about one per scrape interval.
         peer.round_trip.observe(round_trip);
     }
 }

@@ -44,8 +44,8 @@ pub(crate) trait Worker: MaybeSend + 'static {
         None
     }
 
-    /// Returns whether the batch is so cheap that the thread that submits it may call `work`
-    /// itself, instead of waking the worker's thread.
+    /// Returns whether `batch` is cheap enough to process inline. If so, the submitting thread is
+    /// allowed to call `work` directly, instead of waking the worker's thread.
     fn can_run_inline(&self, _batch: &[Self::Item]) -> bool {
         false
     }
@@ -76,8 +76,9 @@ mod real {
     use crate::priority::ThreadPriority;
     use crate::queue::{InlineWorker, Queue};
 
-    /// The number of tasks that a runtime polls between checks for IO events. Tokio's default of 61
-    /// can take many milliseconds under load, while a check costs less than a microsecond.
+    /// The number of tasks that a runtime polls between checks for IO events. With Tokio's default
+    /// of 61, many milliseconds can pass between two checks under load. Frequent checks are cheap,
+    /// because each takes less than a microsecond.
     const EVENT_INTERVAL: u32 = 8;
 
     /// The number of task polls between checks of Tokio's global queue, which holds the tasks that
@@ -85,8 +86,8 @@ mod real {
     /// which delivers the consensus thread's replies.
     const GLOBAL_QUEUE_INTERVAL: u32 = 2;
 
-    /// A bound that is equivalent to `Send` in a real process. In builds for the madsim simulator,
-    /// every type satisfies the bound.
+    /// A trait bound that is equivalent to `Send` in normal builds. Builds for the madsim simulator
+    /// use a different definition, which every type satisfies.
     pub(crate) trait MaybeSend: Send {}
 
     impl<T: Send> MaybeSend for T {}

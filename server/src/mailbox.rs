@@ -40,7 +40,7 @@ pub struct Mailbox {
 #[derive(Debug, Default)]
 struct Inner {
     delivery: Delivery,
-    /// Whether the event loop has been woken to process `delivery`, but has not taken it yet.
+    /// Whether the event loop has been woken, but has not yet taken `delivery` out of the mailbox.
     woken: bool,
     /// Whether the event loop wants to be woken for each new revision of the store.
     subscribed_to_store: bool,

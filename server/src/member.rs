@@ -1,15 +1,15 @@
-//! Starts, connects and stops the threads of one member.
+//! Starts the threads of one member, connects them to each other, and stops them.
 //!
-//! | Thread         | Job                                           |
-//! |----------------|-----------------------------------------------|
-//! | main           | Handles signals and accepts connections       |
-//! | `io-0`..`io-n` | Serve client connections                      |
-//! | `peers`        | Exchanges messages with the other members     |
-//! | `consensus`    | Runs the node                                 |
-//! | `log`          | Appends to the WAL and syncs it               |
-//! | `checkpoints`  | Writes checkpoints                            |
-//! | `snapshots`    | Stores received snapshots                     |
-//! | `packing`      | Compresses and offloads values                |
+//! | Thread         | Job                                                      |
+//! |----------------|----------------------------------------------------------|
+//! | main           | Handles signals and accepts connections                  |
+//! | `io-0`..`io-n` | Serve client connections                                 |
+//! | `peers`        | Exchanges messages with the other members                |
+//! | `consensus`    | Runs the Raft state machine                              |
+//! | `log`          | Appends to the WAL and syncs it                          |
+//! | `checkpoints`  | Writes checkpoints                                       |
+//! | `snapshots`    | Stores received snapshots                                |
+//! | `packing`      | Compresses values, or replaces them with file references |
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -106,11 +106,11 @@ struct Driver {
     checkpoint_queue: Arc<Queue<checkpointer::Work>>,
     snapshot_queue: Arc<Queue<snapshots::Work>>,
     compression_queue: Arc<Queue<Infallible>>,
-    /// Cancels a checkpoint that is being written at shutdown, because finishing a large one could
-    /// exceed the shutdown timeout.
+    /// The flag that shutdown sets to cancel a checkpoint in progress. Finishing a large checkpoint
+    /// could exceed the shutdown timeout.
     cancel_checkpoint: CancelFlag,
-    /// At shutdown, the threads in this field and the following fields are joined in declaration
-    /// order.
+    /// This field and all fields below it are threads. At shutdown, they are joined in the order in
+    /// which they are declared.
     consensus_thread: Thread,
     wal_thread: Thread,
     checkpoint_thread: Thread,
@@ -141,15 +141,15 @@ pub(crate) struct PeerNetwork {
     pub(crate) connections_max: usize,
 }
 
-/// Divides the request IDs (called tickets in the code) into interleaved sequences. Each thread
-/// generates IDs from its own sequence, its slot, so the threads need no synchronization.
+/// Splits the space of request IDs ("tickets") into interleaved sequences, which are called slots.
+/// Each thread takes IDs only from its own slot, so the threads need no synchronization.
 struct TicketSlots {
     metadata: Metadata,
     /// The timestamp, in milliseconds, from which request IDs start.
     start_ms: u64,
-    /// The number of slots (interleaved sequences of request IDs). The number is a power of two, so
-    /// the low bits of a request ID identify its slot, and with it the thread that must receive the
-    /// reply.
+    /// The number of request ID sequences (slots). Each thread takes its IDs from its own slot. The
+    /// number is a power of two, so the low bits of an ID identify the slot, and therefore the
+    /// thread that must receive the reply.
     slots: usize,
 }
 

@@ -37,9 +37,10 @@ use crate::state::ServerState;
 /// How often the leader polls the versions of its peers. etcd uses a similar interval.
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(4);
 
-/// How often the state of peer connections is polled. As in etcd, a membership change is accepted
-/// only after these connections have been up for five seconds. Tools that change the membership
-/// wait exactly five seconds, so a new connection must be detected with very little delay.
+/// How often the state of the peer connections is polled. As in etcd, a membership change is
+/// accepted only once the peers have been connected for five seconds. Tools that change the
+/// membership wait exactly five seconds, so any delay in noticing a new connection could get their
+/// change rejected.
 const ACTIVITY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The handle of the running peer thread.
@@ -187,8 +188,8 @@ async fn serve(
             Listener::adopt(listener).expect("the listener was bound in non-blocking mode");
         let mut stopped = stopped.clone();
         let stop = async move {
-            // An error means that the main thread has dropped the sender, which also stops the
-            // listener.
+            // An error means that the main thread has dropped the sender. Treat that as a request
+            // to stop the listener.
             let _ = stopped.wait_for(|stopped| *stopped).await;
         };
         let service = Arc::clone(&service);
@@ -226,8 +227,8 @@ async fn poll_versions(
     }
 }
 
-/// Notifies the consensus thread whenever a peer connection goes up or down. Membership changes are
-/// validated against this connectivity.
+/// Notifies the consensus thread whenever a peer connection goes up or down. The consensus thread
+/// needs to know which peers are connected in order to validate membership changes.
 async fn poll_activity(transport: Arc<Transport>, inbox: Arc<Queue<Input>>) {
     let mut known: BTreeMap<MemberId, Option<Instant>> = BTreeMap::new();
     loop {

@@ -24,8 +24,8 @@ pub(crate) enum ThreadPriority {
     Critical,
     /// Threads that serve connections. They keep the priority that the process was started with.
     Normal,
-    /// Long-running work: checkpoints, backups, large ranges and responses, and hashing passwords
-    /// or the store.
+    /// Long-running work: writing checkpoints and backups, reading large ranges, encoding large
+    /// responses, hashing passwords, and hashing the store.
     Background,
 }
 
@@ -44,17 +44,17 @@ mod linux {
 
     use super::ThreadPriority::{self, Background, Critical, Normal};
 
-    /// The nice value of latency-critical threads. At this value, other threads get only about a
-    /// thirtieth of a contended CPU, so a lower value would gain nothing.
+    /// The nice value of latency-critical threads. With this value, competing threads get only
+    /// about a thirtieth of the CPU time, so an even higher priority would gain nothing.
     const CRITICAL_NICE: i32 = -15;
 
-    /// The shortest time slice that Linux allows. Both latency-critical and background threads use
-    /// it. Background threads need it because the longer a thread's slice is, the longer the thread
-    /// then waits to be scheduled again.
+    /// The shortest scheduler time slice that Linux allows. Latency-critical threads use it, and so
+    /// do background threads. With a longer slice, a background thread would also wait longer
+    /// between one slice and the next.
     const SHORT_SLICE: Duration = Duration::from_micros(100);
 
-    /// The time slice of threads that serve connections. It is shorter than the kernel's default on
-    /// any machine.
+    /// The time slice of threads that serve connections. This value is shorter than the kernel's
+    /// default slice, whatever the machine.
     const NORMAL_SLICE: Duration = Duration::from_micros(400);
 
     /// The scheduler settings that a thread requests.

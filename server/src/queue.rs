@@ -1,15 +1,15 @@
-//! A batching multi-producer, single-consumer queue with a caller-runs fast path.
+//! A multi-producer, single-consumer queue of batches. As a fast path, a producer can process a
+//! batch on its own thread.
 //!
-//! A producer appends a whole batch under one lock, and wakes the consumer only if it is asleep.
-//! The consumer takes all queued items at once. The queue is unbounded because its producers are
-//! bounded: each event loop limits its open requests, the transport limits peers, and the Raft node
-//! limits its work in flight.
+//! A producer appends a whole batch under one lock, and wakes the consumer only if the consumer is
+//! asleep. The consumer takes all queued items at once. The queue needs no size limit, because
+//! every producer has its own limit. Event loops limit their open requests, the transport limits
+//! what peers send, and the Raft node limits its work in flight.
 //!
-//! Waking a thread costs more than processing a small batch. Before it sleeps, the consumer
-//! therefore leaves its *worker*, the object that processes batches, in the queue. A producer with
-//! a cheap batch may then run the worker inline, on its own thread. The worker is moved out of the
-//! queue while it runs, so only one thread can have it. Only event loops run a worker inline, at a
-//! point where they hold no locks.
+//! Waking a thread costs more than processing a small batch. Before the consumer sleeps, it
+//! therefore stores its *worker*, the object that processes batches, in the queue. A producer with
+//! a cheap batch can then take the worker out and run it inline, so only one thread has the worker
+//! at a time. Only event loops do this, and only while they hold no locks.
 
 use std::fmt;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -25,8 +25,9 @@ pub struct Queue<T> {
     notify: tokio::sync::Notify,
 }
 
-/// The code that processes the queue's items. It normally runs on the consumer's thread, but while
-/// the consumer sleeps, a producer can run it inline on its own thread.
+/// A worker that processes the queue's items. The worker normally runs on the consumer thread.
+/// While that thread sleeps, a producer can instead run the worker inline, on the producer's
+/// thread.
 pub(crate) trait InlineWorker<T>: Send {
     /// Returns whether `batch` is cheap enough to run on the producer's thread.
     fn can_run_inline(&self, batch: &[T]) -> bool;
@@ -57,12 +58,12 @@ struct QueueState<T> {
     asleep: bool,
     /// Whether the queue is closed. The consumer exits after processing the remaining items.
     closed: bool,
-    /// The worker that processes batches of items. The consumer stores it here before sleeping, so
-    /// that a producer can run the worker on the producer's own thread. `None` while any thread is
-    /// running the worker.
+    /// The worker that processes batches of items. The consumer thread stores the worker here
+    /// before it sleeps. A producer can then take the worker and run it directly, instead of waking
+    /// the consumer. `None` while any thread is running the worker.
     parked_worker: Option<Box<dyn InlineWorker<T>>>,
     /// Whether a producer has taken `parked_worker` and is running it on the producer's own thread.
-    /// That producer wakes the consumer afterward if necessary.
+    /// When the worker returns, that producer wakes the consumer if necessary.
     is_running_inline: bool,
     /// The time at which the sleeping consumer wakes up without a notification.
     wake_at: Option<Instant>,
@@ -105,8 +106,8 @@ impl<T> Queue<T> {
         self.wake(state);
     }
 
-    /// Like [`Queue::append`], but can process `batch` on the calling thread. It does so if the
-    /// batch is cheap, the queue is empty and the consumer is asleep. The caller must not hold any
+    /// Like [`Queue::append`], but processes `batch` directly on the calling thread if the batch is
+    /// cheap, the queue is empty and the consumer is asleep. The caller must therefore not hold any
     /// lock that is needed to process the batch.
     pub(crate) fn append_or_run_inline(&self, batch: &mut Vec<T>) {
         if batch.is_empty() {
@@ -172,9 +173,9 @@ impl<T> Queue<T> {
         true
     }
 
-    /// Like [`Queue::take`], but leaves `worker` in the queue while waiting, so that producers can
-    /// run the worker on their own threads. The wait ends no later than `until` or the worker's
-    /// deadline, whichever is earlier.
+    /// Like [`Queue::take`], but lends `worker` to the queue during the wait. A producer can then
+    /// run the worker on the producer's own thread. The wait ends at the latest at `until` or at
+    /// the worker's deadline, whichever is earlier.
     ///
     /// Returns the worker and a flag. The flag is `false` if the queue is closed and has no items
     /// left.
@@ -328,8 +329,8 @@ mod tests {
         assert!(!queue.take(&mut taken, None));
     }
 
-    /// The channel on which the test worker sends each batch that it has processed, together with
-    /// the ID of the thread that it ran on.
+    /// The sending half of a channel. After the test worker processes a batch, it sends the batch
+    /// and the ID of the current thread on this channel.
     type Processed = std::sync::mpsc::Sender<(Vec<u8>, std::thread::ThreadId)>;
 
     const EXPENSIVE: u8 = 0;
@@ -364,9 +365,9 @@ mod tests {
         fn on_close(self: Box<Self>) {}
     }
 
-    /// Submits `item` to a queue whose consumer is asleep, and waits until `batches` batches have
-    /// been processed. Returns each batch with a flag that is true if the submitting thread
-    /// processed the batch itself.
+    /// Submits `item` to a queue whose consumer thread is asleep. `batches` is the number of
+    /// processed batches to wait for. Returns each batch with a flag, which is `true` if the
+    /// submitting thread processed the batch in place of the consumer.
     fn submit_to_parked_worker(item: u8, batches: usize) -> Vec<(Vec<u8>, bool)> {
         let queue = Arc::new(Queue::default());
         let (done, processed) = std::sync::mpsc::channel();

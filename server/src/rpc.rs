@@ -1,4 +1,5 @@
-//! A table of etcd's gRPC methods and their properties: name, streaming type, admission and access.
+//! A table of etcd's gRPC methods. For each method, the table gives its name, its streaming type,
+//! the conditions under which a member accepts it, and the privileges that it requires.
 //!
 //! Admission control, authorization and metrics all consult this table. The handlers are in
 //! `services`.
@@ -112,8 +113,8 @@ struct RpcInfo {
     method_type: MethodType,
     admission: Admission,
     access: Access,
-    /// The `type` label in etcd's request duration metric, for the reads and proposals that etcd
-    /// measures.
+    /// This method's `type` label in etcd's request duration metric, or `None` if etcd does not
+    /// measure the method. etcd measures only certain reads and proposals.
     request_type: Option<&'static str>,
 }
 

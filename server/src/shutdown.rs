@@ -17,7 +17,8 @@ use crate::event_loop::EventLoop;
 /// The time after which a process that is still shutting down is forced to exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A SIGINT within this time of the first signal is treated as a duplicate and ignored.
+/// A SIGINT is ignored as a duplicate if it arrives within this time after the signal that started
+/// the shutdown.
 #[cfg(not(madsim))]
 const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_secs(1);
 
@@ -53,7 +54,7 @@ mod system {
     }
 
     impl Signals {
-        /// Installs the signal handlers, so that these signals do not kill the process.
+        /// Installs handlers for SIGINT and SIGTERM, so that neither signal kills the process.
         pub(crate) fn listen() -> std::io::Result<Self> {
             Ok(Self {
                 interrupt: signal(SignalKind::interrupt())?,
@@ -69,9 +70,10 @@ mod system {
             }
         }
 
-        /// Ensures that a graceful shutdown cannot hang. After this call, the process exits
-        /// immediately when the shutdown timeout expires, or when it receives a SIGINT that is not
-        /// a duplicate of the first signal.
+        /// Ensures that a graceful shutdown cannot hang. Call this when the shutdown begins. The
+        /// process then exits immediately if the shutdown timeout expires, or if a SIGINT arrives.
+        /// A SIGINT within `DUPLICATE_SIGNAL_WINDOW` of this call is ignored, because it can be a
+        /// duplicate of the signal that started the shutdown.
         pub(crate) fn arm_forced_exit(mut self) {
             let since = Instant::now();
             tokio::spawn(async move {
@@ -99,8 +101,9 @@ mod system {
         }
     }
 
-    /// Returns whether a signal that arrives `waited` after the first one skips the graceful
-    /// shutdown.
+    /// Returns whether a repeated shutdown signal makes the process exit immediately, without
+    /// finishing the graceful shutdown. `name` is the repeated signal, and `waited` is the time
+    /// since the first signal.
     fn forces_exit(name: &str, waited: Duration) -> bool {
         name == INTERRUPT && waited >= DUPLICATE_SIGNAL_WINDOW
     }

@@ -50,18 +50,20 @@ pub(crate) fn lock_description(file: &File) -> io::Result<()> {
     file.try_lock().map_err(io::Error::from)
 }
 
-/// Takes and releases a Linux write lease (`F_SETLEASE`) on `file`. The kernel grants one only if
-/// no process has another descriptor or mapping of the file.
+/// Takes a Linux write lease (`F_SETLEASE`) on `file` and releases it immediately. This tests
+/// whether the file is in use: the kernel grants the lease only if no process has another
+/// descriptor or a mapping of the file.
 #[cfg(target_os = "linux")]
 pub(crate) fn probe_write_lease(file: &File) -> io::Result<()> {
-    /// The libc crate lacks this constant on most targets. It is the same on all supported ones.
+    /// The libc crate lacks this constant on most targets. Its value is the same on every target
+    /// that Quorate supports.
     const F_SETSIG: c_int = 10;
     let set = |command: c_int, value: c_int| {
         // SAFETY: The descriptor is open, and these commands take only integers.
         check(unsafe { libc::fcntl(file.as_raw_fd(), command, value) }.into())
     };
-    // If any process opens the file while this file lease is held, the kernel sends a signal to the
-    // lease holder. Choose SIGURG as that signal, because it is ignored by default.
+    // A Linux file lease (`F_SETLEASE`) makes the kernel signal this process if any process opens
+    // the file. Use SIGURG as that signal, because SIGURG is ignored by default.
     set(F_SETSIG, libc::SIGURG)?;
     set(libc::F_SETLEASE, libc::F_WRLCK)?;
     set(libc::F_SETLEASE, libc::F_UNLCK)
@@ -122,8 +124,9 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_
         events: libc::POLLIN,
         revents: 0,
     };
-    // SAFETY: The kernel passes a valid `siginfo_t`, and sets `si_addr` for `BUS_ADRERR`. The other
-    // pointers refer to local variables of the given sizes.
+    // SAFETY: The kernel passes a valid `siginfo_t`, and sets `si_addr` if the code is
+    // `BUS_ADRERR`. The pointers passed to `write` and `poll` refer to local variables, and each
+    // call gets the correct length.
     unsafe {
         if (*info).si_code == libc::BUS_ADRERR {
             let address = (*info).si_addr().addr().to_ne_bytes();
@@ -168,8 +171,9 @@ pub(crate) fn allocator_statistics(buffer: &mut [u8]) {
 #[cfg_attr(target_os = "linux", unsafe(link_section = ".init_array"))]
 static BEFORE_MAIN: extern "C" fn() = adapt_allocators_to_rlimits;
 
-/// Makes mimalloc and glibc reserve less address space if an rlimit is set, because reserved
-/// address space counts against the rlimit even if it is unused.
+/// If the process has a memory limit (`RLIMIT_DATA` or `RLIMIT_AS`), makes mimalloc and glibc
+/// reserve less address space. Reserved address space counts against the limit even when it is
+/// unused.
 extern "C" fn adapt_allocators_to_rlimits() {
     /// `mi_option_arena_reserve`: the KiB of address space that are reserved at a time.
     const OPTION_ARENA_RESERVE: c_int = 23;
@@ -190,7 +194,7 @@ extern "C" fn adapt_allocators_to_rlimits() {
     }
 }
 
-/// Calls that only tests need.
+/// Low-level helper functions that only tests use.
 #[cfg(test)]
 pub(crate) mod testing {
     use super::*;

@@ -1,12 +1,13 @@
-//! Shows why a lease-based lock needs a fencing token. The holder can pause for longer than the
-//! lease's TTL, and then continue as if it still held the lock.
+//! Shows why a lease-based lock needs a fencing token. The lock holder can pause for longer than
+//! the lease's TTL, and then continue as if it still held the lock.
 //!
-//! Workers increment a counter under a lock. The fenced version makes each write conditional on
-//! its fencing token, the revision at which it acquired the lock. The unfenced version just writes.
+//! Workers increment a counter under a lock. A worker's fencing token is the revision at which the
+//! worker acquired the lock. In the fenced version, a write succeeds only if that token is still
+//! current. In the unfenced version, writes are unconditional.
 //!
 //! `cargo run --release -p quorate-sim --example lock_without_fencing` finds a seed where the
-//! unfenced version loses an update. It shrinks that run, writes an HTML report, and prints the
-//! command that reproduces it.
+//! unfenced version loses an update. The example then minimizes the failing run, writes an HTML
+//! report, and prints a command that reproduces the failure.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -3,9 +3,9 @@
 //! Shrinking (minimizing a failing run) and root-cause analysis stop after simulating a given
 //! number of events. A time limit would make their results depend on the machine and its load.
 //!
-//! When a thread starts workers for a parallel search, the workers' events are added to that
-//! thread's count. Only the events that a sequential search would also have simulated are added, so
-//! the count does not depend on the number of workers either.
+//! A thread can start worker threads to run a search in parallel. The events of the workers count
+//! toward the thread that started them, but only if a sequential search would also have simulated
+//! those events. The count is therefore independent of the number of workers.
 
 pub use crate::compat::budget::*;
 use std::cell::Cell;
@@ -28,7 +28,8 @@ pub fn events_in(time: Duration) -> u64 {
     u64::try_from(events).unwrap_or(u64::MAX)
 }
 
-/// Returns the number of events simulated by or on behalf of the current thread so far.
+/// Returns the number of events that the current thread has simulated so far, including events that
+/// other threads simulated for it.
 pub fn spent() -> u64 {
     EVENTS_SPENT.get()
 }

@@ -18,8 +18,8 @@ const WALL_OFFSET_MS_MAX: u64 = 600_000;
 /// The monotonic clock and the wall clock of one machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// The reference point: the monotonic clock read `local_ns` at simulation time `true_ns`, and
-    /// has run at `rate` since then.
+    /// `true_ns` and `local_ns` form a reference point. At simulation time `true_ns`, the monotonic
+    /// clock showed `local_ns`. The clock has advanced at `rate` since then.
     true_ns: u64,
     local_ns: u64,
     /// Nanoseconds that the monotonic clock advances per million nanoseconds of simulation time.
@@ -32,8 +32,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Creates random clocks for machine `node`, with a drift of at most `rate_ppm_max` parts per
-    /// million.
+    /// Creates the monotonic clock and the wall clock of machine `node`, with random offsets and a
+    /// random drift. The drift is at most `rate_ppm_max` parts per million.
     pub fn sample(seed: u64, node: u64, rate_ppm_max: u64) -> Self {
         let mut stream = Stream::new(seed, Purpose::Clock, node);
         let local_ns = stream.below(1 << 50);
@@ -116,8 +116,8 @@ impl Clock {
         self.wall_offset_ms += by_ms;
     }
 
-    /// Resets the wall clock to its reading at the start of the run, like a reboot of a machine
-    /// without a battery-backed clock.
+    /// Resets the wall clock to the time that it showed at the start of the run. This simulates
+    /// rebooting a machine that has no battery-backed clock.
     pub fn reset_wall(&mut self, now_ns: u64) {
         self.wall_offset_ms = self.initial_wall_offset_ms - (now_ns / 1_000_000) as i64;
     }

@@ -32,7 +32,7 @@ const SEED: u64 = 7;
 pub const OPERATIONS: u64 = 200;
 /// An upper bound on the number of disk operations in the workload.
 const POINTS_MAX: u64 = 20_000;
-/// The number of runs in the bit rot sweep.
+/// The number of simulation runs that test bit rot. Each run corrupts a disk sector.
 const BIT_ROT_RUNS: u64 = 400;
 
 /// A series of simulation runs that inject the same fault, each at a different moment in the same
@@ -49,10 +49,10 @@ pub struct Sweep {
 enum SweepFault {
     /// Cuts power on one machine.
     PowerLossOne { member: u64 },
-    /// Cuts power on all machines at once, at the moment when member 1 performs the disk operation
-    /// that is chosen as the crash point.
+    /// Cuts power on all machines at once. Each run picks one disk operation of member 1, and the
+    /// power fails at that operation.
     PowerLossAll,
-    /// Corrupts sectors instead of cutting power at a crash point.
+    /// Corrupts disk sectors. Unlike the other faults, this fault is not tied to a crash point.
     BitRot,
 }
 
@@ -213,8 +213,10 @@ fn workload() -> Load {
 }
 
 /// Returns a fault schedule that corrupts one disk sector on each of two members, and then restarts
-/// all machines by cutting their power. `point` is the number of this run within the series of
-/// runs. It determines which members and files are corrupted, and when.
+/// all machines by cutting their power.
+///
+/// The caller runs a series of simulations, and numbers them with `point`. That number determines
+/// which members and files are corrupted, and when.
 fn bit_rot_plan(point: u64) -> Vec<Fault> {
     let rot_targets = [RotTarget::Log, RotTarget::Image, RotTarget::Anywhere];
     let at_ns = SECOND + point * 37 % 400 * SECOND / 100;
@@ -245,8 +247,9 @@ fn bit_rot_plan(point: u64) -> Vec<Fault> {
 }
 
 impl SweepResult {
-    /// Returns the opening summary for the report on the first failed run, or `None` if no run
-    /// failed. To collect the details, repeats that run with event recording enabled.
+    /// Returns the summary at the top of the failure report, or `None` if no run failed. The
+    /// summary describes the first failed run. To collect the details, this method repeats that run
+    /// with event recording enabled.
     pub fn headline(&self, command: &str) -> Option<Headline> {
         let (point, failure) = self.failures.first()?;
         let (_, record) = record(|| run_options(SEED, self.sweep.options(*point), false));

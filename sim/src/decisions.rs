@@ -34,9 +34,9 @@ thread_local! {
     static RANDOM_SOURCES: Cell<RandomSources> = const { Cell::new(RandomSources::ALL) };
 }
 
-/// The set of enabled sources of randomness, with one bit per [`Purpose`]. A random stream whose
-/// purpose is disabled always returns the midpoint of the requested range, so no event with a
-/// probability below 50% occurs.
+/// The set of enabled sources of randomness, with one bit per [`Purpose`]. If a source is disabled,
+/// its random number streams always return the midpoint of the requested range. A random event from
+/// that source then never occurs if its probability is below 50%.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RandomSources(u32);
 
@@ -104,8 +104,8 @@ pub(crate) fn current_random_sources() -> RandomSources {
 /// its events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resample {
-    /// A range of event numbers in the run. Every random value that is sampled between an event in
-    /// this range and the next event is replaced.
+    /// The numbers of the simulation events to resample. For each of these events, the replay
+    /// replaces all random values that are sampled from that event until the next one.
     pub events: Range<u64>,
     /// The seed for the replacement values.
     pub salt: u64,
@@ -131,8 +131,8 @@ pub type Edits = BTreeMap<Decision, u64>;
 pub struct Log {
     /// The run's seed.
     pub seed: u64,
-    /// The number of values sampled from each random number stream. A stream is identified by its
-    /// purpose and by the number of the node, client or fault that owns it.
+    /// The number of values sampled from each random number stream. The map key identifies the
+    /// stream as `(purpose, owner)`. The owner is the number of a member, client or fault.
     pub streams: BTreeMap<(u64, u64), u64>,
     /// The values that were overridden instead of being derived from the seed.
     pub edits: Edits,
@@ -161,17 +161,16 @@ struct Recorder {
     event: u64,
 }
 
-/// Calls `run`, and replaces each random value that `edits` lists with the override given there.
-/// Returns the result of `run` and the log of its random decisions.
+/// Calls `run` and logs its random decisions. `edits` overrides selected random values, which would
+/// otherwise be derived from `seed`. Returns the result of `run` and the log.
 ///
-/// The random streams that `run` uses must be created inside `run`, from `seed`.
+/// `run` must create its own random number streams, and must derive them from `seed`.
 pub fn record<T>(seed: u64, edits: Edits, run: impl FnOnce() -> T) -> (T, Log) {
     record_resampled(seed, edits, None, run)
 }
 
-/// Like [`record`], but also replaces the random values that are sampled during the range of
-/// simulator events in `resample`. The returned log lists the replacement values as overrides
-/// (`edits`).
+/// Like [`record`], but also samples new random values during the range of simulator events that
+/// `resample` gives. The returned log lists the new values in its `edits` field.
 pub fn record_resampled<T>(
     seed: u64,
     edits: Edits,
@@ -202,7 +201,8 @@ pub fn record_resampled<T>(
     (result, log)
 }
 
-/// Registers a new stream and returns its ID, or 0 if the run is not being recorded.
+/// Registers a stream of random numbers with the recorder, and returns the stream's ID. Returns 0
+/// if the run's random choices are not being recorded.
 pub(crate) fn on_stream(purpose: u64, node: u64) -> u32 {
     RECORDER.with_borrow_mut(|recorder| {
         let Some(recorder) = recorder else { return 0 };
@@ -252,7 +252,8 @@ pub(crate) fn on_sample(number: u32, counter: u64, value: u64) -> u64 {
     })
 }
 
-/// Reports the number of simulation events so far to the recorder of random decisions.
+/// Passes the current number of simulation events to the recorder that logs the run's random
+/// decisions.
 pub(crate) fn on_event(event: u64) {
     #[cfg(feature = "museum")]
     quorate_core::museum::on_event(event);
@@ -264,8 +265,8 @@ pub(crate) fn on_event(event: u64) {
 }
 
 impl Log {
-    /// Returns the value that the run sampled for `decision`, which identifies one position in one
-    /// random number stream. Returns `None` if the run never sampled that position.
+    /// Returns the random value that the run used for `decision`. A decision identifies one
+    /// position in one random number stream. Returns `None` if the run never read that position.
     pub fn value_of(&self, decision: Decision) -> Option<u64> {
         let Decision {
             purpose,
@@ -294,8 +295,9 @@ impl Log {
             })
     }
 
-    /// Calls `run` with some random values overridden: those that this log overrides, plus those in
-    /// `more`. Returns the result of `run` and the log of its random decisions.
+    /// Calls `run` and overrides some of the random values that it samples. Both this log's
+    /// overrides and those in `more` apply. Returns the result of `run` and a new log of its random
+    /// decisions.
     pub fn replay<T>(&self, more: &Edits, run: impl FnOnce() -> T) -> (T, Log) {
         let mut edits = self.edits.clone();
         edits.extend(more);

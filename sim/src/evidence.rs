@@ -135,9 +135,9 @@ impl Record {
     }
 
     /// Returns the evidence for a failed assertion in a user-written simulation test. The evidence
-    /// consists of the injected faults and the relevant client operations. The assertion presumably
-    /// concerns the last completed operation, so an operation is relevant if it shares a key with
-    /// that last operation.
+    /// consists of the injected faults and the relevant client operations. This function assumes
+    /// that the assertion is about the last completed operation. Other operations are relevant if
+    /// they share a key with that operation.
     fn evidence_of_assertion(&self, message: &str) -> Evidence {
         // The first line of `message` looks like `panicked at tests/lock.rs:1:2:`, and the
         // assertion's text follows.
@@ -386,7 +386,8 @@ impl Record {
             let is_vote = message.kind == MessageType::MsgVote
                 || message.kind == MessageType::MsgVoteResp && !message.rejects;
             // Keep one event per (voter, candidate) pair. A vote request counts as the candidate's
-            // vote for itself, so it is kept only once even if it was sent to several members.
+            // vote for itself. If the candidate sent requests to several members, only one of them
+            // is kept.
             let candidate = match message.kind {
                 MessageType::MsgVote => message.from,
                 _ => message.to,
@@ -516,8 +517,9 @@ impl Record {
         relevant
     }
 
-    /// Returns the last few recorded simulation events at the watch client `watcher`. Also returns
-    /// the event in which that client connected to its current member.
+    /// Returns the last few recorded simulation events that occurred at the watch client with the
+    /// number `watcher`. The result also includes the event in which that client connected to its
+    /// current member.
     fn watcher_events(&self, watcher: usize) -> Vec<EventIndex> {
         let location = EventLocation::Watcher(watcher);
         let mut relevant = self.last_where(5, |event| event.place == location);

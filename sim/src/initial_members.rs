@@ -25,8 +25,8 @@ pub(crate) fn initial_members(count: u64) -> Vec<MemberRecord> {
     (1..=count).map(member).collect()
 }
 
-/// Returns the name of an initial member, or the first four hex digits of the ID of a member that
-/// joined later.
+/// Returns a member's display name. An initial member has its own name. A member that joined later
+/// is shown as the first four hex digits of its ID.
 pub(crate) fn name(member: MemberId) -> String {
     static NAMES: OnceLock<BTreeMap<MemberId, String>> = OnceLock::new();
     let names = NAMES.get_or_init(|| {

@@ -13,8 +13,8 @@ use crate::random::{Purpose, Stream};
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
-/// The probability that a random run includes [`Work::Bulk`], in parts per million. It is low
-/// because these runs are slow.
+/// The probability, in parts per million, that a random run includes [`Work::Bulk`] (requests that
+/// cover many keys at once). The probability is low because such runs are slow.
 const BULK_PPM: u32 = 15_000;
 
 /// The workload of a run.
@@ -48,8 +48,8 @@ pub struct Group {
 /// The maximum number of distinct keys that one group of clients uses.
 pub const KEYS_MAX: u64 = 20;
 
-/// The size of each key set in the [`Work::Bulk`] workload. Each key of the client group serves as
-/// the prefix of this many keys.
+/// The [`Work::Bulk`] workload needs many keys, so it uses each of its clients' ordinary keys as a
+/// prefix. This is the number of keys that it derives from each prefix.
 pub const BULK_KEYS: u64 = 600;
 
 /// The policy by which a client chooses a member.
@@ -57,7 +57,8 @@ pub const BULK_KEYS: u64 = 600;
 pub enum Target {
     /// A random member for each request.
     Any,
-    /// A fixed member per client. The clients of a group are spread over all members.
+    /// Each client always uses the same member. Clients are assigned to members in round-robin
+    /// order.
     Each,
     /// The current leader, if there is one.
     Leader,
@@ -100,11 +101,11 @@ pub enum Work {
     /// unchanged.
     Swap,
     /// Puts, gets, compare-and-swaps and deletes on keys that no other workload uses. These
-    /// operations are also checked for linearizability from the clients' requests and responses
-    /// alone, without the Raft log.
+    /// operations get an additional linearizability check, which sees only the clients' requests
+    /// and responses, and not the Raft log.
     Register,
-    /// Leases with attached keys. The client keeps each lease alive until it revokes or abandons
-    /// it.
+    /// Operations on leases that have keys attached. A client keeps renewing each lease until it
+    /// either revokes the lease or deliberately lets it expire.
     Lease(SessionWork),
     /// A distributed lock, using the protocol of etcd's client library.
     Lock(SessionWork),
@@ -114,26 +115,25 @@ pub enum Work {
     Watch(WatchWork),
     /// Compaction requests.
     Compaction {
-        /// The maximum distance between the current revision and the revision that the client
-        /// compacts to.
+        /// The client compacts to a revision that is at most this far behind the current revision.
         behind_max: u64,
     },
     /// Requests that make a member write a checkpoint of its store to disk immediately.
     Checkpoint,
     /// Snapshot backups, which the client downloads slowly.
     Backup,
-    /// Auth requests, which change users and roles, and enable and disable authentication. The
-    /// clients also send other requests, some of which their user lacks permission for. In a run
-    /// with this workload, the clients in all other client groups act as the root user.
+    /// Requests that change users and roles, and that enable and disable authentication. The
+    /// clients also send ordinary requests, sometimes as a user without the required permission. If
+    /// a run includes this workload, the clients of all other workloads act as the root user.
     Auth,
-    /// All operations of [`Work::Auth`], plus two more kinds: logins, and queries about users and
-    /// roles. Some of the users that log in have no password.
+    /// All operations of [`Work::Auth`], plus logins and queries about users and roles. Some of the
+    /// login attempts are for users that have no password.
     Login,
     /// Range reads with revision filters and any sort order, both linearizable and serializable.
     Selection,
-    /// Transactions, reads and deletes that cover up to 100 keys at once. To get enough keys, the
-    /// clients expand each key of their client group into [`BULK_KEYS`] keys that have it as a
-    /// prefix.
+    /// Transactions, reads and deletes that cover many keys at once, such as a transaction with up
+    /// to 100 keys. To provide enough keys, each of the workload's ordinary keys serves as the
+    /// prefix of [`BULK_KEYS`] longer keys.
     Bulk,
 }
 
@@ -365,7 +365,7 @@ impl SessionWork {
 }
 
 impl WatchWork {
-    /// The default settings: one watch per stream, from a random start revision.
+    /// The default settings: each stream has one watch, which starts at a random revision.
     pub const DEFAULT: Self = Self {
         start: None,
         watches_max: 1,
@@ -409,9 +409,11 @@ impl Work {
         matches!(self, Self::Auth | Self::Login)
     }
 
-    /// Returns 18 kinds of work, each with its name in scenario files. Despite this function's
-    /// name, four kinds are missing: the array's length is part of the public API, so the array
-    /// cannot grow. [`Work::kinds`] returns all kinds.
+    /// Returns 18 kinds of client workload, each paired with the name that scenario files use for
+    /// it.
+    ///
+    /// Use [`Work::kinds`] to get all kinds. This function omits four, because the length of the
+    /// returned array is part of the public API and cannot change.
     pub fn all() -> [(&'static str, Self); 18] {
         let session = SessionWork::DEFAULT;
         let mixed = Self::Mixed {
@@ -441,7 +443,8 @@ impl Work {
         ]
     }
 
-    /// Returns the kind of work that scenario files call `name`, with its default settings.
+    /// Returns the kind of workload whose name in scenario files is `name`. The workload has its
+    /// default settings.
     pub fn named(name: &str) -> Option<Self> {
         let found = Self::kinds().find(|(known, _)| *known == name);
         found.map(|(_, work)| work)
@@ -460,7 +463,7 @@ impl Work {
 }
 
 impl Target {
-    /// Returns the target that scenario files call `name`.
+    /// Parses a target from its name in a scenario file. Returns `None` if `name` is unknown.
     pub fn named(name: &str) -> Option<Self> {
         Some(match name {
             "any" => Self::Any,

@@ -84,13 +84,14 @@ pub struct Options {
     /// The approximate delay, in nanoseconds, before the simulator restarts a member that went
     /// down. It does not apply if an injected fault schedules the restart itself.
     pub restart_ns: u64,
-    /// The storage quota, in bytes above the size of an empty database. `None` means that the run
-    /// does not test the quota.
+    /// The number of bytes by which an empty database can grow before it reaches the storage quota.
+    /// `None` means that the run does not test the quota.
     pub quota_room_bytes: Option<u64>,
     /// The corruption checks that compare the members' hashes.
     pub comparisons: ComparisonOptions,
-    /// Whether only a quorum of members is healed at first when fault injection ends. That quorum
-    /// must make progress while the other members stay faulty.
+    /// Whether faults are healed in two stages when fault injection ends. In the first stage, only
+    /// a quorum of members is healed. That quorum must make progress while the other members stay
+    /// faulty.
     pub core_first: bool,
     /// The disk operation during which a member loses power. The `crash-points` subcommand sets
     /// this to each operation in turn.
@@ -159,14 +160,15 @@ pub struct DiskOptions {
     pub sync_ns: u64,
     /// The probability that an fsync stalls for 100 times its usual latency, in parts per million.
     pub stall_ppm: u32,
-    /// The probability that a power loss leaves a disk sector torn (partly written), in parts per
-    /// million. It applies to each unsynced sector that does not survive the power loss.
+    /// The probability that a power loss leaves an unsynced disk sector torn (partly written), in
+    /// parts per million. Some unsynced sectors reach the disk intact. The probability applies to
+    /// each of the others.
     pub torn_ppm: u32,
 }
 
 impl Case {
-    /// Creates a test case with all sources of randomness enabled. Automatic membership changes and
-    /// automatic leadership transfers are disabled.
+    /// Creates a test case in which every kind of simulator decision is randomized from `seed`.
+    /// Automatic membership changes and automatic leadership transfers are disabled.
     pub fn new(seed: u64, options: Options) -> Self {
         Self {
             seed,
@@ -313,8 +315,9 @@ impl Options {
         // a checkpoint is written early.
         self.storage.checkpoint_bytes_min = *stream.pick(&[500, 2_000]);
         let interval = Duration::from_millis(*stream.pick(&[300, 2000]));
-        // Rely on either the startup check or a periodic check, never both: a member that fails the
-        // startup check does not start, so a periodic check could not raise an alarm for it.
+        // Detect the corruption with either the startup check or a periodic check, never both. A
+        // member that fails the startup check does not start, so a periodic check could not raise
+        // an alarm for that member.
         let detection = stream.below(4);
         self.comparisons.at_start = detection == 3;
         match detection {

@@ -1,19 +1,21 @@
-//! Coverage points ("sometimes" assertions): situations, such as a leader change, that at least one
-//! run must reach. Passing runs prove nothing about a situation that never occurred.
+//! Coverage points, also known as "sometimes" assertions. A point is a situation, such as a leader
+//! change, that at least one run must reach. Passing runs prove nothing about a situation that
+//! never occurred.
 //!
-//! Each point is the public name of one simulator counter. A scenario lists the points that at
-//! least one of its seeds must reach.
+//! The simulator counts how often each situation occurs. A scenario file can list points by name.
+//! Each listed point must then be reached with at least one of the scenario's seeds.
 
 use std::collections::BTreeMap;
 
-/// A coverage point: a situation that the simulator counts and a scenario can require.
+/// A coverage point: a situation whose occurrences the simulator counts. A scenario file can
+/// require that the situation occurs.
 #[derive(Clone, Copy, Debug)]
 pub struct Point {
     /// The point's name in scenario files.
     pub name: &'static str,
     /// A description of the situation, for reports.
     pub meaning: &'static str,
-    /// The name under which the simulator counts this situation in a run's counters.
+    /// The name of the counter that records how often this situation occurred in a run.
     pub count: &'static str,
 }
 
@@ -25,8 +27,9 @@ const fn point(name: &'static str, count: &'static str, meaning: &'static str) -
     }
 }
 
-/// All coverage points: the situations, such as a leader change, that a scenario can require at
-/// least one of its runs to reach.
+/// All coverage points. A coverage point is a situation that the simulator counts, such as a leader
+/// change. A scenario file can require that the situation occurs in at least one of the scenario's
+/// runs.
 pub const POINTS: &[Point] = &[
     point("leader.elected", "leader elected", "a member became leader"),
     point(

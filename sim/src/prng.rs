@@ -1,6 +1,6 @@
 //! A counter-based pseudorandom number generator. Each value is a pure function of four inputs: the
-//! run's seed, a [`Purpose`], a node number and a counter. The node number identifies who uses the
-//! value, such as a member or a client.
+//! run's seed, a [`Purpose`], a node number and a counter. Here, a node is any simulated actor that
+//! uses random values, such as a member or a client.
 
 /// Identifies what a stream of random numbers is used for. Each purpose has its own independent
 /// streams.
@@ -28,11 +28,11 @@ pub enum Purpose {
     Audit,
     /// Generating the run's workload.
     Load,
-    /// Choosing which members to heal first once fault injection stops.
+    /// Generating the run's fault schedule.
     Plan,
     /// A machine's downtime before it restarts.
     Restart,
-    /// Choosing which members have their faults undone first, when the run stops injecting faults.
+    /// Choosing the members that recover first from their faults, once fault injection stops.
     Heal,
     /// Choosing the values that a scenario leaves unspecified.
     Scenario,
@@ -43,7 +43,7 @@ pub enum Purpose {
     Operator,
     /// Choosing the first request ID that a member uses after its process starts.
     RequestIds,
-    /// The time that a client takes to download a backup.
+    /// Choosing how long a client takes to download a backup.
     Backup,
     /// Random choices in a test written by a user of this crate.
     Test,
@@ -69,8 +69,9 @@ pub(crate) fn sample(stream_key: u64, counter: u64) -> u64 {
     mix(stream_key.wrapping_add(counter.wrapping_mul(GOLDEN_GAMMA)))
 }
 
-/// Returns one value from a stream of random numbers. `seed`, `purpose` and `node` identify the
-/// stream. `counter` is the value's position in the stream, counting from 1.
+/// Returns one value from a stream of random numbers. The stream is identified by `seed`, by its
+/// `purpose`, and by `node`, the number of the stream's owner, such as a member or a client.
+/// `counter` is the value's position in the stream, counting from 1.
 pub(crate) fn sample_at(seed: u64, purpose: u64, node: u64, counter: u64) -> u64 {
     sample(stream_key(seed, purpose, node), counter)
 }

@@ -1,8 +1,10 @@
-//! Independent random streams: each value is a hash of (seed, purpose, node, counter).
+//! Independent streams of random numbers. Each value is a hash of four inputs: the run's seed, the
+//! stream's purpose, the stream's owner, and the value's position in the stream.
 //!
-//! With one shared generator, adding a random choice anywhere would shift all later values and turn
-//! every seed into a different run. Each use therefore has its own [`Stream`], keyed by a
-//! [`Purpose`] and, where it applies, a node or client.
+//! With one shared generator, a new random choice anywhere in the code would shift all later
+//! values, and every seed would produce a different run than before. Each use of randomness
+//! therefore has its own [`Stream`]. A stream is identified by a [`Purpose`] and, where needed, by
+//! the number of the member or client that owns it.
 
 pub use crate::prng::{Purpose, mix};
 
@@ -21,13 +23,14 @@ pub struct Stream {
     is_fixed: bool,
 }
 
-/// The value that a stream yields when its randomness is disabled. With this value, `between`
-/// returns the midpoint of its range, `chance` returns `false` for any probability below 50%, and
-/// `with_tail` never returns a value from the long tail.
+/// The value that a random number stream yields when its randomness is disabled. With this value,
+/// `between` returns the midpoint of its range, and `chance` returns `false` for any probability
+/// below 50%. `with_tail`, which samples a long-tailed distribution, never returns an outlier.
 const FIXED_VALUE: u64 = 1 << 63;
 
 impl Stream {
-    /// Creates the stream for `purpose` and `node`. Pass 0 as `node` if no node applies.
+    /// Creates the random number stream for `purpose`. `node` is the number of the member, client
+    /// or fault that owns the stream. Pass 0 if the stream has no such owner.
     pub fn new(seed: u64, purpose: Purpose, node: u64) -> Self {
         Self {
             key: stream_key(seed, purpose as u64, node),

@@ -17,12 +17,13 @@ use crate::scenario::Scenario;
 use crate::trace::TraceHash;
 use crate::world::World;
 
-/// The number of words that [`Failure::signature`] takes from a failure's message, to recognize the
-/// same failure in another run.
+/// The maximum number of words of a failure's message that [`Failure::signature`] keeps. The
+/// signature is used to recognize the same failure in another run.
 const SIGNATURE_WORDS: usize = 5;
 /// The value of [`Failure::checker`] for a panic.
 pub const PANICKED: &str = "panic";
-/// The value of [`Failure::checker`] for a failed assertion in a user's test.
+/// The value of [`Failure::checker`] for a failed assertion in an application's test that runs
+/// against a simulated cluster.
 pub const ASSERTED: &str = "assertion";
 
 thread_local! {
@@ -161,7 +162,8 @@ pub(crate) fn with_panic_capture<T>(is_quiet: bool, run: impl FnOnce() -> T) -> 
     result.map_err(|payload| Panic { message, payload })
 }
 
-/// Starts capturing the message of any panic on this thread.
+/// Starts capturing the message of any panic on this thread. If `is_quiet` is set, the message is
+/// not printed to stderr.
 pub(crate) fn start_panic_capture(is_quiet: bool) {
     let text = String::new();
     PANIC.set(Some(PanicCapture { text, is_quiet }));

@@ -26,8 +26,8 @@ pub fn line(member: &str, event: impl fmt::Display, details: impl fmt::Display) 
     format!("{member:<4} {event:<23} {details}")
 }
 
-/// The trace of one run: a rolling hash of all events, which verifies determinism, and optionally a
-/// line of text per event.
+/// The trace of one run. It keeps a rolling hash of all events, so that two runs can be compared to
+/// verify determinism. It can also produce one line of text per event.
 #[derive(Debug)]
 pub struct Trace {
     hash: u128,

@@ -23,7 +23,7 @@ const SIZES: &[(&str, i64)] = &[
     ("MiB", 1 << 20),
 ];
 
-/// The unit and valid range of a numeric scenario value.
+/// The unit and valid range of a numeric setting in a scenario file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unit {
     /// An integer in the inclusive range `(min, max)`.

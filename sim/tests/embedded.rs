@@ -183,8 +183,8 @@ where
     }
 }
 
-/// Increments a counter with compare-and-swap until `stop` is set. `totals` counts the increments
-/// as (acknowledged, outcome unknown).
+/// Increments a counter with compare-and-swap until `stop` is set. `totals` holds the number of
+/// acknowledged increments, and the number of increments whose outcome is unknown.
 async fn run_counter(client: Client, totals: Rc<Cell<(u64, u64)>>, stop: Rc<Cell<bool>>) {
     while !stop.get() {
         let current = client.get("count").await;

@@ -18,8 +18,8 @@ fn history(seed: u64, keys: u64) -> History {
     let mut last_seen = vec![0; keys as usize];
     let (mut revision, mut operations) = (1, Vec::new());
     for number in 0..OPERATIONS as u64 {
-        // `at_ns` is the operation's linearization point. Its start and end are chosen randomly on
-        // either side of that time, so that operations overlap.
+        // `at_ns` is the operation's linearization point. The operation starts at a random time
+        // before that point and ends at a random time after it, so that operations overlap.
         let at_ns = number * 1000;
         let start_ns = at_ns.saturating_sub(stream.below(CLIENTS * 1000));
         let end_ns = at_ns + stream.below(CLIENTS * 1000);

@@ -30,8 +30,8 @@ fn injected_bug_shrinks_to_a_scenario_that_fails_only_with_the_bug() {
         simulated_ns: trial.simulated_ns,
     };
     let (failure, before) = (failing.failure.clone(), failing.events);
-    // Shrink on this thread only (`jobs: 1`). The bug is enabled through a thread-local variable,
-    // so runs on worker threads would not have it.
+    // Shrink the failing run on this thread only (`jobs: 1`). This test injects its bug through a
+    // thread-local variable, so the bug would be absent from runs on worker threads.
     let mut shrinker = Shrinker {
         run: &run_case,
         jobs: 1,
@@ -93,9 +93,9 @@ fn failure_analysis_matches_the_injected_bug() {
 #[test]
 fn failures_are_grouped_by_bug() {
     catch_panics();
-    // These four injected bugs are hard to tell apart by their symptoms. Two of them acknowledge
-    // before the fsync (the property `raft.promise`), and two lose fsynced data. Collect five
-    // failures for each bug.
+    // These four injected bugs have similar symptoms. With two of them, a member responds before
+    // its state is durable, which violates the property `raft.promise`. The other two lose fsynced
+    // data. Collect five failing runs for each bug.
     let searches = bug_searches(&["B08", "B09", "B10", "B17"]);
     let grouping = Grouping::find(&searches, 5, SEARCH_SEED_STRIDE, 200, 2, |_| {});
     assert_eq!(grouping.bugs.len(), 20);
@@ -143,8 +143,9 @@ fn inspections_detect_damage_in_wal_rows_indexes_and_watches() {
         let search = bug_searches(&[bug]).remove(0);
         let origins =
             (0..500).filter_map(|seed| search.with_bug(|| Origin::find(&search.case(seed))));
-        // An injected bug can corrupt the state in more than one way. It is therefore enough if one
-        // of the first five failing runs reports the expected message (`damage`).
+        // An injected bug can corrupt the state in more than one way, so not every failing run
+        // reports the expected message, `damage`. Require that message in only one of the first
+        // five failing runs.
         let is_expected = |it: &Origin| it.is_latent && it.damage.message.contains(damage);
         let origin = origins.take(5).find(is_expected).expect(bug);
         assert_eq!(origin.occasion, step_kind, "{bug}");

@@ -204,7 +204,8 @@ pub fn quorate_with_shell_setup(setup: &str) -> Command {
     command
 }
 
-/// Returns a command prefix that runs the shell commands in `setup` and then execs its arguments.
+/// Returns the first arguments of a command line that runs the shell commands in `setup`. The shell
+/// then replaces itself (`exec`) with the program and arguments that the caller appends.
 pub(crate) fn shell_wrapper(setup: &str) -> [String; 3] {
     ["sh", "-ec", &format!("{setup}; exec \"$0\" \"$@\"")].map(String::from)
 }

@@ -4,13 +4,14 @@ use std::time::{Duration, Instant};
 
 use tonic::Status;
 
-/// The timeout for waits in tests. It only ends a test that would otherwise hang, so no wait should
-/// reach it, even on a busy machine.
+/// The timeout for waits in tests. Its only purpose is to end a test that would otherwise hang. A
+/// passing test should never reach it, even on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The overall timeout of [`until`].
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The default timeout of one attempt, so that a request to an unresponsive member is retried.
+/// The default timeout of one attempt. Without it, a request to an unresponsive member would hang
+/// instead of being retried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(25);

@@ -1,5 +1,5 @@
-//! A test certificate authority (CA) that writes certificates to a temporary directory, and
-//! TLS clients that use them.
+//! TLS helpers for tests: a certificate authority (CA) that writes certificates to a temporary
+//! directory, and TLS clients that use those certificates.
 
 use std::io;
 use std::time::{Duration, SystemTime};

@@ -18,7 +18,8 @@ use crate::{files, log};
 /// records. The member extends the segment when it starts.
 const SEGMENT_BYTES: u64 = 64 << 10;
 
-/// `mkfs` creates this directory at the root of a volume.
+/// The directory that `mkfs` creates at the root of a volume. A restore ignores it when checking
+/// that the destination is empty.
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// The data and WAL directories that a restore writes to. Both were empty or missing at the start.
@@ -66,8 +67,8 @@ impl Destination {
         self.options.clone()
     }
 
-    /// Returns the paths that etcdutl logs when it restores the snapshot `file`, as fields of a log
-    /// line.
+    /// Returns the log fields that etcdutl prints when it restores the snapshot `file`: the paths
+    /// of that file and of the destination directories.
     pub(crate) fn log_fields(&self, file: &str) -> Vec<(&'static str, String)> {
         let path = |path: &Path| log::json_string(path.display().to_string());
         vec![
@@ -93,8 +94,8 @@ impl Destination {
     }
 }
 
-/// Returns `options` with the small segment size that is used for the WAL of a restored or
-/// recovered member.
+/// Returns `options` with a small WAL segment size. The WAL of a newly restored or recovered member
+/// holds only a few records.
 pub(crate) fn for_new_wal(options: wal::Options) -> wal::Options {
     wal::Options {
         segment_bytes: SEGMENT_BYTES,
@@ -102,8 +103,8 @@ pub(crate) fn for_new_wal(options: wal::Options) -> wal::Options {
     }
 }
 
-/// Returns whether a restore may use `directory`, which requires that it is missing or holds no
-/// data. It may contain only:
+/// Returns whether a restore is allowed to write to `directory`. The directory must either not
+/// exist, or contain nothing except:
 ///
 /// - `lost+found`.
 /// - Subdirectories that are listed in `expected`, or are ancestors of a path in `expected`. These

@@ -147,8 +147,8 @@ fn check_migration(
     }
     let highest = current.max(target);
     if highest > NEWEST {
-        // etcd migrates one minor version at a time from `current`, and reports the first version
-        // that it does not know.
+        // Name the same version in the error as etcd does. etcd migrates one minor version at a
+        // time, starting from `current`, and fails at the first version that it does not know.
         let unknown = if current > NEWEST {
             current
         } else {
@@ -165,9 +165,9 @@ fn check_migration(
     }
 }
 
-/// Returns the minimum etcd version that the WAL's entries require, if any entry specifies one.
-/// Ordinary requests need at most 3.5, so only `DowngradeVersionTestRequest`, which carries its own
-/// version, is considered.
+/// Returns the oldest etcd version that can read all entries in the WAL, or `None` if no entry
+/// names a version. Only `DowngradeVersionTestRequest` entries name one. All other requests are
+/// ignored, because etcd 3.5 can already read them.
 fn version_required_by_wal(
     disk: &quorate_server::disk::MmapDisk,
 ) -> Result<Option<Version>, Failure> {

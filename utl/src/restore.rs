@@ -29,8 +29,8 @@ use crate::{files, log};
 /// The length of the SHA-256 digest at the end of a snapshot.
 pub(crate) const DIGEST_BYTES: usize = 32;
 
-/// The length of a database file is a multiple of this size. A file that is 32 bytes longer than
-/// such a multiple therefore ends with a SHA-256 digest.
+/// The length of a database file is always a multiple of this size. If a snapshot file's length
+/// leaves a remainder of 32 bytes, those last 32 bytes are its SHA-256 digest.
 const SECTOR_BYTES: usize = 512;
 
 /// The size of each read while computing the digest.
@@ -128,8 +128,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (members, identity) = initial_members(arguments).map_err(Failure::general)?;
     let destination = Destination::from_arguments(arguments)?;
     let mut fields = destination.log_fields(file);
-    // `--initial-memory-map-size` is logged but has no other effect. bbolt reserves a memory map of
-    // that size, whereas Quorate maps only as much as the file holds.
+    // `--initial-memory-map-size` is logged but has no other effect. In etcd, the flag sets the
+    // size of the memory map that bbolt reserves. Quorate always maps exactly the file's size.
     let map_size = arguments.uint("initial-memory-map-size").to_string();
     fields.push(("initial-memory-map-size", map_size));
     log::line("info", "restoring snapshot", &fields);
@@ -194,9 +194,10 @@ fn restore(
     };
     match &replayed {
         Some(replayed) => derive_ids_from_state(&mut plan, replayed.state.fingerprint()),
-        // A file that has a digest was written by `snapshot save` and never changes, so every
-        // member restores the same state from it. The member IDs then need not depend on the state,
-        // so keep the IDs that etcdutl would assign.
+        // The other arms mix a hash of the restored state into the member IDs, so that members
+        // restored from different states reject each other. That is unnecessary for a file with a
+        // digest. Such a file was written by `snapshot save` and never changes, so every member
+        // restores the same state. Keep the IDs that etcdutl would assign.
         None if source.has_digest() => {}
         None => derive_ids_from_state(&mut plan, backup.fingerprint(revision)),
     }
@@ -212,11 +213,13 @@ fn restore(
     Ok(revision)
 }
 
-/// Replays the WAL on top of a database that was copied from a data directory. If no usable WAL is
-/// found, warns that the database may lack recent writes.
+/// Replays the WAL on top of the database in `source`. The behavior depends on where that file came
+/// from:
 ///
-/// A file that ends with a digest comes from `snapshot save`. For such a file, a WAL is replayed
-/// only if `--source-wal-dir` is given.
+/// - A file without a trailing digest was copied from a data directory. If no usable WAL is found,
+///   this function warns that the database might lack recent writes.
+/// - A file with a trailing digest comes from `snapshot save`. A WAL is replayed only if
+///   `--source-wal-dir` is given.
 fn replay_wal(
     source: &SnapshotFile,
     backup: &Backup,
@@ -259,12 +262,12 @@ fn replay_wal(
     }
 }
 
-/// Mixes `fingerprint`, a hash of the restored state, into the member IDs. Does nothing for a
-/// single-member cluster.
+/// Derives new member IDs from the old IDs and `fingerprint`, a hash of the restored state. Does
+/// nothing for a single-member cluster.
 ///
-/// This guards against members that were restored from different states. They would hold different
-/// data at the same Raft index and never converge. With the fingerprint mixed in, they compute
-/// different member IDs, and so reject each other's messages.
+/// Members that were restored from different states would hold different data at the same Raft
+/// index, and would never converge. The fingerprint makes such members compute different member
+/// IDs, so they reject each other's messages.
 pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
     if plan.members.len() == 1 {
         return;
@@ -282,8 +285,9 @@ pub(crate) fn derive_ids_from_state(plan: &mut RestorePlan, fingerprint: u64) {
     );
 }
 
-/// Returns the new cluster's initial revision, `latest` plus `--bump-revision`, and logs the bump
-/// as etcdutl does. Returns `None` if the flag is not set.
+/// Returns the initial revision of the restored cluster, which is the sum of `latest` and
+/// `--bump-revision`. Also logs the increase, as etcdutl does. Returns `None` if the flag is not
+/// set.
 pub(crate) fn bumped_revision(
     latest: Revision,
     arguments: &Arguments,
@@ -310,8 +314,9 @@ pub(crate) fn bumped_revision(
     Ok(Some(Revision(revision)))
 }
 
-/// Returns the new cluster's members, and the member ID and cluster ID of the member that is being
-/// restored. The flags are validated as they are at server startup.
+/// Returns the new cluster's member list, and a `Metadata` that holds the restored member's ID and
+/// the new cluster ID. Validates the command-line flags in the same way as the server does at
+/// startup.
 pub(crate) fn initial_members(
     arguments: &Arguments,
 ) -> Result<(Vec<MemberRecord>, Metadata), String> {
@@ -374,8 +379,8 @@ impl SnapshotFile {
         self.database_bytes < self.mapped.bytes().len()
     }
 
-    /// Starts verifying the digest on a background thread. The returned monitor lets the restore
-    /// finish only if the digest matches.
+    /// Starts a background thread that verifies the snapshot's SHA-256 digest, if it has one. The
+    /// returned `ReadMonitor` keeps the restore from finishing unless the digest matches.
     fn start_reading<'scope, 'env>(
         &'env self,
         scope: &'scope Scope<'scope, 'env>,
@@ -415,8 +420,9 @@ impl SnapshotFile {
     }
 }
 
-/// Monitors the restore of a memory-mapped snapshot file. It releases the file's pages after they
-/// have been read, and lets the restore finish only if the snapshot's digest matches its content.
+/// Monitors a restore that reads a memory-mapped snapshot file. The monitor releases the file's
+/// pages after they have been read. It lets the restore finish only if the SHA-256 digest stored in
+/// the snapshot matches the snapshot's content.
 struct ReadMonitor<'scope, 'env> {
     mapped: &'env Mapped,
     /// Bytes read since the mapped pages were last released.
@@ -428,8 +434,8 @@ struct ReadMonitor<'scope, 'env> {
 }
 
 impl ReadMonitor<'_, '_> {
-    /// Waits until the SHA-256 digest has been verified. If verification failed, the first call
-    /// returns the error, and later calls return `Ok`.
+    /// Waits for the verification of the snapshot's SHA-256 digest to finish. If verification
+    /// failed, only the first call returns the error, and later calls return `Ok`.
     fn wait_for_digest(&mut self) -> Result<(), Failure> {
         self.may_end();
         self.failure.take().map_or(Ok(()), Err)

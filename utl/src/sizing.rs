@@ -34,8 +34,8 @@ const HEADROOM_BYTES: u64 = 512 << 20;
 const SEGMENT_BYTES: u64 = 64_000_000;
 const EXTRA_SEGMENTS: u64 = 3;
 
-/// The minimum WAL growth between two checkpoints. A member writes a checkpoint when its WAL has
-/// grown by the size of the data, or by this amount if the data is smaller.
+/// The minimum WAL growth between two checkpoints. A member writes a checkpoint once its WAL has
+/// grown by this amount or by the size of the stored data, whichever is larger.
 const CHECKPOINT_BYTES_MIN: u64 = 64 << 20;
 
 /// The default of `--quota-backend-bytes`, and the smallest quota that this command recommends.

@@ -38,8 +38,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             "the WAL has no entry at index {index} that remains to be applied; nothing was changed"
         ))
     })?;
-    // Copy the payload out of the memory-mapped WAL. A reference into the map would keep the WAL's
-    // files locked after `recovered` is dropped, and they must be reopened to replace the entry.
+    // Copy the payload out of the memory-mapped WAL. Replacing the entry requires reopening the
+    // WAL's files. A reference into the mapping would prevent that, because it would keep the files
+    // locked even after `recovered` is dropped.
     let content = Bytes::copy_from_slice(&found.payload());
     found.data = found.data.map(|_| content.clone());
     drop(recovered);

@@ -26,11 +26,11 @@ pub(crate) struct Replayed {
     pub(crate) entries: usize,
 }
 
-/// Finds the WAL directory that belongs to the file `checkpoint`. Returns `None` unless the file is
-/// named `db`.
+/// Finds the WAL directory for the checkpoint file at the path `checkpoint`. Returns `None` if the
+/// file is not named `db`.
 ///
-/// If the file is in a `snap` directory, as it is in a data directory, `../wal` is tried first.
-/// Then a `wal` directory next to the file is tried.
+/// If the file's directory is named `snap`, as in a member's data directory, looks for `../wal`
+/// first. Otherwise, or if that fails, looks for a `wal` directory next to the file.
 pub(crate) fn find(checkpoint: &str) -> Option<PathBuf> {
     // First try the path without resolving symbolic links. `member/snap` may be a link to another
     // volume, while the WAL is still in `member/wal`.

@@ -140,8 +140,8 @@ fn repeat(
     Ok(times)
 }
 
-/// Starts a thread that acts as a minimal server, and sends puts to it for `time`. Returns the put
-/// latencies and that thread's CPU usage in cores.
+/// Runs a minimal server on a new thread, and sends puts to that server for the duration `time`.
+/// Returns the latencies of the puts, and the server thread's average CPU usage in cores.
 fn put(
     wal: &mut Wal,
     time: Duration,

@@ -5,9 +5,9 @@
 
 use serde::Serializer;
 
-/// Substring replacements that turn a row label of the printed table into the row's name in the
-/// JSON output, as (table text, JSON text). This list is for the benchmarks named `compare` and
-/// `upkeep`.
+/// The JSON output words some row labels differently from the printed table. Each pair is a
+/// substring replacement: (text in the table, text in the JSON). This list applies to the `compare`
+/// and `upkeep` benchmarks.
 const COMPARE: &[(&str, &str)] = &[
     ("time to load", "load of"),
     ("after loading", "after the load"),

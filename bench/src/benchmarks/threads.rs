@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, ScopedJoinHandle};
 
-/// Calls `work` for each item on its own thread. Returns the results in order, or the first error.
+/// Calls `work` for each item, using one thread per item. Returns the results in order, or the
+/// first error.
 pub(super) fn in_parallel<Item: Send, T: Send>(
     items: impl IntoIterator<Item = Item>,
     work: impl Fn(Item) -> Result<T, String> + Sync,

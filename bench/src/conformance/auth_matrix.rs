@@ -1,8 +1,9 @@
-//! Authorization conformance test: calls every RPC as every kind of user on two servers, and
-//! compares the results.
+//! Authorization conformance test: calls every RPC as every kind of user on two servers, such as
+//! Quorate and etcd, and compares the results.
 //!
-//! The calls are defined in `quorate_testkit::auth_matrix`. A test in the server crate makes the
-//! same calls, and expects the results that this subcommand recorded from etcd.
+//! The calls are defined in `quorate_testkit::auth_matrix`. This subcommand also records etcd's
+//! results for a test in the server crate. That test makes the same calls, and expects the recorded
+//! results.
 
 use std::path::PathBuf;
 

@@ -16,12 +16,14 @@ use quorate_testkit::retry::{WAIT_TIMEOUT, until};
 use super::write_log::{CHECKED_KEYS, WriteHistory, WriteLog, read_writes};
 use crate::error::Context as _;
 
-/// Runs all checks, and returns a summary or the first violation. All clients must have stopped.
+/// Runs all checks, and returns a summary or the first violation. Call this function only after all
+/// clients have stopped.
 ///
-/// `write_log` holds the writes that a watch observed during the run, and each member must report
-/// the same writes. Without a `write_log`, the writes are read from the first member instead, so
-/// the store must not have been compacted. The clients' requests and responses are saved to `file`,
-/// if given.
+/// Every member must report the expected writes. These come from `write_log`, which a watch filled
+/// during the run. If `write_log` is `None`, the expected writes are read from the first member,
+/// which requires that the store was never compacted.
+///
+/// If `file` is given, the clients' requests and responses are saved there.
 pub(super) async fn check(
     urls: &[String],
     recorder: &HistoryRecorder,

@@ -13,12 +13,13 @@ use tokio::task::JoinSet;
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Groups of clients that start and stop as members join and leave.
+/// The clients of the workload, in groups. A group is started when a member joins the cluster, and
+/// stopped when that member leaves.
 pub(super) struct ClientPool {
     pub(super) recorder: Arc<HistoryRecorder>,
     clients_per_group: usize,
     think_time: Duration,
-    /// Maps the URLs that a group of clients uses to the flag that stops that group.
+    /// The stop flag of each group of clients, keyed by the URLs that the group uses.
     stop_flags: BTreeMap<Vec<String>, Arc<AtomicBool>>,
     tasks: JoinSet<()>,
 }
@@ -38,8 +39,8 @@ impl ClientPool {
     pub(super) fn attach(&mut self, urls: Vec<String>) {
         let stop = Arc::new(AtomicBool::new(false));
         for _ in 0..self.clients_per_group {
-            // The task count is a unique client number, because finished tasks stay in `tasks`
-            // until the whole pool is stopped.
+            // Use the current number of tasks as the client's number. The number is unique, because
+            // `tasks` never shrinks before the whole pool is stopped, even when a task finishes.
             let number = self.tasks.len() as u64;
             let (recorder, stop) = (Arc::clone(&self.recorder), Arc::clone(&stop));
             let client =
@@ -67,7 +68,8 @@ impl ClientPool {
         std::mem::take(&mut self.tasks).join_all().await;
     }
 
-    /// Returns the completion time of every acknowledged put, in nanoseconds and in order.
+    /// Returns the completion time of every acknowledged put, in nanoseconds and in order. A
+    /// transaction whose comparisons succeeded also counts as a put.
     pub(super) fn put_times(&self) -> Vec<u64> {
         let history = self.recorder.history();
         let puts = history.calls.iter().filter(|call| match &call.outcome {

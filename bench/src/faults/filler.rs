@@ -1,12 +1,12 @@
-//! Writes large values to grow the WAL or exhaust the quota. They go to a key outside the range
-//! that the consistency checks cover.
+//! Writes large values in order to grow the WAL or exhaust the quota. All values are written to one
+//! key, which the consistency checks ignore.
 
 use super::write_log::WriteLog;
 use crate::fleet::Fleet;
 use quorate_sim_real::operator as api;
 use quorate_testkit::retry::until;
 
-/// The size of each value, slightly below etcd's request size limit.
+/// The size of each value. It must stay below etcd's request size limit.
 const VALUE_BYTES: usize = 1 << 20;
 /// Compacting after this many values keeps the store far below its quota.
 const VALUES_PER_COMPACTION: usize = 24;

@@ -132,8 +132,8 @@ impl StepRunner {
         self.fleet.remove(name).await
     }
 
-    /// Runs `work` as one step, then waits until all members serve reads, their hashes agree, and
-    /// client writes succeed.
+    /// Runs `work` as the test step called `name`. Then waits until all members serve reads, all
+    /// members report the same KV hash, and client writes succeed.
     pub(super) async fn step(
         &mut self,
         name: &str,
@@ -159,8 +159,8 @@ impl StepRunner {
         Ok(())
     }
 
-    /// Waits for a client write to succeed, then discards the downtime measured so far. That
-    /// downtime is then not attributed to any step of the test.
+    /// Waits for a client write to succeed, then discards the downtime measured so far, so that no
+    /// step of the test is charged with that downtime.
     pub(super) async fn reset_downtime(&mut self) -> Result<(), String> {
         self.wait_for_client_write().await?;
         self.take_downtime();

@@ -1,9 +1,9 @@
 //! Records every write to the keys that the test's clients use. A watch records the writes as they
 //! happen, so the writes can still be checked after the store has been compacted.
 //!
-//! The watch fails over to the next member when its member stops responding. The test is allowed to
-//! compact a revision only after the watch has passed it. The watch therefore keeps requesting
-//! progress notifications, so that it advances even when only unwatched keys are written.
+//! If the watched member stops responding, the watch moves to the next member. The test must not
+//! compact a revision until the watch has advanced past that revision. To advance even when only
+//! unwatched keys are written, the watch keeps requesting progress notifications.
 
 use std::time::Duration;
 
@@ -27,12 +27,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// The watch moves to the next member if the current member sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The writes to [`CHECKED_KEYS`] as a watch reports them, in order: (revision, key, value). A
-/// deletion has an empty value.
+/// The writes to [`CHECKED_KEYS`], in the order in which a watch reported them. Each element is
+/// (revision, key, value). A deletion has an empty value.
 pub(super) type WriteHistory = Vec<(i64, String, String)>;
 
-/// Records all writes to [`CHECKED_KEYS`] in memory, using a background watch that fails over
-/// between members.
+/// Records all writes to [`CHECKED_KEYS`]. A background watch collects the writes in memory, and
+/// switches to another member if its current member fails.
 pub(super) struct WriteLog {
     members: watch::Receiver<Vec<String>>,
     recorded: watch::Receiver<Recorded>,
@@ -88,10 +88,10 @@ impl Recorded {
         if response.events.is_empty() && !response.created {
             self.revision = covered.max(response.header.unwrap_or_default().revision);
         }
-        // `covered` is the revision that the watch had reached before this response. A server that
-        // sends an event at or below `covered` violates the watch guarantees. Such an event is
-        // dropped here, so the final check reports its write as missing, unless the watch already
-        // delivered that write.
+        // Ignore events at or below `covered`, the revision that the watch had reached before this
+        // response. Such events violate the watch guarantees. If the event is a duplicate, ignoring
+        // it has no effect. If the event is late, the check at the end of the test reports its
+        // write as missing.
         for write in writes_from_events(response.events).filter(|(at, ..)| *at > covered) {
             self.revision = self.revision.max(write.0);
             self.writes.push(write);
@@ -140,9 +140,9 @@ async fn follow_member(
     Ok(())
 }
 
-/// Opens a watch on the member at `url`, and returns the writes at revisions `from..=until`. The
-/// call waits for an event at revision `until`, so it times out unless that revision wrote a key in
-/// the range [`CHECKED_KEYS`].
+/// Opens a watch on the member at `url`, and returns the writes to [`CHECKED_KEYS`] at revisions
+/// `from..=until`. This function waits for an event at revision `until` or later, and times out if
+/// there is none.
 pub(super) async fn read_writes(url: &str, from: i64, until: i64) -> Result<WriteHistory, String> {
     let (_requests, mut responses) = open_watch(url, from, WAIT_TIMEOUT).await?;
     let mut writes = WriteHistory::new();

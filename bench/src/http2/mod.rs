@@ -31,8 +31,10 @@ const MESSAGE_HEADER_BYTES: usize = 5;
 /// The `RST_STREAM` error code with which a client cancels a call.
 const CANCEL: u32 = 8;
 /// The largest flow control window that HTTP/2 allows. The client uses it as the initial receive
-/// window of every stream. The client sends a `WINDOW_UPDATE` for a stream only after receiving
-/// [`WINDOW_STEP`] bytes in a row on that stream. Data for any other stream resets the count.
+/// window of every stream.
+///
+/// The client sends a `WINDOW_UPDATE` for a stream only after that stream has received
+/// [`WINDOW_STEP`] bytes, with no data for another stream in between.
 const WINDOW_MAX: u32 = (1 << 31) - 1;
 /// The size of a connection's flow control window before any `WINDOW_UPDATE`.
 const DEFAULT_WINDOW: u32 = 65_535;

@@ -1,9 +1,11 @@
 //! The replicated state machine: applies committed Raft entries one at a time.
 //!
 //! [`State`] is a deterministic function of the applied entries, so members that apply the same
-//! entries write byte-identical checkpoints. Two inputs differ between members, but neither changes
-//! the stored data. The clock affects only the lessor's local expiration times. The local database
-//! size affects only the response to the client.
+//! entries write byte-identical checkpoints. Applying an entry also reads two values that differ
+//! between members, but neither changes the stored data:
+//!
+//! - The clock affects only the member's local lease expiration times.
+//! - The local database size affects only the response to the client.
 //!
 //! Each request is checked in the same order as in etcd: admin permission, the CORRUPT alarm, the
 //! NOSPACE alarm, key permissions, the quota, and finally the store's own validation.
@@ -48,12 +50,14 @@ pub struct State {
     pub(crate) lessor: Lessor,
     /// The cluster's members.
     pub(crate) membership: Membership,
-    /// `Some` if `membership` was loaded from a `db` file that etcd wrote, until that membership
-    /// has been checked against the Raft log.
+    /// `Some` while `membership` still has to be checked against the Raft log. The check is needed
+    /// only if `membership` was loaded from a `db` file that etcd wrote.
     pub(crate) unverified: Option<Box<reconcile::UnverifiedMembership>>,
     /// The index of the last Raft entry that `membership` reflects, or `None` if `membership` is up
-    /// to date with the applied index (`index`). The membership lags when etcd wrote the `db` file
-    /// and the file's applied index exceeds the commit index in etcd's WAL.
+    /// to date with the applied index (`index`).
+    ///
+    /// The membership can lag only after loading a `db` file that etcd wrote. It lags if that
+    /// file's applied index is higher than the commit index in etcd's WAL.
     pub(crate) membership_index: Option<Index>,
     /// Active alarms as (member ID, alarm type), as in etcd's `alarm` bucket.
     pub(crate) alarms: BTreeSet<(u64, i32)>,
@@ -69,8 +73,8 @@ pub struct State {
     pub(crate) term: Term,
 }
 
-/// A Raft entry that this version cannot apply. The member must exit, because skipping the entry
-/// would make its state diverge from the other members.
+/// The error for a Raft entry that this version of Quorate cannot apply. The member must exit,
+/// because skipping the entry would make its state diverge from that of the other members.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this version cannot apply the Raft log entry at index {index}: {reason}")]
 pub struct ApplyError {
@@ -121,8 +125,9 @@ impl State {
     /// Applies a request. The caller must first set [`State::index`] to the index of the Raft entry
     /// that holds the request.
     ///
-    /// On the leader, a new lease's TTL starts at `now`. A write that exceeds `quota_bytes` is
-    /// still applied, but its response is a NOSPACE error.
+    /// If this member is the leader and the request grants a lease, the lease's TTL starts at
+    /// `now`. A write that would grow the database beyond `quota_bytes` is still applied, but its
+    /// response is a NOSPACE error.
     pub(crate) fn apply(
         &mut self,
         now: Time,
@@ -142,9 +147,9 @@ impl State {
             let reason = entry::unknown_kind(request);
             return Err(entry::apply_error(self.index.0, reason));
         };
-        // A write that exceeds the quota has still been applied, and only its response reports
-        // NOSPACE. The database size can differ between members, so skipping the write could make
-        // their states diverge.
+        // A write that exceeds the quota takes effect anyway, but its response is a NOSPACE error.
+        // The write cannot be skipped: the database size can differ between members, so some
+        // members might skip it while others apply it.
         Ok(if fits {
             applied
         } else {
@@ -322,8 +327,9 @@ impl State {
     }
 }
 
-/// Returns the storage version to record in a checkpoint. It follows the cluster version, so that
-/// etcd 3.6 can read the file after a downgrade. The 3.6 and 3.7 formats are identical.
+/// Returns the storage version to record in a checkpoint: 3.6.0 if the cluster version is 3.6, and
+/// the current storage version otherwise. etcd 3.6 can then read the file after a downgrade. The
+/// 3.6 and 3.7 formats are identical.
 fn storage_version(cluster_version: Option<&str>) -> &'static str {
     match cluster_version.and_then(major_minor) {
         Some((3, 6)) => "3.6.0",

@@ -1,19 +1,20 @@
 //! Rebuilds the cluster membership when Quorate starts from a `db` file that etcd wrote.
 //!
-//! etcd 3.5 and older never read the `members` bucket. They rebuild the membership at every start
-//! from the last Raft snapshot and the conf changes after it, so errors in the bucket go unnoticed
-//! (see `docs/guides/migrate.md`) and survive upgrades. The `confState` key is also unreliable: a
-//! snapshot restore leaves the old cluster's value in place, and 3.4 does not write the key.
+//! The membership in such a file is unreliable. etcd 3.5 and older never read the `members` bucket.
+//! Instead, they rebuild the membership at every start from the last Raft snapshot and the conf
+//! changes after it. Errors in the bucket therefore go unnoticed and survive upgrades (see
+//! `docs/guides/migrate.md`). The `confState` key is also unreliable: a snapshot restore leaves the
+//! old cluster's value in place, and etcd 3.4 does not write the key.
 //!
-//! The data directory of such a version can have other irregularities:
+//! A data directory from etcd 3.5 or older can have other irregularities:
 //!
 //! - The WAL contains conf changes that etcd rejected when it applied them.
 //! - The `db` file records no term.
 //! - The consistent index is behind the applied entries, or ahead of the commit index or the WAL.
 //!
-//! [`reconcile`] rebuilds the membership the way those versions do. Its inputs are replicated, so
-//! every member gets the same result. If the files do not prove which members are voters, it
-//! returns an error instead of guessing.
+//! [`reconcile`] rebuilds the membership in the same way as those etcd versions. It uses only
+//! replicated data, so every member gets the same result. If the files do not prove which members
+//! are voters, `reconcile` returns an error instead of guessing.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -34,7 +35,7 @@ use crate::types::{Index, MemberId, Term};
 #[derive(Clone, Debug)]
 pub(crate) struct UnverifiedMembership {
     bucket: Membership,
-    /// The file's `confState` key, or empty if the key is missing.
+    /// The value of the `confState` key in the `db` file. Empty if the file has no such key.
     conf_state: ConfState,
     index: Index,
     term: Term,
@@ -42,26 +43,29 @@ pub(crate) struct UnverifiedMembership {
     is_legacy: bool,
 }
 
-/// The Raft snapshot from which the entries in the WAL continue.
+/// The Raft snapshot that precedes the log entries in the WAL.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BaseSnapshot {
     index: Index,
     term: Term,
-    /// The voters and learners at the snapshot. Empty at index 0, or if unknown.
+    /// The voters and learners as of this snapshot. Both lists are empty if the snapshot's index is
+    /// 0, or if the Raft configuration is unknown.
     conf_state: ConfState,
     store: Option<V2Contents>,
 }
 
-/// The membership rebuilt from the Raft snapshot and the entries after it.
+/// The cluster membership, as rebuilt from a Raft snapshot and the log entries that follow that
+/// snapshot.
 #[derive(Debug)]
 pub(crate) struct Reconciled {
     pub(crate) membership: Membership,
-    /// The index of the last entry that `membership` reflects. This is lower than the consistent
-    /// index in the `db` file if etcd applied entries before its WAL recorded them as committed.
+    /// The index of the last entry that `membership` reflects. This index can be lower than the
+    /// `db` file's consistent index (its last applied entry). That happens if etcd applied entries
+    /// before its WAL recorded them as committed.
     pub(crate) index: Index,
-    /// The term of the last entry that was applied to the `db` file (the entry at its consistent
-    /// index). If the WAL does not give the exact term, this is the highest term that is known up
-    /// to that entry.
+    /// The term of the last Raft entry that was applied to the `db` file, which is the entry at the
+    /// file's consistent index. If that entry's term cannot be determined from the WAL, this is the
+    /// highest known term of any earlier entry.
     pub(crate) term: Term,
     pub(crate) report: Reconciliation,
 }
@@ -85,9 +89,9 @@ pub struct Reconciliation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Correction {
-    /// A voter was recorded as a learner.
+    /// The `members` bucket listed this member as a learner, but the member is a voter.
     Voter(MemberId),
-    /// A learner was recorded as a voter.
+    /// The member is a learner, but the bucket wrongly listed it as a voter.
     Learner(MemberId),
     /// The `members` bucket listed a member that is not in the cluster.
     Zombie(MemberId),
@@ -102,9 +106,9 @@ pub enum Correction {
     Attributes(MemberId),
 }
 
-/// Rebuilds the membership by replaying `entries` on top of the snapshot `base`, and compares the
-/// result with `stored`, the membership in the `db` file. Entries up to `commit` are known to be
-/// committed.
+/// Rebuilds the membership by replaying `entries` on top of `base`, the Raft snapshot that precedes
+/// them. Then compares the result with `stored`, the membership in the `db` file. Entries up to
+/// index `commit` are known to be committed.
 pub(crate) fn reconcile(
     stored: &UnverifiedMembership,
     base: &BaseSnapshot,
@@ -118,8 +122,9 @@ pub(crate) fn reconcile(
     if !has_history {
         return stored.without_history();
     }
-    // If the log has an entry with the `db` file's index and term, then by Raft's log matching
-    // property the file was built from these entries.
+    // Look for a log entry with the same index and term as the last entry applied to the `db` file.
+    // If there is one, Raft's log matching property guarantees that the file was built from
+    // `entries`.
     let logged = entries.iter().find(|entry| entry.index == stored.index.0);
     let is_covered = logged.is_some_and(|entry| entry.term == stored.term.0);
     let index = match is_covered {
@@ -132,18 +137,23 @@ pub(crate) fn reconcile(
     applied.iter().for_each(|entry| replay.apply(entry));
     let membership = replay.membership.clone();
     let is_complete = index == stored.index;
-    // The replayed membership is known to be exact only for the files of etcd 3.5 or older, and
-    // only if the replay starts from the v2 store or from the beginning of the Raft log. An inexact
-    // result may need to be confirmed against the `db` file. The v2 store of etcd 3.6 is not
-    // trusted, because it is generated from the `members` bucket and repeats that bucket's errors.
+    // `membership` was rebuilt by replaying the Raft log. It is known to be exact only if both
+    // conditions hold:
+    //
+    // - etcd 3.5 or older wrote the files. etcd 3.6 generates its v2 store from the `members`
+    //   bucket, so its v2 store repeats any errors in that bucket.
+    // - The replay started from the v2 store or from the beginning of the Raft log.
+    //
+    // Otherwise, the code below decides whether to check `membership` against the `db` file.
     let is_exact = stored.is_legacy && (base.store.is_some() || base.index == Index(0));
     let needs_confirmation = if is_complete {
         !is_exact && applied.iter().any(|entry| conf_change(entry).is_some())
     } else {
-        // The replay did not reach the `db` file's index, so `membership` may be outdated. If the
-        // WAL lacks the remaining entries, a follower will get them from its leader. A sole voter,
-        // however, would elect itself with this membership, so in that case the `db` file must
-        // confirm it.
+        // The replay stopped before the `db` file's Raft index, so `membership` might be outdated.
+        // If the WAL lacks the remaining entries, a follower will get them from its leader. A sole
+        // voter has no leader to get them from, and would elect itself with the outdated
+        // membership. For a sole voter, `membership` must therefore match the membership in the
+        // `db` file.
         let last = entries.last().map_or(base.index.0, |entry| entry.index);
         last < stored.index.0 && membership.voters().count() == 1
     };
@@ -192,9 +202,9 @@ impl UnverifiedMembership {
     /// - The file's `members` bucket agrees with its `confState` key.
     pub(crate) fn from_contents(contents: &Contents) -> Option<Self> {
         let removed = contents.members_removed.clone();
-        // Detect a file from etcd 3.5 or older by its cluster version as well as by a missing
-        // storage version. If such an etcd ran on a checkpoint that Quorate wrote, the file still
-        // has Quorate's storage version.
+        // A file from etcd 3.5 or older normally has no storage version. That test alone is not
+        // enough: if such an etcd started from a checkpoint that Quorate wrote, the file keeps
+        // Quorate's storage version. So check the cluster version too.
         let cluster_version = contents.cluster_version.as_deref().and_then(major_minor);
         let stored = Self {
             bucket: Membership::restore(contents.members.clone(), removed),
@@ -219,8 +229,10 @@ impl UnverifiedMembership {
     /// Determines the membership from the `db` file alone, when there is no Raft snapshot or log to
     /// replay.
     ///
-    /// The only safe correction is then to promote a learner that `confState` lists as a voter.
-    /// Promotions cannot be undone, so that member is a voter even if `confState` is outdated.
+    /// The file's `members` bucket can disagree with its `confState`. Only one disagreement can be
+    /// fixed safely here: a learner in the bucket becomes a voter if `confState` lists it as one.
+    /// That fix is correct even if `confState` is outdated, because a voter never becomes a learner
+    /// again.
     fn without_history(&self) -> Result<Reconciled, RecoverError> {
         let mut members: Vec<_> = self.bucket.members().cloned().collect();
         for member in &mut members {
@@ -272,8 +284,9 @@ impl UnverifiedMembership {
 }
 
 impl BaseSnapshot {
-    /// Creates the snapshot from which the WAL's entries continue, using a snapshot record in the
-    /// WAL. Unlike a `.snap` file, such a record does not contain etcd's v2 store.
+    /// Creates the base snapshot, which is the starting point for replaying the WAL's entries. The
+    /// arguments come from a snapshot record in the WAL. Unlike a `.snap` file, that record does
+    /// not contain etcd's v2 store, so `store` is `None`.
     pub(crate) fn new(index: Index, term: Term, conf_state: &ConfState) -> Self {
         Self {
             index,
@@ -283,8 +296,8 @@ impl BaseSnapshot {
         }
     }
 
-    /// Creates the base snapshot, from which the entries in the WAL continue. `snapshot` comes from
-    /// a `.snap` file or from a leader's snapshot message.
+    /// Creates the base snapshot, which is the Raft snapshot that precedes the entries in the WAL.
+    /// `snapshot` comes from a `.snap` file or from a leader's snapshot message.
     pub(crate) fn from_snapshot(snapshot: &Snapshot) -> Self {
         let metadata = &snapshot.metadata;
         let (index, term) = (Index(metadata.index), Term(metadata.term));
@@ -295,8 +308,8 @@ impl BaseSnapshot {
     }
 }
 
-/// Rebuilds the cluster membership by replaying Raft entries. The replay accepts exactly those conf
-/// changes that etcd accepted.
+/// Rebuilds the cluster membership by replaying Raft entries that etcd wrote. The replay accepts a
+/// conf change if and only if etcd accepted that change when it applied the entry.
 struct MembershipReplay<'a> {
     stored: &'a UnverifiedMembership,
     membership: Membership,
@@ -308,8 +321,9 @@ struct MembershipReplay<'a> {
 
 impl<'a> MembershipReplay<'a> {
     /// Starts replaying membership changes from the Raft snapshot `base`. The snapshot's
-    /// `ConfState` determines which members exist and which of them are voters. The v2 store and
-    /// the `members` bucket supply only the members' names and URLs.
+    /// `ConfState` determines which members exist and which of them are voters. Only their names
+    /// and URLs come from elsewhere: from etcd's v2 store in the snapshot, or else from the
+    /// `members` bucket.
     fn new(stored: &'a UnverifiedMembership, base: &BaseSnapshot, entries: &[Entry]) -> Self {
         let listed = base.store.as_ref().map_or(&[][..], |store| &store.members);
         let ConfState {
@@ -328,9 +342,10 @@ impl<'a> MembershipReplay<'a> {
             Some(store) => store.removed.clone(),
             None if base.index == Index(0) => Vec::new(),
             None => {
-                // The `members_removed` bucket can be ahead of `base`: it can list members that are
-                // removed by `entries`, which have not been replayed yet. So ignore a listed member
-                // if any conf change in `entries` refers to that member.
+                // The `members_removed` bucket can be newer than the snapshot `base`. It can list a
+                // member whose removal is in `entries`, and those entries have not been replayed
+                // yet. Therefore, ignore a listed member if any conf change in `entries` refers to
+                // that member.
                 let changes = entries.iter().filter_map(conf_change);
                 let changed: BTreeSet<_> = changes.map(|change| change.node_id).collect();
                 let removed = stored.bucket.removed();
@@ -357,9 +372,9 @@ impl<'a> MembershipReplay<'a> {
         if is_promotion && self.unpromotable.contains(&id) && !was_promoted {
             return;
         }
-        // No file records etcd's `--max-learners` flag, so infer whether etcd accepted a new
-        // learner. If the `db` file mentions the member, it was accepted. Otherwise assume the
-        // lowest possible limit, which is one.
+        // Whether etcd accepted a new learner depends on its `--max-learners` flag, which no file
+        // records. If the `db` file mentions the new member, etcd must have accepted that member,
+        // so apply no limit. Otherwise assume the lowest possible limit, which is one learner.
         let learners_max = match self.stored.has_seen(id) {
             true => usize::MAX,
             false => 1,
@@ -373,9 +388,10 @@ impl<'a> MembershipReplay<'a> {
 }
 
 impl State {
-    /// If the membership was loaded from a `db` file that etcd wrote, where it can be wrong,
-    /// rebuilds it from the Raft snapshot `base` and the log `entries`. Returns the differences
-    /// that were corrected, or `None` if the membership did not need this check.
+    /// Verifies a membership that was loaded from etcd's `db` file, because etcd can leave a wrong
+    /// membership in that file. Rebuilds the membership from the Raft snapshot `base` and the log
+    /// `entries`, and returns the corrections. Returns `None` if the membership needs no
+    /// verification.
     pub(crate) fn reconcile(
         &mut self,
         base: &BaseSnapshot,
@@ -393,16 +409,17 @@ impl State {
         Ok(Some(reconciled.report))
     }
 
-    /// Returns the index of the last entry that the membership reflects.
+    /// Returns the index of the last Raft entry that was applied to the cluster membership. In data
+    /// that etcd wrote, this index can lag behind the store's applied index.
     pub(crate) fn membership_index(&self) -> Index {
         self.membership_index.unwrap_or(self.index)
     }
 
-    /// Advances the membership to the committed entry at `index`. The membership can lag behind the
-    /// key-value store in data that etcd wrote, so the store already includes this entry.
+    /// Applies the committed entry at `index` to the membership only. The key-value store already
+    /// reflects this entry: in data that etcd wrote, the store can be ahead of the membership.
     ///
-    /// If `data` publishes a member's name and client URLs, this method applies them. If the entry
-    /// is a conf change, the caller must apply it.
+    /// If the entry's payload, `data`, publishes a member's name and client URLs, this method
+    /// applies them. If the entry is a conf change, the caller must apply the change.
     pub(crate) fn catch_up_membership(&mut self, index: Index, term: Term, data: Option<&Bytes>) {
         if let Some(data) = data {
             v2::apply_publication(&mut self.membership, data);
@@ -462,7 +479,8 @@ fn corrections(bucket: &Membership, actual: &Membership) -> Vec<Correction> {
     found
 }
 
-/// Builds a membership from `members` and `removed`, ignoring removed IDs that are current members.
+/// Builds a membership from the current `members` and the IDs of the `removed` members. If an ID
+/// appears in both, the member counts as current.
 fn with_removed(members: Vec<MemberRecord>, removed: impl Iterator<Item = MemberId>) -> Membership {
     let is_former_member = |id: &MemberId| members.iter().all(|member| member.id != *id);
     let removed = removed.filter(is_former_member).collect();

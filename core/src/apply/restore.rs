@@ -65,12 +65,13 @@ impl ReceivedSnapshot {
         })
     }
 
-    /// Corrects the member list in a snapshot that an etcd leader sent. The correct membership
-    /// comes from the Raft configuration and the v2 store in `message`, the leader's snapshot
-    /// message. Returns `None` if the snapshot needs no correction or was already corrected.
+    /// Corrects the member list in a snapshot from an etcd leader, because etcd can store a wrong
+    /// list. `message` is the Raft message that came with the snapshot. Its Raft configuration and
+    /// its copy of etcd's v2 store determine the correct list. Returns `None` if the snapshot needs
+    /// no correction or was already corrected.
     ///
-    /// The node calls this method before it installs the snapshot. The code that drives the node
-    /// can call it earlier in order to log the corrections.
+    /// The Raft node calls this method before it installs the snapshot. The server can call it
+    /// earlier, in order to log the corrections.
     ///
     /// # Errors
     /// Fails if the membership cannot be determined. The node then discards the snapshot.
@@ -115,7 +116,8 @@ pub(crate) fn load_state(mut file: Content, lease: lease::Config) -> Result<Stat
 }
 
 /// Restores the state from a checkpoint without verifying its checksum. The caller must verify the
-/// checksum concurrently.
+/// checksum itself, which can run in parallel with this function, and must discard the state if
+/// that check fails.
 pub(crate) fn load_state_unchecked(
     file: Content,
     lease: lease::Config,

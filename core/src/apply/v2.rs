@@ -33,9 +33,9 @@ struct Request {
     is_directory: bool,
 }
 
-/// An `InternalRaftRequest` reduced to its `cluster_member_attr_set` field, which publishes a
-/// member's name and client URLs. The decoder skips all other fields, no matter how deeply they are
-/// nested.
+/// A partial `InternalRaftRequest` that has only the field `cluster_member_attr_set`. That field
+/// publishes a member's name and client URLs. Decoding into this type skips all other fields, so it
+/// works even if they hold deeply nested messages.
 #[derive(Clone, PartialEq, Message)]
 struct V3Publication {
     #[prost(message, optional, tag = "1301")]

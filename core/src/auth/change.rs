@@ -20,8 +20,8 @@ use crate::error::RequestError;
 use crate::response::Response;
 use crate::types::Index;
 
-/// etcd's error text for a login as a user without a password. etcd returns the same text for a
-/// password hash that is not valid base64.
+/// etcd's error text when a client tries to log in as a user who has no password. etcd also returns
+/// this text when a request contains a password hash that is not valid base64.
 const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
 
@@ -54,7 +54,8 @@ impl Auth {
         Some(changed.map(|_| Response::AuthChanged(header)))
     }
 
-    /// Handles the auth requests that leave the rules unchanged: logins, status, gets and lists.
+    /// Handles the auth requests that change no users, roles or permissions: `Authenticate`,
+    /// `AuthStatus`, and the requests that get or list users and roles.
     fn apply_query(
         &mut self,
         index: Index,
@@ -151,14 +152,14 @@ type ChangeResult = Result<Changed, RequestError>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Changed {
     Yes,
-    /// The rules were already in the requested state.
+    /// The users, roles and auth settings were already in the requested state.
     No,
 }
 
 impl Rules {
     /// Applies the auth change in `request` to `self`. Returns `None` if `request` is not an auth
-    /// change. Call this on a copy of the rules, and discard the copy if the result is an error or
-    /// [`Changed::No`].
+    /// change. The caller must call this method on a copy of the current `Rules`, and must discard
+    /// the copy if the result is an error or [`Changed::No`].
     fn change(&mut self, request: &pb::InternalRaftRequest) -> Option<ChangeResult> {
         if request.auth_enable.is_some() {
             return Some(self.enable());
@@ -348,9 +349,10 @@ impl Rules {
         }
         let mut role = self.existing_role(&grant.name)?;
         let permissions = &mut role.key_permission;
-        // A role can have several permissions with the same start key. Like etcd, update only the
-        // first of them, and only if its range end matches too. Otherwise add a new permission,
-        // even if a later one has exactly the requested range.
+        // A role can have several permissions with the same start key. Like etcd, look only at the
+        // first of these permissions. Update that permission if its range end also matches.
+        // Otherwise add a new permission, even if a later permission has exactly the requested
+        // range.
         let first = permissions.partition_point(|existing| existing.key < requested.key);
         match permissions.get_mut(first) {
             Some(existing)

@@ -43,7 +43,8 @@ pub const ROOT: &str = "root";
 /// replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenChange {
-    /// A user authenticated on some member. The token is valid on every member.
+    /// A user has authenticated with one of the members and received a token. All members accept
+    /// that token.
     Assigned {
         /// The new token.
         token: String,
@@ -62,14 +63,16 @@ pub struct Auth {
     /// The current users and roles. `shared` holds the same `Arc` for readers on other threads.
     rules: Arc<Rules>,
     shared: Arc<Shared>,
-    /// Token changes that [`Self::take_token_changes`] has not returned yet.
+    /// The auth tokens that applied entries have issued or invalidated. These changes are queued
+    /// here until the caller collects them with [`Self::take_token_changes`].
     token_changes: Vec<TokenChange>,
-    /// Whether [`Self::check`] has verified the invariants of the current users and roles. The
-    /// result stays valid until they change, which resets this flag.
+    /// Whether [`Self::check`] has verified the invariants of the current users and roles. Any
+    /// change to the users or roles resets this flag.
     is_checked: Cell<bool>,
 }
 
-/// A handle for reading the auth rules concurrently with the writer. Cheap to clone.
+/// A handle through which other threads can read the users and roles while Raft entries are being
+/// applied. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct AuthView {
     shared: Arc<Shared>,
@@ -98,8 +101,8 @@ impl Auth {
         }
     }
 
-    /// Replaces all users and roles with those of a snapshot. Existing [`AuthView`]s see the new
-    /// rules.
+    /// Replaces all users and roles with those in `contents`, which comes from a snapshot. Existing
+    /// [`AuthView`]s see the new users and roles.
     pub fn replace(&mut self, contents: AuthContents) {
         self.publish(Rules::restore(contents));
     }
@@ -127,9 +130,9 @@ impl Auth {
         std::mem::take(&mut self.token_changes)
     }
 
-    /// Returns the header for a request that this member proposes on its own behalf. Set `as_root`
-    /// to revoke an expired lease: the lease's keys can belong to any user, so the request needs
-    /// root's permissions, as in etcd.
+    /// Returns the header for a request that this member proposes itself, not for a client. Set
+    /// `as_root` if the request revokes an expired lease. As in etcd, that request needs root's
+    /// permissions, because the lease's keys can belong to any user.
     pub(crate) fn internal_request_header(&self, id: u64, as_root: bool) -> pb::RequestHeader {
         if as_root && self.rules.is_enabled() {
             return pb::RequestHeader {
@@ -177,7 +180,7 @@ impl AuthView {
         self.shared.enabled.load(Ordering::Acquire)
     }
 
-    /// Returns the current rules.
+    /// Returns the current users, roles and permissions.
     pub fn rules(&self) -> Arc<Rules> {
         let rules = self.shared.rules.read();
         Arc::clone(&rules.unwrap_or_else(PoisonError::into_inner))

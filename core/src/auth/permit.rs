@@ -130,8 +130,8 @@ impl<'a> Authorizer<'a> {
     }
 
     /// Checks the user's permissions for a put. If the put attaches the key to a lease, the user
-    /// needs write access to all keys of that lease, which is the same permission as for revoking
-    /// the lease.
+    /// also needs write access to all keys of that lease. Revoking the lease requires the same
+    /// access.
     fn put(&self, put: &pb::PutRequest) -> Result<(), RequestError> {
         self.keys(&put.key, &[], Access::Write)?;
         self.lease(LeaseId(put.lease), Access::Write)?;

@@ -16,7 +16,7 @@ enum End {
     Unbounded,
 }
 
-/// Ascending ranges that neither overlap nor touch.
+/// A list of key ranges in ascending order. No two ranges overlap or are adjacent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeyRanges(Vec<(Bytes, End)>);
 
@@ -77,8 +77,8 @@ fn range_of(permission: &Permission) -> Option<(Bytes, End)> {
     (!matches!(&end, End::Before(end) if end <= key)).then(|| (key.clone(), end))
 }
 
-/// Returns whether a permission can be granted for this range, which must be a single key, a
-/// non-empty range, or a range with no upper bound.
+/// Returns whether `key` and `range_end` are valid in a permission. They must select a single key,
+/// a non-empty range, or a range with no upper bound.
 pub(super) fn is_valid(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || key < range_end || range_end == NO_END)
 }

@@ -19,22 +19,24 @@ use crate::museum::failpoint;
 pub struct Identity {
     /// The user name, or empty for an anonymous caller.
     pub user: String,
-    /// The auth revision, or 0 for an anonymous caller.
+    /// The revision of the auth store at which the user's credentials were verified, or 0 for an
+    /// anonymous caller.
     pub revision: u64,
 }
 
 /// The users and roles at one auth revision. A change creates a new copy (copy-on-write).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rules {
-    /// Whether authentication is enabled, or `None` if it never was. While this is `None`,
-    /// checkpoints omit etcd's `authEnabled` key.
+    /// Whether authentication is enabled, or `None` if it has never been enabled. While this field
+    /// is `None`, checkpoints omit etcd's `authEnabled` key.
     pub(super) enabled: Option<bool>,
     pub(super) revision: u64,
     pub(super) users: BTreeMap<Bytes, Arc<Account>>,
     pub(super) roles: BTreeMap<Bytes, Arc<Role>>,
 }
 
-/// A user, with the readable and writable key ranges merged from its roles.
+/// A user and the key ranges that the user can read and write. The ranges are the union of the
+/// permissions of all the user's roles.
 #[derive(Debug, PartialEq)]
 pub(super) struct Account {
     pub(super) user: User,
@@ -239,8 +241,8 @@ impl Account {
     }
 }
 
-/// Maps each user name to an `Account`, which holds the user and the merged key ranges that the
-/// user's roles allow it to read and write.
+/// Maps each user name to an `Account`. An account holds the user and the key ranges that the user
+/// may read and write, merged from all of the user's roles.
 fn accounts(users: Vec<User>, roles: &BTreeMap<Bytes, Arc<Role>>) -> BTreeMap<Bytes, Arc<Account>> {
     failpoint!(PermissionsUnmerged if !users.is_empty() => let roles = &BTreeMap::new());
     let account = |user: User| (user.name.clone(), Arc::new(Account::new(user, roles)));

@@ -20,9 +20,9 @@ use super::schema::{self, Contents};
 use crate::disk::{Content, DiskError, DiskFile};
 use crate::types::{Index, Term};
 
-/// A reference-counted handle to a [`Job`], which is a consistent view of the state to be written
-/// as a checkpoint. Compaction cannot remove the key versions in that view until the last handle is
-/// dropped.
+/// A reference-counted handle to a [`Job`]. A `Job` is a consistent view of the member's state,
+/// from which a checkpoint is written. Compaction cannot remove the key versions in that view until
+/// the last handle is dropped.
 #[derive(Clone, Debug)]
 pub struct SharedJob(Arc<Job>);
 
@@ -107,8 +107,8 @@ impl Job {
 }
 
 /// A write-only [`DiskFile`] that forwards bbolt pages to the `emit` callback. The two meta pages
-/// are not forwarded but kept in `meta_pages`, because they are written last although they belong
-/// at the start of the file.
+/// belong at the start of the file, but are written last. They are therefore stored in `meta_pages`
+/// instead of being forwarded.
 struct StreamSink<T> {
     length: u64,
     meta_pages: Bytes,

@@ -10,11 +10,12 @@ use crate::disk::{Disk, DiskError, remove_if_exists};
 /// Removes the files that an interrupted checkpoint, backup or snapshot transfer left behind.
 ///
 /// Call this at startup, before anything needs free space. It is safe to call before reading the
-/// WAL, because the WAL never refers to a file that this function removes. The WAL can refer to a
-/// complete snapshot that etcd received, but such files are kept.
+/// WAL, because the WAL never refers to a file that this function removes. If etcd used the data
+/// directory earlier, the WAL can refer to a complete snapshot file that etcd received. This
+/// function keeps such files.
 pub fn remove_temporary_files<D: Disk>(disk: &mut D) -> Result<(), DiskError> {
-    // Failing to remove an unfinished checkpoint need not stop the member: the next checkpoint
-    // retries the removal, and reports any error.
+    // Ignore a failure to remove an unfinished checkpoint. The member retries the removal when it
+    // writes its next checkpoint, and reports any error then.
     let _ = remove_matching(disk, is_unfinished_checkpoint);
     remove_matching(disk, |name| {
         is_unfinished_snapshot(name) || is_quorate_snapshot(name)

@@ -6,8 +6,8 @@ use super::schema::Contents;
 /// The storage schema version that Quorate writes.
 pub const STORAGE_VERSION: &str = "3.7.0";
 
-/// Rejects the storage versions that etcd rejects, with etcd's error messages. A file without a
-/// version comes from etcd 3.5 or older, and is accepted as in etcd.
+/// Rejects the same storage versions as etcd, and uses etcd's error messages. A file that has no
+/// version was written by etcd 3.5 or older. Both etcd and this function accept such a file.
 pub(super) fn check(contents: &Contents) -> Result<(), DatabaseError> {
     let Some(text) = &contents.storage_version else {
         return Ok(());

@@ -12,10 +12,10 @@ use std::time::Duration;
 use super::Consensus;
 use crate::types::Time;
 
-/// How long the leader waits for new entries to carry its commit index to the followers. If none
-/// arrive, the leader sends the commit index in an empty append. A client that writes sequentially
-/// sends its next request within this time. The wait delays watch events on a follower by at most
-/// this much.
+/// How long the leader waits before it sends a new commit index to the followers in an empty
+/// append. If new entries are proposed in the meantime, their append carries the commit index
+/// instead. A client that writes sequentially sends its next request within this time. The wait
+/// delays watch events on a follower by at most this much.
 const NOTIFY_DELAY: Duration = Duration::from_micros(500);
 
 /// Tracks the commit index that the leader has sent to its followers.
@@ -25,24 +25,26 @@ pub(super) struct CommitNotifier {
     notified_index: u64,
     /// When the commit index first advanced past `notified_index`.
     pending_since: Option<Time>,
-    /// The followers that have a client waiting for an entry to commit, keyed by member ID.
+    /// The followers on which a client is waiting for an entry to commit. The map's key is the
+    /// follower's member ID.
     waiting: BTreeMap<u64, WaitingFollower>,
 }
 
 /// A follower that has forwarded a proposal or read to the leader.
 #[derive(Debug, Default)]
 struct WaitingFollower {
-    /// The leader's last log index when this follower last forwarded a request. The client that
-    /// sent the request is waiting for this index to be committed.
+    /// The last index in the leader's log at the time of this follower's most recent forwarded
+    /// request. The client that sent the request is waiting for this index to be committed.
     wanted_index: u64,
-    /// The last commit index that was sent to this follower alone, rather than to all followers.
+    /// The commit index in the last notification that the leader sent only to this follower.
+    /// Broadcasts to all followers do not update this field.
     notified_index: u64,
 }
 
 impl Consensus {
-    /// Notifies followers of a new commit index. A follower with a client that waits for the commit
-    /// is notified immediately. All followers are notified once the new index has gone unsent for
-    /// [`NOTIFY_DELAY`].
+    /// Notifies followers of a new commit index. If a follower has a client that is waiting for the
+    /// commit, that follower is notified immediately. The other followers are notified after
+    /// [`NOTIFY_DELAY`], unless the index has been sent to them by then.
     pub(crate) fn notify_commit(&mut self, now: Time) {
         let committed = self.raw.raft.raft_log.committed;
         if !self.is_leader() || self.is_only_member() {
@@ -72,8 +74,9 @@ impl Consensus {
         since.map_or(Time::NEVER, |since| since.after(NOTIFY_DELAY))
     }
 
-    /// Records that the followers need no further notification of the current commit index. Either
-    /// an append carries that index to them, or this member has no followers.
+    /// Records that the followers need no separate notification of the current commit index. Called
+    /// when an append message already carries that index, or when this member has no followers to
+    /// notify.
     pub(super) fn mark_notified(&mut self) {
         let committed = self.raw.raft.raft_log.committed;
         self.notifier.notified_index = committed;
@@ -83,12 +86,12 @@ impl Consensus {
             .retain(|_, waiting| waiting.wanted_index > committed);
     }
 
-    /// Records that the follower `member` forwarded a request. That follower must be notified as
-    /// soon as the entry that is now last in the log is committed.
+    /// Records that the follower `member` forwarded a request. As soon as the log's current last
+    /// entry is committed, the leader must send the new commit index to that follower.
     ///
     /// `has_sent_entries` is true if the request was a proposal and the leader accepted it. The
-    /// appends for that proposal carry the current commit index, so the followers need no separate
-    /// notification of that index.
+    /// appends for that proposal already carry the current commit index, so the leader need not
+    /// send that index separately.
     pub(super) fn mark_waiting(&mut self, member: u64, has_sent_entries: bool) {
         if has_sent_entries {
             self.mark_notified();

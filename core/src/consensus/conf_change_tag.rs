@@ -1,17 +1,20 @@
-//! Hides the type field of an encoded `ConfChange` from raft-rs by rewriting its protobuf tag.
+//! Hides the type field of an encoded `ConfChange` from raft-rs by rewriting the field's protobuf
+//! tag.
 //!
-//! raft-rs parses every proposed conf change, and rejects the whole batch of proposals if a type is
-//! unknown. raft-rs knows only the types up to 2, but etcd uses type 3 to add a learner.
+//! raft-rs parses every proposed conf change, and rejects the whole batch of proposals if one
+//! change has an unknown type. raft-rs knows only types 0 to 2, but etcd uses type 3 to add a
+//! learner.
 //!
-//! raft-rs does not need the type. Before a change is passed to raft-rs, the type field is
-//! therefore given an unused field number, which the parser skips. The original number is restored
-//! when raft-rs returns the change. No other byte changes, so the round trip is exact.
+//! raft-rs does not need the type, so this module gives the field an unused field number, which the
+//! parser skips. The module restores the original number when raft-rs returns the change. All other
+//! bytes stay the same, so the round trip is exact.
 
 use bytes::Bytes;
 
 /// The protobuf tag of `ConfChange.type`: field 2, varint.
 const TYPE_TAG: u8 = 2 << 3;
-/// The tag of a varint field that neither etcd nor raft-rs defines.
+/// The protobuf tag of field 15, varint. Neither etcd nor raft-rs defines that field in
+/// `ConfChange`, so their parsers skip it.
 const HIDDEN_TYPE_TAG: u8 = 15 << 3;
 
 /// Changes the protobuf tag of the `type` field in an encoded `ConfChange`, so that raft-rs skips

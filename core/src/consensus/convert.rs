@@ -1,8 +1,8 @@
-//! Conversion between etcd's Raft protobuf types and those of raft-rs.
+//! Conversion between etcd's Raft protobuf types (`raftpb`) and those of raft-rs (`eraftpb`).
 //!
-//! Enum values match, except in `ConfChangeType`: etcd has 2 = update and 3 = add learner, while
-//! raft-rs has 2 = add learner. Only `quorate-proto` parses bytes from the network or disk;
-//! `eraftpb` values are built from its results.
+//! Both use the same enum values, except in `ConfChangeType`. In etcd, 2 means "update" and 3 means
+//! "add learner". In raft-rs, 2 means "add learner". Bytes from the network or disk are therefore
+//! always parsed as etcd's types, and then converted.
 
 use bytes::Bytes;
 use prost::Message as _;

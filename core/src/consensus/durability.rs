@@ -1,12 +1,12 @@
 //! The durability rule: a message is sent only after the state that it depends on is in the WAL.
 //!
 //! raft-rs produces numbered `Ready` batches. Each batch that changes the log or the vote becomes a
-//! [`Write`]. The messages of a batch are held until the latest write at that time is durable, even
-//! if the batch wrote nothing itself.
+//! [`Write`]. The messages of a batch wait until that batch's write is durable. If the batch has no
+//! write, its messages wait for the most recent earlier write.
 //!
 //! For example, if `Ready` 7 becomes write 4 and `Ready` 8 writes nothing, the messages of both
-//! batches wait for write 4. When the driver reports `Written(4)`, this module calls raft-rs's
-//! `on_persist_ready(8)` and sends those messages.
+//! batches wait for write 4. When the code that performs the I/O reports `Written(4)`, this module
+//! calls raft-rs's `on_persist_ready(8)` and sends those messages.
 
 use std::collections::VecDeque;
 
@@ -25,7 +25,7 @@ use crate::types::{Index, WriteNumber};
 pub(super) struct Writes {
     /// The sequence number of the last WAL write that was handed to the caller to execute.
     last: WriteNumber,
-    /// The last write known to be durable.
+    /// The sequence number of the last WAL write that is known to be durable.
     last_durable: WriteNumber,
     held: VecDeque<HeldReady>,
     /// A hard state that is not yet in the WAL. If only the commit index changes, no WAL write is
@@ -104,9 +104,8 @@ impl Consensus {
     fn send_independent_messages(&self, ready: &mut Ready, out: &mut Vec<Output>) -> Vec<Message> {
         let mut dependent = Vec::new();
         for message in ready.take_persisted_messages() {
-            // Drop a snapshot message, because only a leader may send snapshots and this member is
-            // no longer the leader. raft-rs returns messages from `take_persisted_messages` only on
-            // a member that is not the leader.
+            // Drop snapshot messages, because only a leader may send them. This member cannot be
+            // the leader here, because `take_persisted_messages` returns nothing on a leader.
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 continue;
             }
@@ -122,7 +121,8 @@ impl Consensus {
         dependent
     }
 
-    /// Holds the messages of `Ready` number `number` until every write so far is durable.
+    /// Sends `messages` once all WAL writes issued so far are durable. `number` identifies the
+    /// raft-rs `Ready` that produced the messages.
     fn send_when_durable(&mut self, number: u64, messages: Vec<Message>, out: &mut Vec<Output>) {
         let must_wait = !self.writes.are_durable();
         failpoint!(SingleVoterCommitsUnsynced if must_wait && self.is_single_voter()
@@ -139,7 +139,8 @@ impl Consensus {
         }
     }
 
-    /// Marks all writes up to `number` as durable and sends the messages that were held for them.
+    /// Marks all WAL writes up to `number` as durable. Sends the Raft messages that were waiting
+    /// for those writes to become durable.
     pub(crate) fn on_written(&mut self, number: WriteNumber, out: &mut Vec<Output>) {
         let writes = &mut self.writes;
         assert!(number <= writes.last, "{number:?} was never emitted");

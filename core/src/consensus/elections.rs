@@ -1,5 +1,5 @@
-//! Election timing: campaigns that start before the election timeout, and seeded election timeouts
-//! that make simulations reproducible.
+//! Election timing. This module lets a member campaign without waiting for its election timeout. It
+//! also derives the randomized election timeouts from a seed, so that simulations are reproducible.
 
 use raft::StateRole;
 
@@ -11,17 +11,17 @@ impl Consensus {
         self.raw.raft.vote == self.member
     }
 
-    /// Campaigns as if the election timeout had expired, unless this member is not a voter or is
-    /// already a candidate.
+    /// Starts an election as if the election timeout had expired. Does nothing if this member is
+    /// not a voter, or if it is already a candidate.
     pub(crate) fn start_pre_vote(&mut self) {
         if self.raw.raft.promotable() && self.raw.raft.state != StateRole::Candidate {
             self.campaign();
         }
     }
 
-    /// Replaces the election timeout that raft-rs sampled from OS entropy with a timeout derived
-    /// from the node's seed. Does nothing unless the term or role has changed or the election timer
-    /// was reset.
+    /// Makes the election timeout deterministic. raft-rs samples the timeout from OS entropy, and
+    /// this method replaces it with a value derived from the node's seed. The method acts only if
+    /// the term or role has changed, or if the election timer was reset.
     pub(super) fn reseed(&mut self) {
         let raft = &mut self.raw.raft;
         let current = (raft.term, raft.state);

@@ -21,8 +21,8 @@ use super::{LogContents, convert};
 use crate::museum::failpoint;
 
 /// The cache of applied entries is emptied after this many Raft ticks (heartbeat intervals) without
-/// an append. By then, followers have caught up, or the leader can read the entries that they need
-/// from the WAL.
+/// an append. Followers have normally caught up by then. If a follower still needs entries, the
+/// leader reads them from the WAL.
 const IDLE_TICKS: u32 = 20;
 
 /// A request from raft-rs for entries that must be read from the WAL.
@@ -59,8 +59,9 @@ pub(crate) struct Log {
     is_fetching: Cell<bool>,
     /// The metadata of the checkpoint that can be sent to a follower as a snapshot.
     checkpoint: Option<Snapshot>,
-    /// The followers that need a snapshot, but to which the current checkpoint cannot be sent. The
-    /// checkpoint may be missing or too old, or its membership may not include the follower.
+    /// The followers that need a snapshot and must wait for a new checkpoint. A follower must wait
+    /// if there is no checkpoint, if the checkpoint is too old, or if the checkpoint does not list
+    /// the follower as a member.
     snapshot_wanted: RefCell<BTreeSet<u64>>,
 }
 
@@ -72,12 +73,13 @@ fn entry_bytes(entry: &Entry) -> usize {
 impl Log {
     /// Creates the log from the entries and the snapshot record that WAL recovery found.
     ///
-    /// The WAL can still hold entries at or below the snapshot's index. The oldest of those entries
-    /// is treated as compacted, because the term of its predecessor is unknown.
+    /// The WAL can still hold entries at or below the snapshot's index. The oldest of them is
+    /// treated as compacted. Sending it to a follower would require the term of the preceding
+    /// entry, which is unknown.
     ///
-    /// The oldest entry is treated as compacted even if its index is 1. After a restore from a
-    /// backup, the WAL starts at index 1 but does not contain the backup's data. A new follower
-    /// must therefore receive a snapshot instead of replaying the log.
+    /// That entry is treated as compacted even if its index is 1, for a different reason. After a
+    /// restore from a backup, the WAL starts at index 1 but does not contain the backup's data. A
+    /// new follower must therefore receive a snapshot instead of replaying the log.
     pub(super) fn new(start: LogContents, conf_state: ConfState) -> Self {
         let (snapshot_index, snapshot_term) = (start.snapshot_index.0, start.snapshot_term.0);
         let older = start.older.iter().map(|(first, term)| (first.0, term.0));
@@ -340,9 +342,11 @@ impl Storage for Log {
     }
 
     fn snapshot(&self, _request_index: u64, to: u64) -> Result<Snapshot> {
-        // The checkpoint is usable only if this log still has every entry after it, and its
-        // membership includes the follower `to`. A follower rejects a snapshot that does not list
-        // it.
+        // The checkpoint can be sent as a snapshot only if both conditions hold:
+        //
+        // - This log still has every entry after the checkpoint's index.
+        // - The checkpoint's membership includes the follower `to`. A follower rejects a snapshot
+        //   if it is not listed in the snapshot's membership.
         let is_usable = |checkpoint: &&Snapshot| {
             let metadata = checkpoint.get_metadata();
             let members = metadata.get_conf_state();

@@ -68,14 +68,16 @@ pub struct LogContents {
     pub hard_state: raftpb::HardState,
     /// The index of the last valid snapshot record.
     pub snapshot_index: Index,
-    /// The term of that snapshot record.
+    /// The term of the Raft entry at `snapshot_index`, as stored in the WAL's snapshot record.
     pub snapshot_term: Term,
     /// The Raft entries after `snapshot_index`, without gaps.
     pub entries: Vec<raftpb::Entry>,
-    /// The terms of the older entries, up to the snapshot's index, that are still in the WAL and
-    /// can be sent to followers. Each (first index, term) pair starts a run of entries with the
-    /// same term. The runs are in ascending order, and continue without a gap up to the snapshot's
-    /// index.
+    /// The terms of the entries that the snapshot covers but that are still in the WAL. These
+    /// entries can still be sent to followers.
+    ///
+    /// The terms are run-length encoded: each (first index, term) pair starts a run of entries with
+    /// that term. The runs are in ascending order, and continue without a gap up to
+    /// `snapshot_index`.
     pub older: Vec<(Index, Term)>,
 }
 
@@ -89,7 +91,8 @@ impl LogContents {
 /// The results of one call to [`Consensus::step`].
 #[derive(Debug, Default)]
 pub(crate) struct StepOutcome {
-    /// Whether the log was reset to a received snapshot, whose state the node must now adopt.
+    /// Whether the Raft log was reset to a snapshot from the leader. If so, the caller must now
+    /// replace its applied state with that snapshot's contents.
     pub(crate) is_restored: bool,
     /// Entries to apply, in order.
     pub(crate) committed: Vec<eraftpb::Entry>,
@@ -116,12 +119,14 @@ pub(crate) struct Consensus {
     /// The number of ReadIndex requests received from followers. The leader prepends this counter
     /// to the context of each request, to make the context unique.
     read_sequence: u64,
-    /// Leadership transfer state, including the forwarded proposals that wait for a leader.
+    /// The state of a leadership transfer. It also holds proposals that other members forwarded,
+    /// until a leader can accept them.
     transfer: TransferState,
     notifier: CommitNotifier,
     /// The raft-rs operation to resume when the pending WAL read completes.
     fetch_context: Option<raft::GetEntriesContext>,
-    /// The first index that the WAL was asked to keep. Earlier entries may have been purged.
+    /// The lowest Raft index that the WAL must keep. The WAL has been allowed to delete the entries
+    /// before this index, so they might be gone.
     retained_from: Index,
     /// A snapshot that raft-rs has accepted but not yet returned in a `Ready`.
     accepted: Option<AcceptedSnapshot>,
@@ -143,7 +148,8 @@ impl std::fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// Starts from a recovered log and the membership that has been applied.
+    /// Creates the Raft state machine from the recovered Raft log, `start`. `members` is the Raft
+    /// configuration that this member has already applied.
     pub(crate) fn new(config: &Config, start: LogContents, members: &raftpb::ConfState) -> Self {
         let applied = start.snapshot_index.0;
         let log = Log::new(start, convert::conf_state_in(members));
@@ -214,10 +220,10 @@ impl Consensus {
 
     /// Whether there is a leader that can serve ReadIndex requests.
     ///
-    /// If this member is the leader, it must have committed an entry in its term, and it must still
-    /// be a member of the cluster. The second condition prevents stale reads. If the leader's
-    /// removal leaves only one voter, raft-rs lets the removed leader serve reads without a quorum
-    /// check, but the remaining voter might already have elected itself.
+    /// If this member is the leader, it must have committed an entry in its term, and it must not
+    /// have been removed from the cluster. A removed leader could serve stale reads: if only one
+    /// voter remains, raft-rs skips the quorum check, although that voter might already have
+    /// elected itself.
     pub(crate) fn can_confirm_reads(&self) -> bool {
         if self.leader() == Some(MemberId(self.member)) {
             self.has_committed_in_term() && !self.is_removed_leader()
@@ -235,7 +241,9 @@ impl Consensus {
         self.raw.raft.prs().conf().voters().contains(member.0)
     }
 
-    /// Advances Raft's logical clock by one heartbeat interval.
+    /// Advances Raft's logical clock by one tick (one heartbeat interval). The raft-rs clock does
+    /// not advance while an election would be unsafe because of an unfinished disk write (see
+    /// `must_wait_for_disk`).
     pub(crate) fn tick(&mut self) {
         self.expire_held();
         let applied = self.raw.raft.raft_log.applied;
@@ -248,7 +256,8 @@ impl Consensus {
     }
 
     /// Starts an election without waiting for the election timeout. Does nothing if this member is
-    /// already the leader, or must first wait for a disk write (see `must_wait_for_disk`).
+    /// already the leader. Also does nothing while a snapshot is being installed, or if this member
+    /// is the only voter and has unsynced entries.
     pub(crate) fn campaign(&mut self) {
         if self.must_wait_for_disk() || self.is_leader() {
             return;
@@ -259,8 +268,9 @@ impl Consensus {
         self.reseed();
     }
 
-    /// Whether campaigning would make raft-rs panic: either a sole voter has unsynced entries, or a
-    /// snapshot is being installed.
+    /// Returns whether this member must wait for its disk before it campaigns, because raft-rs
+    /// would otherwise panic. The member must wait if it is the only voter and has unsynced
+    /// entries, or if it is installing a snapshot.
     fn must_wait_for_disk(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         let is_unsynced_sole_voter =
@@ -299,8 +309,9 @@ impl Consensus {
         };
         failpoint!(let message = hook consensus::on_message(&mut self.raw.raft, message));
         let message = self.with_unique_context(message);
-        // If raft-rs rejects the message (a dropped proposal, an unknown peer), the sender gets no
-        // error. It recovers as it would from a lost message.
+        // raft-rs can reject the message, for example because it drops a proposal or does not know
+        // the sender. No error is sent back. The sender recovers in the same way as from a lost
+        // message.
         let is_accepted = self.raw.step(message).is_ok();
         if is_read || kind == MessageType::MsgPropose {
             self.mark_waiting(from, is_accepted && !is_read);
@@ -396,9 +407,10 @@ impl Consensus {
         self.raw.mut_store().shrink(index.0, window_bytes_max);
     }
 
-    /// Whether this member has been removed from the cluster but is still leader. raft-rs has no
-    /// `Progress` for such a leader, and would panic on the next commit. The removed leader still
-    /// sends heartbeats, which tell the followers that the removal is committed.
+    /// Returns whether this member has been removed from the cluster but is still leader. raft-rs
+    /// no longer keeps a `Progress` record for such a leader, and would panic if it tried to commit
+    /// another entry. The removed leader keeps sending heartbeats, which tell the followers that
+    /// its removal is committed.
     fn is_removed_leader(&self) -> bool {
         self.is_leader() && self.raw.raft.prs().get(self.member).is_none()
     }

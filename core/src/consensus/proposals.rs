@@ -27,8 +27,8 @@ impl Consensus {
         Index(self.raw.raft.raft_log.last_index())
     }
 
-    /// Proposes a batch of entries. A follower forwards the batch to the leader. If no leader can
-    /// accept the batch yet, proposes nothing and returns `false`.
+    /// Proposes a batch of entries. A follower forwards the batch to the leader. Returns `false`
+    /// without proposing anything if no leader can accept the batch yet.
     pub(crate) fn propose(&mut self, proposals: Vec<Proposal>) -> bool {
         // A leader that was removed from the cluster would silently drop the proposals, so wait for
         // a leader that is a member.

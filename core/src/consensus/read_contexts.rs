@@ -1,13 +1,12 @@
-//! Prevents stale reads by making the context (the request's identifier) of each follower's
-//! ReadIndex request unique.
+//! Prevents stale reads when the network duplicates a follower's ReadIndex request.
 //!
-//! raft-rs confirms a ReadIndex request with a round of heartbeats, and identifies the round by the
-//! context that the follower chose. If the network duplicated the request, a second round would
-//! start with the same context. Delayed responses to the first round would then confirm the second
-//! round, and also every read that arrived between the two (etcd#20418).
+//! raft-rs confirms a ReadIndex request with a round of heartbeats. It identifies the round by the
+//! request's *context*, an ID that the follower chose. A duplicate request would start a second
+//! round with the same context. Delayed responses to the first round would then confirm the second
+//! round, and also every read that arrived between the two rounds (etcd#20418).
 //!
-//! The leader therefore prefixes the context with a sequence number before it passes the request to
-//! raft-rs, and removes the prefix from the response.
+//! The leader therefore makes each context unique. It prefixes the context with a sequence number
+//! before it passes the request to raft-rs, and removes the prefix from the response.
 
 use bytes::{BufMut as _, BytesMut};
 use raft::eraftpb::{Message, MessageType};

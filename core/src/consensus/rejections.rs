@@ -10,12 +10,15 @@ use raft::{ProgressState, eraftpb};
 use super::Consensus;
 
 impl Consensus {
-    /// Handles stale append rejections on the leader, before raft-rs sees them.
+    /// Filters stale append rejections on the leader, before raft-rs sees them.
     ///
-    /// Returns `None`, which drops the rejection, if the follower has since acknowledged the
-    /// rejected index. If the rejection's hint points below the follower's match index, raises the
-    /// hint to the match index, so that the leader does not rewind too far. All other messages are
-    /// returned unchanged.
+    /// - If the follower has already acknowledged the rejected index, returns `None` to drop the
+    ///   rejection.
+    /// - If the rejection's hint is below the follower's match index, raises the hint to the match
+    ///   index. This keeps the leader from going back too far in its log.
+    ///
+    /// All other messages are returned unchanged. That includes rejections from a follower in the
+    /// `Replicate` state, because raft-rs itself ignores stale rejections in that state.
     pub(super) fn filter_stale_rejection(
         &self,
         mut message: eraftpb::Message,
@@ -27,7 +30,7 @@ impl Consensus {
             return Some(message);
         };
         if progress.state == ProgressState::Replicate {
-            return Some(message); // raft-rs ignores stale rejections in `Replicate`.
+            return Some(message); // raft-rs itself ignores stale rejections from a follower in the `Replicate` state.
         }
         if message.index <= progress.matched {
             return None;

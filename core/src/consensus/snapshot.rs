@@ -1,13 +1,14 @@
-//! The Raft side of snapshots: offers the checkpoint to followers, and resets the log when a
-//! snapshot arrives.
+//! The Raft side of snapshots. A leader offers its checkpoint file to followers as a snapshot. A
+//! follower resets its log when a snapshot arrives.
 //!
 //! When a follower needs compacted entries, the leader sends `MsgSnap` with its checkpoint file,
-//! and reports the result of the transfer to raft-rs. The follower resets its log and emits one
-//! [`Write`] that installs the file and records it in the WAL. It acknowledges the snapshot once
-//! that write is durable.
+//! and reports the result of the transfer to raft-rs. The follower resets its log, and emits one
+//! [`Write`] that installs the file and records the snapshot in the WAL. The follower acknowledges
+//! the snapshot once that write is durable.
 //!
-//! Until then, raft-rs considers the snapshot unapplied and would panic if it campaigned. Ticks and
-//! `MsgTimeoutNow` are therefore ignored during that time.
+//! While the write is in progress, raft-rs considers the snapshot unapplied, and would panic if the
+//! follower started an election. The follower therefore ignores Raft ticks and `MsgTimeoutNow`
+//! during that time.
 
 use quorate_proto::raftpb;
 use raft::eraftpb;
@@ -17,14 +18,16 @@ use crate::boundary::{SnapshotRecord, Write};
 use crate::checkpoint::Install;
 use crate::types::{Index, MemberId, WriteNumber};
 
-/// A snapshot that raft-rs has accepted, and whose WAL write has not been emitted yet.
+/// A snapshot that raft-rs has accepted. The node has not yet requested the WAL write that records
+/// this snapshot.
 #[derive(Debug)]
 pub(super) struct AcceptedSnapshot {
     record: SnapshotRecord,
     install: Install,
 }
 
-/// A snapshot whose WAL write is in progress.
+/// A snapshot from the leader that is being installed. `write` is the WAL write that installs the
+/// snapshot, and it is not durable yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RestoringSnapshot {
     index: u64,
@@ -108,7 +111,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Resets the log to the snapshot in `ready`.
+    /// Discards the Raft log, and restarts it at the index and term of the snapshot in `ready`.
+    /// Returns that snapshot.
     pub(super) fn restart_log(&mut self, ready: &raft::Ready) -> AcceptedSnapshot {
         let accepted = self.accepted.take().expect("a snapshot was accepted");
         let metadata = ready.snapshot().get_metadata();
@@ -141,8 +145,8 @@ impl Consensus {
         write.snapshot = Some(snapshot.record);
     }
 
-    /// Called when all writes up to `number` are durable. If they include the write that installs a
-    /// snapshot, tells raft-rs that the snapshot is applied.
+    /// Call this method once all WAL writes up to `number` are durable. If one of those writes
+    /// installs a snapshot, the method tells raft-rs that the snapshot is applied.
     pub(super) fn finish_restore(&mut self, number: WriteNumber) {
         if let Some(done) = self.restoring.take_if(|it| it.write <= number) {
             self.raw.advance_apply_to(done.index);

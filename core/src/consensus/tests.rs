@@ -9,8 +9,8 @@ use super::*;
 use crate::boundary::RequestIds;
 use crate::types::{ClusterId, Time, WriteNumber};
 
-/// Creates member 1 of three, with `entries` durable entries of term 1. Its append messages are
-/// limited to one entry each.
+/// Creates member 1 of a three-member cluster. Its log starts with `entries` entries, all durable
+/// and of term 1. Each append message that the member sends carries at most one entry.
 fn member(entries: u64) -> Consensus {
     let config = Config {
         member: MemberId(1),
@@ -87,7 +87,7 @@ impl Consensus {
     }
 }
 
-/// Like [`member`], but elected as the leader of term 2.
+/// Creates a member as [`member`] does, and then makes it win the election for term 2.
 fn leader(entries: u64) -> Consensus {
     let mut leader = member(entries);
     leader.campaign();
@@ -126,8 +126,9 @@ fn stale_rejection_does_not_resend_acknowledged_entries() {
         leader.deliver(acknowledgment(2, index));
     }
     leader.report_unreachable(MemberId(2));
-    // Member 2 has acknowledged index 10, and being unreachable has put it back in the `Probe`
-    // state. A duplicate of its old rejection must not make the leader resend earlier entries.
+    // Member 2 has acknowledged index 10. The call to `report_unreachable` has moved its progress
+    // back to Raft's `Probe` state. A duplicate of member 2's old rejection must not make the
+    // leader resend earlier entries.
     let out = leader.deliver(rejection);
     assert!(
         sent(&out, 2).iter().all(|(_, index)| *index >= 10),
@@ -142,8 +143,9 @@ fn stale_rejection_does_not_resend_acknowledged_entries() {
 fn the_entries_of_an_append_always_follow_its_previous_index() {
     let mut leader = leader(10);
     leader.deliver(acknowledgment(2, 4));
-    // Deliver two messages before the next `Ready`. The heartbeat response queues an empty append,
-    // and the rejection makes the leader resend older entries. The two appends must stay separate.
+    // Deliver two messages to the leader before it produces its next raft-rs `Ready`. The heartbeat
+    // response makes the leader queue an empty append. The rejection makes it queue a second append
+    // with older entries. The leader must not merge the two appends.
     let rejection = Message {
         reject: true,
         reject_hint: 4,
@@ -159,9 +161,9 @@ fn the_entries_of_an_append_always_follow_its_previous_index() {
     assert_eq!(appends, [(11, None), (4, Some(5))]);
 }
 
-/// The issue raft-rs#570 claims that a new learner stores old entries but is never told to apply
-/// them. In fact, raft-rs only waits until the entries are persisted. It must therefore return them
-/// as committed once their WAL write is reported as durable.
+/// According to the issue raft-rs#570, a new learner stores already committed entries but never
+/// applies them. In fact, raft-rs only delays those entries until they are persisted. This test
+/// checks that raft-rs returns them for applying once their WAL write is reported as durable.
 #[test]
 fn entries_that_were_committed_before_they_arrived_are_applied_once_they_are_durable() {
     let mut follower = member(0);
@@ -211,9 +213,9 @@ fn earlier_write_does_not_acknowledge_overwritten_and_reappended_entries() {
     let accepted = (MessageType::MsgAppResp, 2);
     follower.deliver(append(2, 2, (1, 1), vec![entry(2, 2)]));
     follower.deliver(append(3, 3, (1, 1), vec![entry(2, 3)]));
-    // Member 2 is reelected in term 4. It resends its entry 2, which member 3 had overwritten, and
-    // adds a new entry 3. This append causes the follower's third WAL write, and must not be
-    // acknowledged until that write is durable.
+    // Member 2 is reelected in term 4. It resends its entry at index 2, which member 3 had
+    // overwritten, and adds a new entry at index 3. This append causes the follower's third WAL
+    // write. The follower must not acknowledge the append until that write is durable.
     follower.deliver(append(2, 4, (1, 1), vec![entry(2, 2), entry(3, 4)]));
     let first = follower.written(1);
     assert!(
@@ -241,7 +243,8 @@ fn vote_requests_wait_until_the_log_is_durable() {
     assert_eq!(sent(&outputs, 3)[0], (MessageType::MsgVote, 2));
 }
 
-/// Steps until idle. Returns the contexts of the confirmed reads and those of the heartbeats sent.
+/// Calls `member.step` until it has no more work. Returns two lists of ReadIndex contexts: one from
+/// the reads that were confirmed, and one from the heartbeats that were sent.
 fn confirmed(member: &mut Consensus) -> (Vec<Bytes>, Vec<Bytes>) {
     let (mut out, mut reads) = (Vec::new(), Vec::new());
     while let Some(progress) = member.step(&mut out) {

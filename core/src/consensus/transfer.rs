@@ -19,12 +19,12 @@ use super::{Consensus, conf_change_payload, is_conf_change};
 use crate::member::is_removal_of;
 use crate::types::{MemberId, Term};
 
-/// Proposals that followers forward are held back while no leader can accept them. This is the
-/// maximum number of such messages to hold. Further messages are dropped, as they would be by
-/// raft-rs.
+/// The maximum number of forwarded proposals to hold. Followers forward proposals as Raft messages,
+/// and this member holds those messages while no leader can accept them. Messages beyond this limit
+/// are dropped, as raft-rs would drop them.
 const HELD_MAX: usize = 4096;
-/// How long forwarded proposals are held while no leader can accept them, in election timeouts.
-/// After this time, the client requests that caused the proposals have nearly timed out.
+/// The maximum time to hold a proposal that a follower has forwarded, while no leader can accept
+/// it. The unit is election timeouts. By then, the client's request has nearly timed out anyway.
 const HELD_TIMEOUTS_MAX: u64 = 2;
 
 /// The state of a leadership transfer. It includes the forwarded proposals that are held until a
@@ -35,8 +35,8 @@ pub(super) struct TransferState {
     /// The number of Raft ticks for which the oldest proposal in `held` has waited. `held` buffers
     /// forwarded proposals until a leader can accept them.
     held_ticks: u64,
-    /// When a leader's own removal is proposed, the leader tries to transfer leadership, but only
-    /// once per term. This field holds the term of the last such attempt.
+    /// The term in which this leader last tried to transfer leadership because a proposal would
+    /// remove it from the cluster. A leader makes at most one such attempt per term.
     attempted_term: Option<Term>,
 }
 
@@ -65,9 +65,9 @@ impl Consensus {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Buffers `message` and returns `None` if it is a proposal from a peer that no leader can
-    /// accept yet. If the buffer is full, the proposal is dropped. Any other message is returned to
-    /// the caller.
+    /// Buffers a proposal that a peer has forwarded, if no leader can accept the proposal yet. If
+    /// the buffer is full, drops the proposal instead. Returns `None` in both cases. Otherwise,
+    /// returns `message` for the caller to process.
     pub(super) fn hold_forwarded_proposal(
         &mut self,
         mut message: eraftpb::Message,
@@ -75,8 +75,9 @@ impl Consensus {
         if message.get_msg_type() != eraftpb::MessageType::MsgPropose {
             return Some(message);
         }
-        // raft-rs might forward the proposal again, to another leader. Set `from` to this member,
-        // because a receiver drops any message whose `from` does not match the sending peer.
+        // This proposal came from a peer, and raft-rs on this member might forward it to another
+        // leader. That leader would drop a message whose `from` field is not the actual sender, so
+        // set `from` to this member.
         message.from = self.member;
         if self.leader().is_some() && !self.must_wait(&message.entries) {
             return Some(message);
@@ -120,7 +121,9 @@ impl Consensus {
         self.is_transferring()
     }
 
-    /// Submits the forwarded proposals that were held back, once a leader can accept them.
+    /// Submits the proposals in `held`, if a leader can now accept them. Other members forwarded
+    /// these proposals at a time when raft-rs would have dropped them, such as during a leadership
+    /// transfer.
     pub(super) fn release_held(&mut self) {
         if self.transfer.held.is_empty() || self.is_transferring() || self.leader().is_none() {
             return;
@@ -138,8 +141,8 @@ impl Consensus {
         self.reseed();
     }
 
-    /// Advances the timeout of the forwarded proposals that are buffered until a leader can accept
-    /// them. Call it once per Raft tick. Drops the proposals when the timeout expires.
+    /// Drops the buffered proposals once they have waited too long. These are forwarded proposals
+    /// that wait for a leader to accept them. Call this method once per Raft tick.
     pub(super) fn expire_held(&mut self) {
         if self.transfer.held.is_empty() {
             return;

@@ -97,9 +97,9 @@ errors! {
     InvalidClientAPIVersion: InvalidArgument, "etcdserver: invalid client api version";
     /// A range has an unknown `sort_order` or `sort_target`.
     InvalidSortOption: InvalidArgument, "etcdserver: invalid sort option";
-    /// A read or HashKV requests a revision below the compact revision. Also returned for a
-    /// compaction at or below the compact revision, and for a range with a negative revision inside
-    /// a transaction.
+    /// A read or a `HashKV` request specifies a revision below the compact revision. The same error
+    /// is returned for a compaction at or below the compact revision, and for a transaction that
+    /// reads at a negative revision.
     Compacted: OutOfRange, "etcdserver: mvcc: required revision has been compacted";
     /// A read, compaction or HashKV request specifies a revision above the store's current
     /// revision.
@@ -122,7 +122,7 @@ errors! {
     /// etcd, clients see the code `Unknown`, although etcd's `rpctypes` table declares another
     /// code.
     MemberNotEnoughStarted: Unknown, "etcdserver: re-configuration failed due to not enough started members";
-    /// A member add has invalid peer URLs.
+    /// A `MemberAdd` request has invalid peer URLs.
     MemberBadURLs: InvalidArgument, "etcdserver: given member URLs are invalid";
     /// The member to remove, update or promote is unknown or already removed.
     MemberNotFound: NotFound, "etcdserver: member not found";
@@ -164,7 +164,8 @@ errors! {
     AuthFailed: InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
     /// A RoleGrantPermission request contains no permission.
     PermissionNotGiven: InvalidArgument, "etcdserver: permission not given";
-    /// The user lacks permission for the key, or the operation requires the role `root`.
+    /// The user lacks permission for the key, or lacks the role `root` for an operation that
+    /// requires it.
     PermissionDenied: PermissionDenied, "etcdserver: permission denied";
     /// The role to revoke is not granted to the user.
     RoleNotGranted: FailedPrecondition, "etcdserver: role is not granted to the user";
@@ -195,15 +196,15 @@ errors! {
     Stopped: Unavailable, "etcdserver: server stopped";
     /// A proposal or ReadIndex request did not complete within 5 s plus two election timeouts.
     Timeout: Unavailable, "etcdserver: request timed out";
-    /// The request timed out during a leader failure.
+    /// A proposal timed out, and it had started shortly before a new leader was elected.
     TimeoutDueToLeaderFail: Unavailable, "etcdserver: request timed out, possibly due to previous leader failure";
     /// The request timed out while the leader or a quorum was unreachable.
     TimeoutDueToConnectionLost: Unavailable, "etcdserver: request timed out, possibly due to connection lost";
     /// A lease renewal, lease TTL query or learner promotion timed out after waiting 1 s for the
     /// member's applied index to catch up.
     TimeoutWaitAppliedIndex: Unavailable, "etcdserver: request timed out, waiting for the applied index took too long";
-    /// `--strict-reconfig-check` rejected a membership change, because too few voters have been
-    /// connected for at least 5 s.
+    /// `--strict-reconfig-check` rejected a membership change. The check counts only voters that
+    /// have been connected for at least 5 s, and it found too few.
     Unhealthy: Unavailable, "etcdserver: unhealthy cluster";
     /// The CORRUPT alarm is active.
     Corrupt: DataLoss, "etcdserver: corrupt cluster";

@@ -47,14 +47,14 @@ pub const REVOKES_PER_WINDOW: usize = 500;
 pub const REVOKE_WINDOW: Duration = Duration::from_millis(500);
 /// The delay after which a revocation that has not been applied is proposed again.
 pub const REVOKE_RETRY: Duration = Duration::from_secs(3);
-/// The interval between checkpoints of a lease's remaining TTL. Leases with a shorter TTL are never
-/// checkpointed.
+/// The interval between lease checkpoints, which record a lease's remaining TTL in the Raft log. A
+/// lease whose TTL is shorter than this interval is never checkpointed.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The maximum number of lease checkpoints in one Raft entry.
 pub const CHECKPOINTS_PER_ENTRY: usize = 1000;
-/// The maximum number of existing leases that may expire in the same second after a leader change.
-/// The new leader delays expiries to stay within this limit. The limit is below the revocation rate
-/// limit of 1000 per second, to leave capacity for other leases.
+/// After a leader change, the new leader spreads out the expiry times of the existing leases, so
+/// that at most this many fall in any one second. The leader revokes at most 1000 leases per
+/// second, so this leaves capacity for other leases.
 const EXPIRIES_PER_SECOND: usize = 750;
 
 /// The configuration of a lessor.
@@ -97,8 +97,9 @@ pub enum Renewal {
     /// caller must propose the enclosed checkpoint, which clears the recorded TTL, and retry the
     /// renewal after that checkpoint is applied.
     ClearFirst(pb::LeaseCheckpoint),
-    /// The lease has expired but is not revoked yet. Retry the renewal once the lease is revoked,
-    /// which gives `Unknown`, or once this member loses leadership, which gives `NotLeader`.
+    /// The lease has expired but is not revoked yet. The caller must wait and then retry the
+    /// renewal. The retry returns `Unknown` once the lease is revoked, or `NotLeader` once this
+    /// member has lost leadership.
     Expired,
     /// The lease does not exist. The client receives TTL 0.
     Unknown,
@@ -132,12 +133,12 @@ struct Lease {
     in_flight: InFlightCheckpoints,
 }
 
-/// Counts a lease's checkpoints that have been proposed and might still be applied. A lease
+/// Counts the checkpoints of one lease that have been proposed and might still be applied. A lease
 /// checkpoint is a Raft entry that sets or clears the lease's stored remaining TTL.
 ///
-/// The lessor is not told when a proposal is dropped, so the counts can be too high, but never too
-/// low. A count that is too high is harmless: a renewal then proposes one unnecessary checkpoint
-/// that clears the remaining TTL.
+/// The lessor is not told when a proposal is dropped, so the counts can be too high. They are never
+/// too low. Overcounting is harmless: it only makes a renewal propose one unnecessary checkpoint to
+/// clear the stored TTL.
 #[derive(Clone, Copy, Debug, Default)]
 struct InFlightCheckpoints {
     /// The number of in-flight lease checkpoints that record a remaining TTL, as opposed to
@@ -145,8 +146,9 @@ struct InFlightCheckpoints {
     updates: u32,
     /// The number of in-flight lease checkpoints that clear the lease's saved remaining TTL.
     clears: u32,
-    /// The number of `clears` that were proposed before the most recently proposed update. These
-    /// clears are applied before that update, so they cannot erase the TTL that the update sets.
+    /// The number of in-flight checkpoints that clear the saved TTL and were proposed before the
+    /// latest update. An update is a checkpoint that saves a TTL. These checkpoints are applied
+    /// before that update, so they cannot erase the TTL that it saves.
     clears_before_last_update: u32,
 }
 
@@ -196,8 +198,9 @@ impl Lessor {
         }
     }
 
-    /// Restores a lessor from the lease table in a `db` file and the live keys that have a lease.
-    /// Keys whose lease is missing stay unattached.
+    /// Restores a lessor. `leases` is the lease table from a `db` file, and `attachments` pairs
+    /// each live key that has a lease with that lease's ID. A key stays unattached if its lease is
+    /// not in `leases`.
     pub fn restore(
         config: Config,
         leases: impl IntoIterator<Item = leasepb::Lease>,
@@ -324,12 +327,13 @@ impl Lessor {
         Renewal::Renewed(ttl)
     }
 
-    /// Returns whether the remaining TTL that a lease checkpoint recorded for this lease is about
-    /// to be cleared. That is the case if both conditions hold:
+    /// Returns whether this lease's saved remaining TTL is about to be cleared. A lease checkpoint
+    /// is a Raft proposal that saves or clears a lease's remaining TTL. The result is `true` if
+    /// both conditions hold:
     ///
-    /// - A lease checkpoint that clears the remaining TTL is in flight (see
+    /// - A lease checkpoint that clears the value has been proposed but not yet applied (see
     ///   [`Renewal::ClearFirst`]).
-    /// - No lease checkpoint that sets the remaining TTL has been proposed since.
+    /// - No lease checkpoint that saves a new value has been proposed since.
     pub fn is_clearing(&self, id: LeaseId) -> bool {
         let in_flight = self.leases.get(&id).map(|lease| lease.in_flight);
         in_flight.is_some_and(|it| it.clears > it.clears_before_last_update)
@@ -377,16 +381,17 @@ impl Lessor {
         by_expiry.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Returns whether the lessor is in leader mode, in which leases expire.
+    /// Returns whether the lessor is in leader mode. Leases expire only in that mode.
     pub fn is_leader(&self) -> bool {
         self.schedule.is_some()
     }
 
-    /// Starts the expiry timers of all leases. Call this once this member is the leader and has
-    /// applied all entries of earlier terms.
+    /// Starts the expiry timers of all leases. Call this method when this member has become the
+    /// leader and has applied all entries of earlier terms.
     ///
-    /// Each lease's timer starts from its checkpointed remaining TTL, or from its full TTL if it
-    /// has no checkpoint. `extend`, the election timeout, is added to that time.
+    /// A lease expires after its remaining TTL plus `extend`, which is the election timeout. The
+    /// remaining TTL comes from the lease's last checkpoint. A lease without a checkpoint gets its
+    /// full TTL.
     pub fn promote(&mut self, now: Time, extend: Duration) {
         let ttl_min = self.config.ttl_min;
         let base = now.after(extend);
@@ -497,7 +502,8 @@ impl Lessor {
         schedule.check(expiries);
     }
 
-    /// Schedules the expiry and first checkpoint of a new lease. Does nothing on a follower.
+    /// Schedules a new lease's expiry and its first lease checkpoint, which replicates the
+    /// remaining TTL through Raft. Does nothing on a follower.
     fn schedule_expiry(&mut self, now: Time, id: LeaseId, ttl: i64) {
         let Some(schedule) = &mut self.schedule else {
             return;
@@ -531,9 +537,9 @@ impl Lease {
         }
     }
 
-    /// Returns the TTL in seconds that a new leader must give this lease. This is the remaining TTL
-    /// from the last lease checkpoint, if there is one. Otherwise it is the full TTL, raised to at
-    /// least `ttl_min`.
+    /// Returns the TTL in seconds that a new leader must give this lease. If the lease has been
+    /// checkpointed, returns the remaining TTL that its last checkpoint recorded. Otherwise returns
+    /// the larger of the full TTL and `ttl_min`.
     fn ttl_at_promotion(&self, ttl_min: i64) -> i64 {
         if self.remaining_ttl > 0 {
             self.remaining_ttl

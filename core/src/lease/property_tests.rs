@@ -75,9 +75,9 @@ impl Harness {
         }
     }
 
-    /// Applies all pending lease checkpoints. Call this method before a grant or revocation,
-    /// because the Raft log would hold those checkpoints before the grant or revocation. This order
-    /// ensures that an old checkpoint never affects a later lease with the same ID.
+    /// Applies all pending lease checkpoints. Call this method before a grant or revocation, to
+    /// mimic the order of a real Raft log: the checkpoints were proposed first, so they are applied
+    /// first. An old checkpoint then never affects a later lease with the same ID.
     fn apply_pending(&mut self) {
         while !self.pending.is_empty() {
             self.apply(true);

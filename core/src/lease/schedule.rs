@@ -1,8 +1,8 @@
 //! The leader's timer queues for lease expirations and lease checkpoints.
 //!
-//! A lease stays in the ordered set `expiries` until the leader proposes its revocation. It then
-//! moves to the small `revoking` map. A renewal only repositions one element of `expiries`, and
-//! expired leases are found without a scan.
+//! The set `expiries` orders leases by expiry time. Expired leases are therefore found without a
+//! scan, and a renewal only has to move one element. Once the leader proposes to revoke a lease,
+//! the lease moves from `expiries` to the small `revoking` map.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,12 +18,12 @@ pub(super) struct Schedule {
     /// Leases whose revocation is in flight, with their retry time. Holds at most
     /// [`REVOKES_IN_FLIGHT_MAX`] entries.
     revoking: BTreeMap<LeaseId, Time>,
-    /// The end of the current rate limiting window for revocations.
+    /// Lease revocations are rate limited per time window. This is the end of the current window.
     window_end: Time,
     /// The number of revocations that may still be proposed in the current window.
     window_left: usize,
-    /// The leases whose remaining TTL the leader periodically records in the Raft log (a lease
-    /// checkpoint), ordered by the time of their next lease checkpoint.
+    /// The upcoming lease checkpoints, ordered by due time. In a lease checkpoint, the leader
+    /// records the remaining TTL of a lease in the Raft log.
     checkpoints: BTreeSet<(Time, LeaseId)>,
 }
 
@@ -65,7 +65,8 @@ impl Schedule {
         self.insert_expiry(id, to);
     }
 
-    /// Reschedules a lease's next checkpoint. [`Time::NEVER`] means that none is scheduled.
+    /// Reschedules a lease's next checkpoint, which is the Raft entry that records its remaining
+    /// TTL. A `from` or `to` of [`Time::NEVER`] stands for "not scheduled".
     pub(super) fn move_checkpoint(&mut self, id: LeaseId, from: Time, to: Time) {
         if from != Time::NEVER {
             assert!(
@@ -90,8 +91,8 @@ impl Schedule {
     }
 
     /// Returns the leases to revoke now. Leases whose revocation is due for a retry come first,
-    /// followed by newly expired leases. Both `limit` and the revocation rate limit bound the
-    /// number of leases.
+    /// followed by newly expired leases. Returns at most `limit` leases, and fewer if the rate
+    /// limit on revocations requires it.
     pub(super) fn expired(&mut self, now: Time, limit: usize) -> Vec<LeaseId> {
         if now >= self.window_end {
             self.window_end = now.after(REVOKE_WINDOW);

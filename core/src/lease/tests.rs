@@ -18,7 +18,7 @@ pub(super) fn leader(checkpoint: bool) -> Lessor {
     lessor
 }
 
-/// A lease whose TTL is long enough to be checkpointed.
+/// A lease whose TTL is long enough that the leader records its remaining TTL in lease checkpoints.
 const LONG: LeaseId = LeaseId(3);
 const CLEAR_FIRST: Renewal = Renewal::ClearFirst(pb::LeaseCheckpoint {
     id: LONG.0,
@@ -360,9 +360,9 @@ fn restored_lessor_equals_the_exported_one() {
 fn renewal_waits_for_an_in_flight_checkpoint() {
     let mut lessor = leader_with_long_lease();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
-    // The renewal must wait, because a lease checkpoint with a remaining TTL of 700 s is in flight.
-    // If the lease were renewed now, a new leader would use that checkpoint and shorten the lease
-    // to 700 s.
+    // The leader has proposed a lease checkpoint, a Raft entry that stores the remaining TTL of 700
+    // s. A renewal must wait until that stored TTL is cleared. Otherwise, after a leader change,
+    // the new leader would cut the renewed lease back to 700 s.
     assert_eq!(lessor.renew(at(300_001), LONG), CLEAR_FIRST);
     lessor.checkpoint(at(300_002), LONG, 700);
     assert_eq!(lessor.renew(at(300_003), LONG), CLEAR_FIRST);
@@ -370,9 +370,9 @@ fn renewal_waits_for_an_in_flight_checkpoint() {
     assert_eq!(lessor.renew(at(300_005), LONG), Renewal::Renewed(1000));
 }
 
-/// A renewal proposes a lease checkpoint that clears the remaining TTL. If a later checkpoint sets
-/// the remaining TTL again, the earlier clear does not undo it. The renewal must then propose a
-/// second clear.
+/// A renewal must clear the lease's saved remaining TTL, so it proposes a lease checkpoint with a
+/// TTL of 0 (a "clear"). Here, a periodic checkpoint is proposed after the clear, and will save a
+/// remaining TTL again. The renewal must therefore propose a second clear.
 #[test]
 fn renewal_waits_for_a_checkpoint_proposed_after_a_clear() {
     let mut lessor = leader_with_long_lease();
@@ -398,9 +398,10 @@ fn renewal_waits_for_a_checkpoint_proposed_after_a_clear() {
 fn dropped_checkpoints_do_not_block_renewals() {
     let mut lessor = leader_with_long_lease();
     assert_eq!(lessor.due_checkpoints(at(300_000)).len(), 1);
-    // A renewal must first commit a lease checkpoint that clears the recorded remaining TTL. Here
-    // three proposals are never applied: the periodic checkpoint above, the checkpoint that this
-    // renewal needs, and the next periodic checkpoint. A later renewal must still succeed.
+    // The checkpoint above would record the lease's remaining TTL. Before a renewal can succeed,
+    // another lease checkpoint must clear that value. This test drops three proposals: the periodic
+    // checkpoint above, the checkpoint that the renewal below needs, and the next periodic
+    // checkpoint. A later renewal must still succeed.
     assert_eq!(lessor.renew(at(300_001), LONG), CLEAR_FIRST);
     assert_eq!(lessor.due_checkpoints(at(600_000)).len(), 1);
     let mut clears = 0;

@@ -180,8 +180,8 @@ impl Membership {
         match kind {
             ConfChangeType::ConfChangeRemoveNode => {
                 if self.voters().all(|voter| voter.id == id) && self.voters().count() > 0 {
-                    // A cluster without voters could never commit again, and etcd's Raft would
-                    // panic.
+                    // Reject the removal of the last voter. A cluster without voters could never
+                    // commit again, and etcd's Raft library would panic.
                     return Err(RequestError::MemberNotEnoughStarted);
                 }
                 self.members

@@ -1,4 +1,5 @@
-//! The catalog of injectable bugs, with a description and the original report of each.
+//! The catalog of bugs that tests can inject. Each entry describes a bug, and refers to the
+//! original bug report.
 
 use super::Bug;
 
@@ -7,7 +8,7 @@ use super::Bug;
 pub struct BugInfo {
     /// The bug's ID, from `B01` to `B40`.
     pub id: &'static str,
-    /// The value that enables the bug.
+    /// The `Bug` variant that selects this bug for injection.
     pub bug: Bug,
     /// The original issue, pull request or commit.
     pub source: &'static str,

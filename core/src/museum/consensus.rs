@@ -58,9 +58,9 @@ pub(crate) fn allow_overlapping_change(raft: &mut Raft, proposed: &[eraftpb::Ent
     }
 }
 
-/// Injects two stale read bugs. With `ReadByLease`, the leader serves the read without confirming
-/// its leadership with a quorum. With `ReadBeforeFirstCommit`, it returns a read index before it
-/// has committed an entry in its term.
+/// Injects two stale read bugs. With `ReadByLease`, the leader serves a read without confirming its
+/// leadership with a quorum. With `ReadBeforeFirstCommit`, a new leader returns a read index before
+/// it has committed an entry in its own term.
 pub(crate) fn skip_read_confirmation(raft: &mut Raft, context: &[u8]) {
     read_by_lease(raft);
     let is_new = raft.state == StateRole::Leader && !raft.commit_to_current_term();

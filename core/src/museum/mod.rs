@@ -36,7 +36,8 @@ pub use switch::{
     active_bug, inject, inject_globally, on_event, planted, strikes, with_trigger_limit,
 };
 
-/// An injectable bug. `catalog.rs` describes each one and cites its original report.
+/// A bug that can be injected. `catalog.rs` describes each bug and cites the issue, pull request or
+/// commit that it comes from.
 #[expect(missing_docs, reason = "the catalog documents each variant")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {

@@ -15,15 +15,16 @@ const SURVEY: u32 = u32::MAX - 1;
 static DEFAULT_MUTANT: AtomicU32 = AtomicU32::new(NO_MUTANT);
 
 thread_local! {
-    /// The ID of the mutant (the injected code change) that is enabled on this thread, or
-    /// `NO_MUTANT` or `SURVEY`.
+    /// The ID of the mutant (an injected code change) that is enabled on this thread. If no mutant
+    /// is enabled, the value is `SURVEY` while `survey` is running, and `NO_MUTANT` otherwise.
     static MUTANT: Cell<u32> = Cell::new(DEFAULT_MUTANT.load(Ordering::Relaxed));
-    /// The effect that each mutant would have had, indexed by mutant number. Filled in during
-    /// [`survey`], which runs the code with no mutant enabled.
+    /// For each mutant (an injected code change), the effect that it would have had if it had been
+    /// enabled. Indexed by mutant ID. [`survey`] fills this in while it runs the unmodified code.
     static EFFECTS: RefCell<Vec<Effect>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The effect that a mutant would have had on a run.
+/// The effect that a mutant (an injected code change) would have had on a simulator run, if the
+/// mutant had been enabled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     /// The mutated code was never executed.
@@ -36,10 +37,12 @@ pub enum Effect {
     Different,
 }
 
-/// Returns whether mutant `number` is enabled.
+/// Returns whether mutant `number` is enabled. A mutant is a deliberate code change for mutation
+/// testing.
 ///
-/// During [`survey`], no mutant is enabled. This function then calls `differs` to find out whether
-/// the mutated code would give a different result than the original, and records the answer.
+/// [`survey`] runs the code with all mutants disabled. During such a run, this function also
+/// records the result of `differs`, which reports whether the mutated code would give a different
+/// result than the original.
 #[inline]
 pub fn planted_mutant(number: u32, differs: impl FnOnce() -> bool) -> bool {
     let active = MUTANT.get();
@@ -49,15 +52,19 @@ pub fn planted_mutant(number: u32, differs: impl FnOnce() -> bool) -> bool {
     active == number
 }
 
-/// Enables a mutant on this thread and on all threads started later.
+/// Enables mutant `number` on this thread and on all threads started later. A mutant is a
+/// deliberate code change for mutation testing.
 pub fn plant_mutant(number: u32) {
     DEFAULT_MUTANT.store(number, Ordering::Relaxed);
     MUTANT.set(number);
 }
 
-/// Calls `run` with no mutant (an injected code change for mutation testing) enabled. Returns the
-/// result of `run`, and for each mutant whether the run reached it and whether it would have
-/// changed a result.
+/// Calls `run` without enabling any mutant. A mutant is a code change that is injected for mutation
+/// testing.
+///
+/// Returns the result of `run`, and an `Effect` for each mutant. The effect shows whether the run
+/// reached the mutant's code, and whether the mutant would have behaved differently from the
+/// original code.
 pub fn survey<T>(run: impl FnOnce() -> T) -> (T, Vec<Effect>) {
     EFFECTS.take();
     let before = MUTANT.replace(SURVEY);
@@ -73,13 +80,13 @@ fn record_effect(number: u32, differs: impl FnOnce() -> bool) {
     if known == Some(Effect::Different) {
         return;
     }
-    // `differs` evaluates this mutant's code, which may contain the code of other mutants. Turn
-    // recording off meanwhile, so that those mutants are not marked as reached. A run without
-    // mutations might never reach them.
+    // `differs` evaluates this mutant's code, which can contain other mutants. A run without
+    // mutations might never reach those, so they must not be recorded as reached. Turn recording
+    // off while `differs` runs.
     MUTANT.set(NO_MUTANT);
-    // `differs` evaluates the mutated code, which can panic. For example, it can evaluate an
-    // operand that the original code skips by short-circuiting. A run with the mutant enabled would
-    // panic too, so a panic counts as a different result.
+    // `differs` evaluates the mutated code, which can panic. For example, the mutated code might
+    // evaluate an operand that the original code skips by short-circuiting. Count a panic as a
+    // difference from the original code, because a run with the mutant enabled would panic too.
     let is_different = panic::catch_unwind(AssertUnwindSafe(differs)).unwrap_or(true);
     MUTANT.set(SURVEY);
     EFFECTS.with_borrow_mut(|effects| {

@@ -14,8 +14,8 @@ pub(crate) fn forget_vote(mut log: LogContents) -> LogContents {
 }
 
 /// Implements the injected bug `ReadContextUsedAgain`. If the bug is enabled, restarts the most
-/// recent ReadIndex request (`newest`) and returns that request's context, which the caller then
-/// wrongly reuses. `None` means that the caller proceeds normally.
+/// recent ReadIndex request (`newest`) and returns its context (its unique ID). The caller then
+/// wrongly sends the same context again. If the result is `None`, the caller proceeds normally.
 pub(crate) fn retry_with_old_context(
     newest: Option<&mut ReadRound>,
     now: Time,

@@ -8,10 +8,11 @@ use crate::types::{Index, Revision};
 use crate::wal::log::EntryIndex;
 use crate::wal::segment::Segment;
 
-/// If the bug `SuffixDeletedFirst` is injected, overwrites the last entries of the WAL segment with
-/// zeros and syncs the file. It then writes the entries back without syncing, so a power loss can
-/// lose entries that were already durable. The affected entries are the segment's last consecutive
-/// entries of one term.
+/// Implements the injected bug `SuffixDeletedFirst`, and does nothing unless that bug is enabled.
+/// The bug zeroes the tail of the WAL segment, syncs the file, and writes the tail back without
+/// syncing. A power loss can then lose entries that were already durable.
+///
+/// The tail starts at the segment's last run of consecutive entries that share a term.
 pub(crate) fn rewrite_tail(
     segment: &mut Segment<impl DiskFile>,
     log: &EntryIndex,
@@ -31,9 +32,9 @@ pub(crate) fn rewrite_tail(
     Ok(())
 }
 
-/// If the bug `RangesCheckedByOneMember` is injected, drops a transaction's range reads unless a
-/// client is waiting for the response on this member. A member that drops the reads misses any
-/// error that they would cause.
+/// Implements the injected bug `RangesCheckedByOneMember`. With the bug, only the member that must
+/// respond to the client executes a transaction's range reads. The other members drop the reads,
+/// and so miss any error that the reads would cause.
 pub(crate) fn skip_ranges(mut branch: Branch<'_>, mode: ResponseMode) -> Branch<'_> {
     let is_range = |operation: &Operation| matches!(operation, Operation::Range(_));
     if mode == ResponseMode::Unwanted
@@ -45,13 +46,13 @@ pub(crate) fn skip_ranges(mut branch: Branch<'_>, mode: ResponseMode) -> Branch<
     branch
 }
 
-/// Whether the injected bug `LoneDeletionUnindexed` triggers while the store is being loaded from a
-/// checkpoint. The bug has two effects:
+/// Records whether the injected bug `LoneDeletionUnindexed` triggers during one load of the store
+/// from a checkpoint. Each of the bug's two effects is a method of this type:
 ///
 /// - `forget` makes the store repeat its last compaction.
 /// - `omit` drops a key from the key index if the key's only version is a tombstone.
 ///
-/// The decision is made once per load, so that the two effects count as one trigger of the bug.
+/// Both methods use this one stored flag, so together they count as one trigger of the bug.
 #[derive(Clone, Copy)]
 pub(crate) struct LostIndex(bool);
 

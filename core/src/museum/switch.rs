@@ -1,4 +1,5 @@
-//! The thread-local switch that selects the injected bug and records when it triggers.
+//! Thread-local state for bug injection: which deliberate bug is enabled, and at which simulation
+//! events it took effect.
 
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,20 +20,21 @@ thread_local! {
     static TRIGGERS_LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
     /// The number of the latest simulation event on this thread.
     static EVENT: Cell<u64> = const { Cell::new(0) };
-    /// The simulation events at which the bug triggered, or `None` when not recording.
+    /// The numbers of the simulation events at which the injected bug took effect. `None` if these
+    /// events are not being recorded.
     static TRIGGER_EVENTS: RefCell<Option<Vec<u64>>> = const { RefCell::new(None) };
 }
 
-/// Whether `bug` is injected on this thread. Unlike [`strikes`], this function does not count as a
-/// trigger of the bug. It returns `false` once the bug has triggered as often as
-/// [`with_trigger_limit`] allows.
+/// Returns whether `bug` is injected on this thread. [`with_trigger_limit`] can limit how often a
+/// bug takes effect, and this function returns `false` once that limit is reached. Unlike a call to
+/// [`strikes`], a call to this function does not count toward the limit.
 pub fn planted(bug: Bug) -> bool {
     BUG.get() == bug as u32 && TRIGGERS_LEFT.get() > 0
 }
 
-/// Returns whether `bug` is injected on this thread. Each call that returns `true` counts toward
-/// the limit set by [`with_trigger_limit`]. Call this function only where the bug would change
-/// behavior.
+/// Returns whether the injected `bug` should take effect now on this thread. Each `true` result
+/// counts toward the limit set by [`with_trigger_limit`], so call this function only where the bug
+/// would really change behavior.
 pub fn strikes(bug: Bug) -> bool {
     let strikes = planted(bug);
     if strikes {
@@ -46,9 +48,9 @@ pub fn strikes(bug: Bug) -> bool {
     strikes
 }
 
-/// Calls `run`, and lets the bug that is injected on this thread take effect at most `triggers_max`
-/// times. Returns the result of `run`, and the numbers of the simulation events at which the bug
-/// took effect.
+/// Calls `run`. During the call, the bug injected on this thread takes effect at most
+/// `triggers_max` times. Returns the result of `run`, and the sequence number of each simulation
+/// event at which the bug took effect.
 pub fn with_trigger_limit<T>(triggers_max: usize, run: impl FnOnce() -> T) -> (T, Vec<u64>) {
     TRIGGERS_LEFT.set(triggers_max);
     TRIGGER_EVENTS.set(Some(Vec::new()));

@@ -5,9 +5,10 @@ use super::{Bug, strikes};
 use crate::mvcc::View;
 use crate::watch::{Hub, NO_WATCH, StreamId, watch_response};
 
-/// Injects the watch bugs that follow a snapshot installation: a synced watcher replays its old
-/// events, starts before its requested revision, or stops receiving events. Does nothing unless a
-/// snapshot has replaced the store since events were last dispatched.
+/// Simulates a mishandled snapshot installation, if one of three watch bugs is injected. Depending
+/// on the bug, a synced watcher replays old events, starts before its requested revision, or stops
+/// receiving events. Does nothing unless a snapshot has replaced the store since events were last
+/// dispatched.
 pub(crate) fn mishandle_snapshot(hub: &mut Hub) {
     if hub.pin.as_ref().is_none_or(|pin| pin.holds()) {
         return;

@@ -6,20 +6,23 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-/// The minimum number of elements by which a list of abbreviated keys grows when it is full.
-/// Doubling the capacity would waste memory, because every leaf of the key index has its own list.
+/// The minimum capacity that is added to a full list of abbreviated keys, in elements. Doubling the
+/// capacity instead would waste memory, because there are many such lists: one for each leaf of the
+/// key index.
 const GROWTH: usize = 32;
 
-/// The number of 8-byte key abbreviations that [`count_below`] scans linearly. Outside tests, they
-/// fill four CPU cache lines.
+/// [`count_below`] searches a list of abbreviated keys (8 bytes each) in blocks of this many
+/// elements, and scans a block linearly. Outside tests, a block fills four CPU cache lines.
 const BLOCK: usize = if cfg!(test) { 3 } else { 32 };
 
-/// The common prefix and 8-byte abbreviations of a sorted list of keys.
+/// A compact form of a sorted list of keys. It holds the keys' common prefix and an 8-byte
+/// abbreviation of each key.
 #[derive(Debug, Default)]
 pub(super) struct AbbreviatedKeys {
     /// A prefix that all keys share.
     prefix: Box<[u8]>,
-    /// The eight bytes of each key after the prefix, big-endian, padded with zeros.
+    /// The abbreviation of each key: the first eight bytes that follow `prefix`, read as a
+    /// big-endian integer. A key with fewer bytes is padded with zeros.
     abbrevs: Vec<u64>,
 }
 
@@ -45,9 +48,9 @@ impl AbbreviatedKeys {
         }
     }
 
-    /// Returns the range of positions at which `key` could be, judging only by the common prefix
-    /// and the abbreviated keys. Keys before the range are smaller than `key`, and keys after the
-    /// range are greater.
+    /// Returns the range of positions at which `key` could be. The search compares only the prefix
+    /// that all keys share and the next eight bytes of each key. Keys before the range are smaller
+    /// than `key`, and keys after the range are greater.
     pub(super) fn search(&self, key: &[u8]) -> Range<usize> {
         let len = self.abbrevs.len();
         let shared = key.len().min(self.prefix.len());
@@ -77,8 +80,8 @@ impl AbbreviatedKeys {
         ends.fold(u64::from(first), u64::wrapping_add)
     }
 
-    /// Inserts `key` at position `at`. `other` returns an existing key by its position before the
-    /// insertion.
+    /// Inserts `key` at position `at`. The callback `other(i)` must return the full key that was at
+    /// position `i` before this insertion.
     pub(super) fn insert<'a>(&mut self, at: usize, key: &[u8], other: impl Fn(usize) -> &'a [u8]) {
         if self.abbrevs.is_empty() {
             self.prefix = key.into();
@@ -133,15 +136,15 @@ impl AbbreviatedKeys {
     }
 }
 
-/// Returns the number of elements in the sorted `abbrevs` that are less than `abbrev`.
+/// Returns how many elements of `abbrevs` are less than `abbrev`. `abbrevs` must be sorted.
 ///
-/// In a leaf of the key index, `abbrevs` is rarely in the CPU cache, so each step of a binary
-/// search would wait for a cache miss. Short lists therefore use two linear scans, whose loads the
-/// CPU can overlap. The first scan reads the last element of each [`BLOCK`] to find the right
-/// block, and the second scans that block.
+/// The list in a leaf of the key index is rarely in the CPU cache, so each step of a binary search
+/// would wait for a cache miss. Short lists are therefore searched with two linear scans, in which
+/// the CPU can overlap the memory loads. The first scan reads the last element of each [`BLOCK`] to
+/// find the right block. The second scan searches that block.
 fn count_below(abbrevs: &[u64], abbrev: u64) -> usize {
-    // Only the root of the key index has a list this long. Every lookup reads it, so it stays in
-    // the CPU cache and binary search is fast.
+    // Only the root node of the key index has this many abbreviated keys. Every lookup reads the
+    // root, so its list stays in the CPU cache and binary search is fast.
     if abbrevs.len() > BLOCK * BLOCK {
         return abbrevs.partition_point(|other| *other < abbrev);
     }

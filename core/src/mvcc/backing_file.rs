@@ -1,9 +1,11 @@
 //! Memory-mapped checkpoints and WAL segments from which the store reads large values.
 //!
-//! A *file-backed* value is read from its file instead of being copied to the heap, and it keeps
-//! that file mapped. At startup, large values are file-backed until a [`super::Compressor`]
-//! processes them. If a value turns out to be incompressible, it later becomes file-backed
-//! permanently ([`super::offload`]).
+//! A *file-backed* value is read from its file instead of being copied to the heap. The file stays
+//! mapped for as long as such a value refers to it.
+//!
+//! At startup, large values are file-backed. A [`super::Compressor`] then moves them into memory.
+//! The values that it cannot compress are later made file-backed again, this time permanently (see
+//! [`super::offload`]).
 
 use std::sync::Arc;
 
@@ -16,14 +18,15 @@ pub(crate) struct BackingFile {
     /// The file's name, for the error message if a value is corrupt.
     pub(super) name: String,
     content: Option<Content>,
-    /// Whether the values are known to be incompressible, so that the compressor skips them.
+    /// Whether the values that the store reads from this file are known to be incompressible. If
+    /// so, the background compressor skips them.
     pub(super) is_offloaded: bool,
 }
 
 impl BackingFile {
-    /// Creates a handle to a file whose values have not been compressed yet, and are read from the
-    /// file until they are. `content` is the file's memory mapping. If it is `None`,
-    /// [`Self::fetch`] and [`Self::release`] do nothing.
+    /// Creates a handle to a file that holds uncompressed values. The store reads each value from
+    /// the file until the compressor moves it into memory. `content` is the file's memory mapping.
+    /// If it is `None`, [`Self::fetch`] and [`Self::release`] do nothing.
     pub(crate) fn new(name: &str, content: Option<Content>) -> Arc<Self> {
         Arc::new(Self {
             name: name.to_owned(),
@@ -32,8 +35,8 @@ impl BackingFile {
         })
     }
 
-    /// Creates a backing file whose values are known to be incompressible. The store keeps reading
-    /// them from the file, and does not try to compress them into memory.
+    /// Wraps a file that holds values which are known to be incompressible. The store keeps reading
+    /// those values from the file, instead of trying to keep compressed copies in memory.
     pub(crate) fn for_offloading(name: &str, content: Content) -> Arc<Self> {
         Arc::new(Self {
             name: name.to_owned(),

@@ -1,8 +1,8 @@
 //! Dictionary compression and delta encoding of values, both with zstd.
 //!
-//! A value is stored in one of two forms: as a complete value (a [`Base`]), or as a delta against a
-//! complete value. A delta never refers to another delta, so reading any version of a key takes at
-//! most two decompressions.
+//! A value is stored either as a self-contained value (a [`Base`]), or as a delta against a `Base`.
+//! A delta never refers to another delta, so reading any version of a key takes at most two
+//! decompressions.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -17,25 +17,27 @@ use super::backing_file::BackingFile;
 
 /// The default zstd level. Higher levels are slower and save almost no space.
 const LEVEL: i32 = 3;
-/// The zstd level for deltas of values up to [`FAST_LEVEL_BYTES_MAX`]. This level's match tables
-/// are too small for larger values.
+/// The zstd level for delta-encoding a value whose size is at most [`FAST_LEVEL_BYTES_MAX`]. Larger
+/// values use the default level, because zstd's match tables at this level are too small for them.
 const FAST_LEVEL: i32 = 1;
 const FAST_LEVEL_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
     /// The zstd context for decompressing a [`Base`], which is a value that is stored whole and not
-    /// as a delta. Each thread reuses one context, because a context is larger than most values.
+    /// as a delta. Each thread reuses one context, because a context needs more memory than most
+    /// values do.
     static BASE_CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
-    /// The zstd context for decompressing delta-encoded values. zstd takes a slower path after a
-    /// context switches dictionaries, so deltas have their own context, and `BASE_CONTEXT` can keep
-    /// using the same dictionary.
+    /// The zstd context for decompressing delta-encoded values. It is separate from `BASE_CONTEXT`,
+    /// because a zstd context is slower after it switches dictionaries. With two contexts,
+    /// `BASE_CONTEXT` never has to switch for a delta.
     static DELTA_CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
 /// A zstd dictionary, prepared for both compression and decompression.
 pub(super) struct Dictionary {
     encoder: CDict<'static>,
-    /// Shared with every value that was compressed with this dictionary.
+    /// The decompression form of the dictionary. Every value that was compressed with this
+    /// dictionary holds a reference to it.
     decoder: Arc<DDict<'static>>,
 }
 
@@ -49,18 +51,19 @@ impl Dictionary {
     }
 }
 
-/// A complete value (not a delta) that is stored separately from the other fields of its
-/// `KeyValue`. Later versions of the key can be encoded as deltas against a compressed base. A base
-/// stays alive as long as any version refers to it, even after the version that wrote it is
-/// compacted.
+/// A key's complete value (not a delta), stored separately from the other fields of the `KeyValue`.
+///
+/// If a `Base` is compressed, later versions of the key can be encoded as deltas against it. A
+/// `Base` stays alive as long as any version refers to it, even after compaction has removed the
+/// version that created it.
 pub(super) enum Base {
     Compressed {
         frame: Box<[u8]>,
         value_len: usize,
         decoder: Option<Arc<DDict<'static>>>,
     },
-    /// A value that is read from a memory-mapped checkpoint or WAL segment. Other values are never
-    /// delta-encoded against it.
+    /// A value that is read from a memory-mapped checkpoint or WAL segment. A file-backed value is
+    /// never used as the base for delta encoding.
     FileBacked {
         value: Bytes,
         source: Arc<BackingFile>,
@@ -68,7 +71,8 @@ pub(super) enum Base {
 }
 
 impl Base {
-    /// Returns the compressed size of the value in bytes, or 0 if it is file-backed.
+    /// Returns the compressed size of the value in bytes. Returns 0 if the value is read from a
+    /// file instead of being held in memory.
     pub(super) fn compressed_len(&self) -> usize {
         match self {
             Self::Compressed { frame, .. } => frame.len(),
@@ -120,7 +124,8 @@ impl Base {
         }
     }
 
-    /// Decompresses the value, so that it can serve as the base for delta encoding or decoding.
+    /// Returns the value in decompressed form. Delta encoding and decoding need this form, because
+    /// other values are stored as differences from this value.
     pub(super) fn decompressed(&self) -> DecompressedBase {
         let mut content = Vec::with_capacity(1 + self.value_len());
         // The result is used as a zstd dictionary. The leading zero makes zstd treat it as raw
@@ -131,8 +136,8 @@ impl Base {
     }
 }
 
-/// The uncompressed form of a [`Base`], a value against which later versions are delta-encoded. It
-/// serves as the zstd dictionary for those deltas.
+/// The decompressed bytes of a [`Base`]. Later versions of the same key can be stored as deltas
+/// against this value. A delta is compressed with zstd, using these bytes as the dictionary.
 pub(super) struct DecompressedBase(Vec<u8>);
 
 impl DecompressedBase {

@@ -7,13 +7,16 @@
 //! The mark phase visits every key, marks the row to keep, and unlinks the older rows.
 //!
 //! The sweep phase visits all rows in revision order, one segment (a short array of rows) at a
-//! time. It first adds the segment's rows to etcd's compaction hash. Next, if a marked row is in an
-//! arena chunk that holds mostly dead rows, it moves the row so that the chunk can be freed.
-//! Finally, it removes the unmarked rows.
+//! time. For each segment, the sweep does three things:
 //!
-//! Only the store's writer runs compaction steps, so the data that a step reads under the read lock
-//! is still valid when the step takes the write lock. Between any two steps, a reader can register
-//! that it still needs an older revision, which pauses the compaction.
+//! - It adds the rows to the compaction hash, which is the same hash that etcd computes.
+//! - It moves marked rows out of memory chunks that hold mostly dead rows, so that those chunks can
+//!   be freed.
+//! - It removes the unmarked rows.
+//!
+//! Only the store's single writer runs compaction steps. The data that a step reads under the read
+//! lock therefore cannot change before the step takes the write lock. Between any two steps, a
+//! reader can register that it still needs an older revision, which pauses the compaction.
 
 use bytes::Bytes;
 
@@ -26,14 +29,15 @@ use crate::error::RequestError;
 use crate::museum::failpoint;
 use crate::types::Revision;
 
-/// Compaction moves surviving rows (versions of keys) to other memory chunks in batches, and holds
-/// the store's lock for one batch at a time. This is the maximum number of rows that one batch
-/// examines.
+/// The maximum number of rows (versions of keys) that compaction examines in one batch, when it
+/// moves surviving rows to other memory chunks. Compaction holds the store's lock for one batch at
+/// a time.
 const MOVE_ROWS: usize = if cfg!(test) { 3 } else { 64 };
-/// The number of recent compaction hashes to keep.
+/// A compaction computes a hash of the key-value data. The store keeps this many of the most recent
+/// hashes.
 const HASHES_MAX: usize = 10;
 
-/// The progress of one compaction whose rows (old versions of keys) are being removed.
+/// The progress of a compaction that is still removing old versions of keys.
 #[derive(Debug)]
 pub(super) struct CompactionJob {
     revision: i64,
@@ -48,7 +52,7 @@ pub(super) struct CompactionJob {
 #[derive(Debug)]
 enum Phase {
     Mark {
-        /// The last key visited.
+        /// The last key that the mark phase has visited. The next step continues after this key.
         resume: Option<Bytes>,
         kept: KeptRows,
     },
@@ -67,8 +71,8 @@ struct KeptRows {
 #[derive(Debug)]
 struct Sweep {
     segment: usize,
-    /// The index of an earlier segment of the key history. If that segment has enough free space,
-    /// the rows of `segment` that survive the compaction are moved there.
+    /// The key history is stored in segments, and `segment` is the index of the one being
+    /// compacted. Its surviving rows are moved to the earlier segment with this index, if they fit.
     target: usize,
     stage: Stage,
     kept: KeptRows,
@@ -124,9 +128,11 @@ impl Store {
         self.is_compaction_blocked
     }
 
-    /// Advances compaction by about `rows_max` keys or key versions, and returns whether compaction
-    /// has finished. Makes no progress while a reader holds a [`super::Pin`], a guard against
-    /// compaction, on the versions that would be removed.
+    /// Runs one step of compaction, which processes about `rows_max` keys or key versions. Returns
+    /// whether compaction has finished.
+    ///
+    /// A reader can protect key versions from compaction by holding a [`super::Pin`]. The step
+    /// makes no progress while the versions to remove are protected.
     pub fn compact_step(&mut self, rows_max: usize) -> bool {
         let mut rows = 0;
         self.is_compaction_blocked = false;
@@ -159,7 +165,8 @@ impl Store {
     }
 }
 
-/// Advances the compact revision of `state`, and returns the job that removes the rows.
+/// Sets the compact revision of `state` to `revision`. Returns a job that later removes the
+/// compacted versions of keys.
 pub(super) fn begin(state: &mut State, revision: i64, records_hash: bool) -> CompactionJob {
     let previous = std::mem::replace(&mut state.compacted, revision);
     state.scheduled = Some(revision);
@@ -330,12 +337,14 @@ impl Sweep {
         }
     }
 
-    /// Adds the rows of the current history segment to the compaction hash, up to revision
-    /// `compacted`. `previous` is the revision of the previous compaction. As in etcd:
+    /// Hashes the rows (key versions) in the current segment of the store's history, up to revision
+    /// `compacted`. `previous` is the revision of the previous compaction. The rows are selected as
+    /// in etcd:
     ///
     /// - A row above `previous` is always hashed.
-    /// - Any other row is hashed only if it survives this compaction, or if no row survives at all.
     /// - A tombstone at exactly `previous` is never hashed.
+    /// - Any other row is hashed if this compaction keeps it. If this compaction keeps no rows at
+    ///   all, every such row is hashed.
     fn hash(&mut self, state: &State, compacted: i64, previous: i64) {
         for row in state.history.segment(self.segment) {
             let main = state.arena.main(*row);
@@ -351,10 +360,11 @@ impl Sweep {
 }
 
 /// Moves a row (one version of a key) out of its arena chunk so that the chunk can be freed, and
-/// updates all references to the row. Does nothing unless the row survives the compaction and most
-/// of the chunk does not.
+/// updates all references to the row. The row is moved only if the compaction keeps the row but
+/// removes most of the chunk's other data.
 ///
-/// The row is at offset `number` in the history segment with index `segment`.
+/// `state.history` lists the rows in segments. The row to move is at offset `number` in the segment
+/// with index `segment`.
 fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
     let (arena, index) = (&mut state.arena, &mut state.index);
     let old = state.history.segment(segment)[number];
@@ -362,8 +372,8 @@ fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
         return;
     }
 
-    // The row has no predecessor, because the compaction's earlier mark phase unlinked all older
-    // versions of the key.
+    // The moved row needs no link to a previous version of its key, because the compaction has
+    // already unlinked all older versions in its mark phase.
     let new = NewRow::new(Location::NONE, arena.revision(old), old.is_tombstone());
     let moved = arena.move_to_survivors(old, new);
     let position = index

@@ -1,8 +1,8 @@
-//! Evaluates the compares of a transaction, and validates the revisions that its range requests ask
-//! for.
+//! Evaluates a transaction's comparisons, and validates the revisions of the transaction's range
+//! requests.
 //!
-//! Both steps read the store as it was before the outermost transaction began. A nested
-//! transaction's compares therefore do not see earlier writes of the same request.
+//! Both steps read the store as it was before the outermost transaction began. The comparisons in a
+//! nested transaction therefore do not see earlier writes of the same request.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -40,7 +40,8 @@ fn holds(shared: &Shared, revision: i64, compare: &pb::Compare) -> Result<bool, 
             return Ok(false);
         }
     }
-    // If no key matched, a value compare always fails, and other targets compare as zero.
+    // If the compare's range contains no key, a compare of the value always fails. For any other
+    // target, such as the version, the missing key's field counts as zero.
     Ok(found
         || (!is_target(compare, CompareTarget::Value) && holds_for(compare, &KeyValue::default())))
 }
@@ -77,9 +78,9 @@ fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
 
 /// Validates the revision of a range request inside a transaction.
 ///
-/// Here, a negative revision fails with `Compacted` if it is below the compact revision, which is
-/// -1 until the first compaction. Outside a transaction, a range request treats every negative
-/// revision as the current revision.
+/// A negative revision is compared with the compact revision like any other, so it can fail with
+/// `Compacted`. The compact revision is -1 until the first compaction. A range request outside a
+/// transaction behaves differently: it treats every negative revision as the current revision.
 pub(super) fn check_range(
     shared: &Shared,
     current: i64,

@@ -1,19 +1,22 @@
-//! Background compression of large values, one arena chunk (a buffer of stored key versions) at a
-//! time.
+//! Background compression of large values. The store keeps its key versions in buffers called
+//! *chunks*, which are compressed one at a time.
 //!
 //! The caller may run [`Compressor::step`] at any time and on any thread, and may run several
-//! compressors at once. Their progress affects only memory use, never the result of a read. If they
-//! fall too far behind, the thread that writes to the store also compresses chunks, which provides
-//! backpressure ([`catch_up`]).
+//! compressors at once. Compression affects only memory use, never the result of a read. If the
+//! compressors fall too far behind, the thread that writes to the store must also compress chunks
+//! ([`catch_up`]). This provides backpressure.
 //!
-//! A step takes the oldest full chunk while holding the store's lock. It releases the lock to
-//! compress and verify the chunk's values. It then takes the lock again and swaps in the result,
-//! unless the chunk has changed.
+//! A step locks the store and selects the oldest full chunk. It releases the lock to compress and
+//! verify the chunk's values. It then takes the lock again and swaps in the result, unless the
+//! chunk has changed in the meantime.
 //!
-//! The newest chunks stay uncompressed, because watches and updates are about to read them. Values
-//! that the store still reads from a checkpoint or WAL file are compressed first, so that later
-//! versions of their keys can be delta-encoded against them. Incompressible values are queued for
-//! [`super::offload`], which replaces them with references to their copies on disk.
+//! Three cases are treated specially:
+//!
+//! - The newest chunks stay uncompressed, because watches and updates will soon read them.
+//! - Values that are not in memory yet, but read from a checkpoint or WAL file, are compressed
+//!   first. Later versions of the same keys can then be delta-encoded against them.
+//! - Incompressible values are queued for [`super::offload`], which replaces them with references
+//!   to their copies on disk.
 
 use std::sync::Arc;
 
@@ -36,7 +39,7 @@ pub(super) const VALUE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 1 << 10 };
 /// The number of bytes to read from a mapped file before releasing its resident pages.
 const RELEASE_BYTES: usize = if cfg!(test) { 4 << 10 } else { 16 << 20 };
 
-/// Settings that select which rows to compress.
+/// Settings that determine which stored values are compressed.
 #[derive(Clone, Copy, Debug)]
 struct Policy {
     /// The number of recent chunks to leave uncompressed, counting back from the chunk that was
@@ -46,8 +49,8 @@ struct Policy {
     value_bytes_min: usize,
     /// Whether to keep a value uncompressed if compression saves too little.
     require_savings: bool,
-    /// The first zstd dictionary is trained once the large values seen so far total this many
-    /// bytes. The interval between trainings then grows exponentially.
+    /// The total size, in bytes, of the large values that the compressor must see before it trains
+    /// its first zstd dictionary. The number of bytes between later trainings grows exponentially.
     training_bytes: usize,
     /// Whether to treat about half of all records as incompressible, for tests.
     skips_half: bool,
@@ -75,8 +78,8 @@ const EAGER_POLICY: Policy = Policy {
 pub struct Compressor {
     shared: Arc<Shared>,
     worker: Worker,
-    /// The number of snapshots that the store had installed when this compressor last ran. If the
-    /// store's count changes, training of the zstd dictionary starts over.
+    /// The store's count of installed snapshots, as of this compressor's last run. When the count
+    /// changes, the compressor restarts the training of its zstd dictionary.
     epoch: u64,
 }
 
@@ -96,8 +99,9 @@ impl Compressor {
         Self { worker, ..self }
     }
 
-    /// Like [`Self::eager`], but treats about half of the values as incompressible. Tests use it to
-    /// exercise, with any data, the code that reads such values from files.
+    /// Like [`Self::eager`], but treats about half of the values as incompressible. The store can
+    /// read an incompressible value from a file instead of holding it in memory. This method lets
+    /// tests exercise that code even if their data is compressible.
     pub fn eager_skipping_half(self) -> Self {
         let skips_half = true;
         let worker = Worker::new(Policy {
@@ -139,9 +143,12 @@ pub(super) fn is_behind(arena: &Arena) -> bool {
     arena.backlog_bytes() > COMPRESSION_BACKLOG_BYTES_MAX
 }
 
-/// Compresses chunks of rows until the backlog of uncompressed data is within its limit. This runs
-/// on the thread that writes to the store, and takes time proportional to the amount that the
-/// thread just wrote. No zstd dictionary is trained here, because training would stall all writes.
+/// Compresses chunks of rows (key versions) until the backlog of uncompressed data is within its
+/// limit.
+///
+/// This function runs on the thread that writes to the store. Its duration is proportional to the
+/// amount of data that the thread just wrote. It trains no zstd dictionary, because training would
+/// stall all writes.
 pub(super) fn catch_up(shared: &Shared) {
     let mut worker = Worker {
         trainer: None,
@@ -167,8 +174,9 @@ struct Worker {
     policy: Policy,
     encoder: RecordCompressor,
     trainer: Option<Trainer>,
-    /// The number of bytes read from memory-mapped files since this worker last released those
-    /// files' pages from memory.
+    /// The number of bytes that this worker has read from memory-mapped files since it last
+    /// released a file's resident pages. The worker does so again when this count reaches
+    /// `RELEASE_BYTES`.
     unreleased_bytes: usize,
 }
 
@@ -251,8 +259,8 @@ impl Worker {
         })
     }
 
-    /// Returns the complete encoded `KeyValue`, combining the fields in `record` with the value in
-    /// `file_backed`.
+    /// Returns the complete encoded `KeyValue`. Reads the value from the file location
+    /// `file_backed`, and takes all other fields from `record`.
     fn read_file_backed(&mut self, record: &[u8], file_backed: &Base) -> Vec<u8> {
         let mut encoded = Vec::new();
         stored_record::append(record, file_backed, &mut encoded);
@@ -266,11 +274,13 @@ impl Worker {
         encoded
     }
 
-    /// Appends `record`, an encoded `KeyValue`, to `out`, and compresses its value if possible.
+    /// Appends `record`, an encoded `KeyValue`, to `out`. The value is compressed if possible.
     ///
-    /// Returns the [`Base`] needed to decompress the value, or `None` if the value was not
-    /// compressed. The result is `previous` if the value is stored as a delta against it, and a new
-    /// `Base` otherwise.
+    /// Returns the [`Base`] that is needed to decompress the value:
+    ///
+    /// - `previous`, if the value was stored as a delta against `previous`.
+    /// - A new `Base`, if the value was compressed on its own.
+    /// - `None`, if the value was not compressed.
     fn compress_record(
         &mut self,
         record: &[u8],

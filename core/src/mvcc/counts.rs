@@ -3,8 +3,8 @@
 /// Monotonic counters of the operations on a store since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// The number of range reads in write transactions. Reads through a [`super::View`] are
-    /// excluded.
+    /// The number of range reads that ran inside write transactions. The count excludes reads
+    /// through a [`super::View`], the store's read-only handle.
     pub ranges: u64,
     /// The number of puts.
     pub puts: u64,

@@ -1,7 +1,8 @@
 //! `HashKV`: the checksum that members compare to detect corruption.
 //!
-//! The hash is a CRC-32C. Its input is the bucket name, followed by the bbolt key and the record of
-//! each included row (one version of a key), in revision order. These rules select the rows:
+//! The hash is a CRC-32C. Its input starts with the bucket name. Then, for each included row (one
+//! version of a key) in revision order, come the row's bbolt key and its record. These rules select
+//! the rows:
 //!
 //! - A row above the compact revision is included, unless it is newer than the requested revision.
 //! - A row at or below the compact revision is included only if a read at the requested revision
@@ -9,9 +10,9 @@
 //! - A tombstone at exactly the compact revision is never included, because old etcd versions drop
 //!   it.
 //!
-//! A revision at which no key exists is a special case. etcd can return two different hashes for
-//! it: one computed from all stored rows, and one cached by a compaction to that revision. Quorate
-//! reproduces both hashes, so corruption checks skip such revisions.
+//! If no key exists at a revision, etcd can return two different hashes for that revision: one
+//! computed from all stored rows, and one cached by a compaction to that revision. Quorate does the
+//! same. Two healthy members can thus disagree, so corruption checks skip such revisions.
 
 use bytes::Bytes;
 
@@ -25,8 +26,8 @@ use crate::types::Revision;
 /// The number of key versions that are read each time the store's lock is taken.
 const BATCH_ROWS: usize = if cfg!(test) { 4 } else { 1024 };
 
-/// An incremental CRC-32C of rows (key versions). Each row is hashed as it is encoded in a
-/// checkpoint's `key` bucket.
+/// An incremental CRC-32C of rows (key versions). The hash covers the same bytes that a checkpoint
+/// stores for each row in its `key` bucket.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hasher(u32);
 
@@ -67,8 +68,9 @@ impl Hasher {
     }
 }
 
-/// A bitmap of rows (versions of keys), indexed by their location in the arena. A row's bit is set
-/// if the row is at or below the compact revision and is visible to a read at a given revision.
+/// A bitmap with one bit per row (one version of a key), indexed by the row's location in the
+/// store's memory. The bitmap is built for a read at one revision. A bit is set if its row is
+/// visible to that read and was written at or before the compact revision.
 ///
 /// Compaction moves rows, so the bitmap is valid only while a [`Pin`] guard blocks compaction.
 #[derive(Debug, Default)]
@@ -140,9 +142,9 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
     if compacted >= 0 {
         visible = find_visible_rows(view, pin, revision, compacted)?;
         if !visible.any {
-            // If no key exists at `revision`, etcd hashes every row (version of a key) that it
-            // still stores. That includes the rows at or below the compact revision that survived
-            // the compaction, so find those rows.
+            // No key exists at `revision`. In this case, etcd hashes every row (version of a key)
+            // that it still stores, including the old rows that compaction kept. Find those old
+            // rows: they are the versions that were current at the compact revision.
             visible = find_visible_rows(view, pin, compacted, compacted)?;
         }
     }
@@ -168,9 +170,9 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
     }
 }
 
-/// Finds the version of each key that is visible at `revision`, and returns those versions that
-/// were written at or before revision `compacted`. Returns `None` if a Raft snapshot has replaced
-/// the store since `pin` was created.
+/// Returns the key versions that are visible at `revision` and were written at or before revision
+/// `compacted`. Returns `None` if a Raft snapshot has replaced the store since the caller created
+/// `pin`, the guard that holds back compaction during hashing.
 fn find_visible_rows(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<VisibleRows> {
     let mut visible = VisibleRows::default();
     let mut resume: Option<Bytes> = None;

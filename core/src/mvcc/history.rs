@@ -7,7 +7,7 @@
 
 use super::arena::{Arena, Location};
 
-/// The maximum number of rows in a segment.
+/// The maximum number of key versions in one `Segment` of the revision index.
 const SEGMENT_ROWS: usize = if cfg!(test) { 8 } else { 512 };
 
 #[derive(Debug)]
@@ -36,8 +36,9 @@ impl History {
     pub(super) fn push(&mut self, revision: (i64, i64), location: Location) {
         match self.segments.last_mut() {
             Some(last) if last.rows.is_empty() => {
-                // Compaction emptied this segment, possibly by merging its rows into an earlier
-                // segment. `last.first` still holds an old revision, so update it.
+                // The last segment is empty because compaction removed its rows or merged them into
+                // an earlier segment. Its `first` revision is now out of date, so set it to that of
+                // the new row.
                 last.first = revision;
                 last.rows.push(location);
             }

@@ -24,8 +24,8 @@ pub(crate) const PREFETCHED_KEYS: usize = 16;
 struct Leaf {
     abbrevs: AbbreviatedKeys,
     rows: Vec<Location>,
-    /// An upper bound on the revision of any row in this leaf. `main` is etcd's name for a revision
-    /// without its sub-revision.
+    /// An upper bound on the main revision of any row (key version) in this leaf. The main revision
+    /// is the first part of etcd's (main, sub) revision pair.
     main_max: i64,
 }
 
@@ -41,8 +41,9 @@ pub(super) struct SortableRow {
 }
 
 impl SortableRow {
-    /// Creates a sortable row that holds 16 bytes of `key`. The first `prefix_len` bytes are
-    /// skipped, because they are the same in all keys.
+    /// Creates a row that can be sorted by an abbreviation of `key`. The abbreviation is the 16
+    /// bytes that follow the first `prefix_len` bytes. That prefix is skipped because all keys
+    /// share it.
     pub(super) fn new(key: &[u8], prefix_len: usize, main: i64, row: Location) -> Self {
         let rest = key.get(prefix_len..).unwrap_or(&[]);
         let mut abbrev = [0; 16];
@@ -53,7 +54,7 @@ impl SortableRow {
     }
 }
 
-/// An ordered map from each key to its newest row.
+/// An ordered map from each key to the location of that key's newest version.
 #[derive(Debug)]
 pub(super) struct Index {
     /// `separators[i]` is greater than all keys in leaf `i`, and at most the first key in leaf
@@ -73,12 +74,13 @@ pub(super) struct IndexPosition {
     row: usize,
 }
 
-/// The part of one leaf that lies within a key range.
+/// The keys of one leaf of the index that fall within a requested key range. `rows` locates the
+/// newest version of each key.
 #[derive(Debug)]
 pub(super) struct LeafPart<'a> {
     pub(super) rows: &'a [Location],
-    /// An upper bound on the revision of any row in `rows`. `main` is etcd's name for a revision
-    /// without its sub-revision.
+    /// An upper bound on the main revision of every key version in `rows`. As in etcd, the main
+    /// revision identifies a transaction, and the sub-revision identifies a write within it.
     pub(super) main_max: i64,
     /// The cached number of keys in `rows` that are not deleted. `None` unless `rows` covers the
     /// whole leaf.
@@ -104,8 +106,8 @@ impl Index {
     }
 
     /// Bulk-loads an index from `rows`, which must be sorted by key, with one row per key. All keys
-    /// share their first `prefix_len` bytes, and each row's `abbrev` field holds the key bytes that
-    /// follow that prefix.
+    /// must have a common prefix of `prefix_len` bytes. Each row's `abbrev` field holds the first
+    /// key bytes after that prefix.
     pub(super) fn build(arena: &Arena, rows: &[SortableRow], prefix_len: usize) -> Self {
         let mut index = Self::new();
         for (number, part) in rows.chunks(LEAF_KEYS_MAX * 15 / 16).enumerate() {
@@ -157,7 +159,7 @@ impl Index {
         }
     }
 
-    /// Returns the next position. `position` must point at an existing key.
+    /// Returns the position that follows `position`. The argument must point at a key in the index.
     pub(super) fn after(position: IndexPosition) -> IndexPosition {
         IndexPosition {
             row: position.row + 1,
@@ -231,7 +233,8 @@ impl Index {
         *slot = row;
     }
 
-    /// Returns the number of keys in `from..to` whose newest row is not a tombstone.
+    /// Returns the number of keys in `from..to` that are not deleted, meaning that their newest
+    /// version is not a tombstone.
     pub(super) fn count_live(&self, from: IndexPosition, to: IndexPosition) -> u64 {
         if from >= to {
             return 0;
@@ -266,8 +269,8 @@ impl Index {
             .map(|(position, _)| (position.leaf, position.row))
     }
 
-    /// For each key in the index leaf number `leaf`, returns the location of the key's newest
-    /// version.
+    /// Returns the location of the newest version of each key in one leaf node of the index. `leaf`
+    /// is the number of that leaf node.
     pub(super) fn leaf(&self, leaf: usize) -> &[Location] {
         &self.leaves[leaf].rows
     }
@@ -312,8 +315,9 @@ impl Index {
         leaves + separators + self.separator_abbrevs.memory_bytes() + self.leaves.capacity() * top
     }
 
-    /// Panics unless the keys are sorted and the separators, abbreviated keys and counts match
-    /// them.
+    /// Checks the invariants of this B+ tree, and panics on a violation. The keys must be sorted.
+    /// The data derived from the keys must be up to date: the separators between leaves, the
+    /// abbreviated keys used for searching, and the key counts.
     pub(super) fn check(&self, arena: &Arena) {
         assert_eq!(
             self.separators.len() + 1,
@@ -374,8 +378,9 @@ impl Index {
         let IndexPosition { leaf, row } = position;
         let at_end = leaf + 1 == self.leaves.len() && row == LEAF_KEYS_MAX;
         if at_end {
-            // The key sorts after all others, so start an empty leaf instead of splitting in the
-            // middle. Sequential inserts then leave full leaves behind.
+            // The new key sorts after all others, so start an empty leaf instead of splitting the
+            // full leaf in half. When keys are inserted in ascending order, every leaf except the
+            // last is then full.
             self.leaves[leaf].shrink();
             self.insert_separator(leaf + 1, key);
             self.leaves.push(Leaf::default());
@@ -418,20 +423,24 @@ impl Leaf {
         }
     }
 
-    /// Builds a leaf for bulk loading. A leaf abbreviates each key to the 8 bytes that follow the
-    /// common prefix of its keys. `part` already holds 16 bytes of each key, so the abbreviations
-    /// are taken from there if possible, without reading every full key.
+    /// Builds a leaf during bulk loading, from the sorted rows in `part`.
+    ///
+    /// For each key, a leaf stores an abbreviation: the 8 bytes that follow the prefix that all of
+    /// the leaf's keys share. `part` already holds 16 bytes of each key. If those include the
+    /// abbreviation, the full key is not read.
     fn from_sorted(arena: &Arena, part: &[SortableRow], prefix_len: usize) -> Self {
         let rows: Vec<_> = part.iter().map(|sortable| sortable.row).collect();
         let [first, .., last] = &rows[..] else {
             return Self::build(arena, rows);
         };
         let prefix = abbreviated_keys::common_prefix(arena.key(*first), arena.key(*last));
-        // The leaf needs the 8 bytes of each key that follow `prefix`, the common prefix of the
-        // leaf's keys. `part` has the 16 bytes that follow the common prefix of the whole index,
-        // whose length is `prefix_len`. Those 16 bytes contain the needed 8 only if `prefix` is 0
-        // to 8 bytes longer than `prefix_len`. It can be shorter, because `prefix_len` is computed
-        // without the empty key.
+        // The leaf needs the 8 bytes of each key that follow `prefix`. `part` holds the 16 bytes
+        // that follow the prefix shared by the whole index, which is `prefix_len` bytes long. So
+        // `part` has the needed bytes only if `prefix` is 0 to 8 bytes longer than `prefix_len`.
+        // Otherwise, read the full keys.
+        //
+        // `prefix` can be shorter than `prefix_len` if this leaf holds the empty key, which
+        // `prefix_len` ignores.
         let skipped = prefix.len().checked_sub(prefix_len).filter(|len| *len <= 8);
         let Some(skipped) = skipped else {
             return Self::build(arena, rows);

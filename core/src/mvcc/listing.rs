@@ -28,8 +28,8 @@ pub(super) enum Projection {
     Record,
     /// All fields except the value.
     WithoutValue,
-    /// All fields except the value and the lease. etcd omits the lease from a `keys_only` range
-    /// that it serves from its index alone.
+    /// All fields except the value and the lease. This matches etcd, which omits the lease when it
+    /// serves a `keys_only` request from its in-memory index alone.
     KeyOnly,
 }
 
@@ -43,7 +43,8 @@ impl Projection {
     }
 }
 
-/// The result of a range read, whose rows are decompressed and encoded on demand.
+/// The result of a range read. Its key-value pairs are decompressed and encoded only when they are
+/// needed.
 #[derive(Debug, Default)]
 pub struct Listing {
     revision: i64,

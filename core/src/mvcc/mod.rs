@@ -83,9 +83,10 @@ pub struct Row {
 /// The result of a `HashKV` request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
-    /// The CRC-32C of the rows.
+    /// The CRC-32C of the key versions that the request covers.
     pub hash: u32,
-    /// The compact revision that the hash is based on, or -1 if the store was never compacted.
+    /// The store's compact revision when the hash was computed, or -1 if the store was never
+    /// compacted.
     pub compact_revision: Revision,
     /// The revision that was hashed.
     pub hash_revision: Revision,

@@ -1,10 +1,12 @@
-//! Value offloading: replaces large incompressible values in memory with references to the same
-//! bytes in a checkpoint or WAL segment.
+//! Value offloading: frees the memory of large incompressible values, by replacing each value with
+//! a reference to the same bytes in a checkpoint or WAL segment.
 //!
-//! The store performs no file I/O. A [`ValueLocator`] finds the likely place of each value in a
-//! mapped file, and the store compares the bytes before it uses them. A wrong location therefore
-//! leaves the value in memory, but never corrupts a read. The store's lock is held only to take an
-//! arena chunk and to swap in its replacement.
+//! The store performs no file I/O. A [`ValueLocator`] finds the likely location of each value in a
+//! memory-mapped file. Before the store uses a location, it checks that the bytes there equal the
+//! value. If they differ, the value stays in memory, so a wrong location never corrupts a read.
+//!
+//! Values are processed one chunk (buffer of key versions) at a time. The store is locked only to
+//! get a chunk, and later to swap in the rewritten chunk.
 
 use std::sync::Arc;
 
@@ -19,21 +21,22 @@ use super::state::Shared;
 use super::stored_record::StoredRecord;
 use crate::types::Index;
 
-/// Finds stored values in memory-mapped checkpoints and WAL segments.
+/// Finds the on-disk copy of a value in a memory-mapped checkpoint or WAL segment.
 pub(crate) trait ValueLocator {
-    /// Selects the Raft entries `first..=last`. The following lookups are for values that those
-    /// entries wrote.
+    /// Restricts later searches of the WAL to the Raft entries `first..=last`. Call this method
+    /// before looking up the values that those entries wrote.
     fn select_entries(&mut self, first: Index, last: Index);
 
-    /// Returns whether `source` is outdated, so that the values that are read from it should be
-    /// read from a newer file instead.
+    /// Returns whether a newer file supersedes `source`. If so, values that are currently read from
+    /// `source` should be read from the newer file instead.
     fn is_outdated(&self, source: &Arc<BackingFile>) -> bool;
 
     /// Looks up the encoded `KeyValue` with this (main, sub) revision in the checkpoint.
     fn find_record(&self, revision: (i64, i64)) -> Option<(Bytes, &Arc<BackingFile>)>;
 
-    /// Searches for `value` in the WAL entries that [`Self::select_entries`] chose. The match is
-    /// only likely, not certain, so the caller must compare the returned bytes with `value`.
+    /// Searches for `value` in the WAL entries that [`Self::select_entries`] chose. The search
+    /// compares only lengths and checksums, so the caller must verify that the returned bytes equal
+    /// `value`.
     fn find_value(&mut self, value: &[u8]) -> Option<(Bytes, &Arc<BackingFile>)>;
 }
 
@@ -49,28 +52,28 @@ pub(crate) struct OffloadHandle {
 
 impl OffloadHandle {
     /// Returns the total size in bytes of the incompressible values that are waiting to be
-    /// offloaded, that is, replaced by references to their copies on disk.
+    /// offloaded. Offloading replaces a value in memory with a reference to its copy on disk.
     pub(crate) fn pending_bytes(&self) -> usize {
         self.shared.read().arena.offload_queue_bytes()
     }
 
-    /// Takes the oldest memory chunk from the offload queue, and replaces its large values with
-    /// references to files. Does nothing if the chunk has rows from Raft entries after `until`.
-    /// Returns whether a chunk was processed.
+    /// Frees memory by replacing large values with references to their copies in files. Processes
+    /// the oldest chunk (block of stored key versions) in the queue for this work. Does nothing if
+    /// a Raft entry after `until` wrote to that chunk. Returns whether a chunk was processed.
     pub(crate) fn offload_next(&self, until: Index, locator: &mut impl ValueLocator) -> bool {
         let next = self.shared.write_background().arena.next_to_offload(until);
         next.inspect(|chunk| self.offload_chunk(chunk, locator))
             .is_some()
     }
 
-    /// Runs one step of a scan over the arena chunks (the blocks of memory that hold the store's
-    /// records). The scan covers the incompressible values that were written by Raft entries up to
-    /// `until`.
+    /// Runs one step of a scan over the blocks of memory that hold the store's records. The scan
+    /// visits each incompressible value that was written at or before Raft index `until`:
     ///
-    /// A value that is still in memory is replaced with a reference to its copy in a file. A
-    /// reference to an outdated file is redirected to the current checkpoint.
+    /// - If the value is still in memory, it is replaced with a reference to its copy in a file.
+    /// - If the value refers to an outdated file, it is changed to refer to the current checkpoint.
     ///
-    /// Start with `from` set to 0. Returns the next value for `from`, or `None` at the end.
+    /// Pass 0 as `from` for the first step. Returns the `from` for the next step, or `None` when
+    /// the scan is complete.
     pub(crate) fn rescan_step(
         &self,
         from: usize,
@@ -99,8 +102,8 @@ impl OffloadHandle {
         }
     }
 
-    /// Rebuilds a chunk of the store's memory so that its large values are read from the current
-    /// WAL segments or checkpoint. Returns `None` if nothing changed.
+    /// Rebuilds an in-memory chunk of key versions so that its large values become references into
+    /// the current WAL segments or checkpoint file. Returns `None` if no value had to change.
     fn rewrite_chunk(
         &self,
         chunk: &IncompressibleChunk,
@@ -132,9 +135,9 @@ impl OffloadHandle {
         has_changed.then(|| rewritten.shrunk())
     }
 
-    /// Returns a copy of `plain`, an encoded `KeyValue`, in which the value is replaced with a
-    /// reference to a checkpoint or WAL segment. Returns `None` if the value is small or is not
-    /// found in any file.
+    /// Returns a copy of the encoded `KeyValue` `plain` without its value. In place of the value,
+    /// the copy refers to the checkpoint or WAL segment that contains the same bytes. Returns
+    /// `None` if the value is small or is not found in any file.
     fn offload_record(
         &self,
         plain: &[u8],
@@ -159,8 +162,8 @@ impl OffloadHandle {
     }
 }
 
-/// Takes a stored `KeyValue` whose value lives in an outdated file, and returns a copy that points
-/// to the same value in the current checkpoint. Returns `None` if the value does not need to move,
+/// Returns a copy of the encoded `KeyValue` `current` that refers to its value in the latest
+/// checkpoint file, instead of in an older file. Returns `None` if the value does not need to move,
 /// or if the checkpoint has no identical record.
 fn relocate_record(
     current: &[u8],
@@ -175,9 +178,10 @@ fn relocate_record(
         return None;
     }
     let (found, source) = locator.find_record(revision)?;
-    // Use the checkpoint's copy only if it is identical to the current record. `is_same` compares
-    // the values. The comparison with `current` covers the other fields, and the checksum that was
-    // computed when the value was first moved to a file.
+    // Use the checkpoint's copy only if it is identical to the current record. First compare the
+    // values (`is_same`). Then compare the encoded record with `current`. That second comparison
+    // covers the other fields, including the checksum from when the value was first moved to a
+    // file.
     let is_same = record::parse(&found).is_some_and(|fields| found[fields.value] == *value);
     let stored = is_same.then(|| StoredRecord::file_backed(&found, source))??;
     (stored.bytes == current).then_some(stored)

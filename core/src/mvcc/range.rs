@@ -18,7 +18,8 @@ use super::state::{KeyRange, Shared, State};
 use super::stored_record::StoredRecord;
 use crate::error::RequestError;
 
-/// A cursor over the keys of a range at a fixed revision. The lock can be released between batches.
+/// A cursor that reads the keys of a range in batches, at a fixed revision. The store's lock can be
+/// released between batches.
 #[derive(Debug)]
 pub(super) struct Scan<'a> {
     shared: &'a Shared,
@@ -90,8 +91,8 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Fails if compaction may have removed key versions that the scan still needs. Compaction
-    /// cannot remove them while the scan is unfinished, so this check fails only if a Raft snapshot
+    /// Fails if the store might no longer have key versions that the scan needs. An unfinished scan
+    /// stops compaction from removing those versions, so this check fails only if a Raft snapshot
     /// has replaced the store.
     fn check(&self, state: &State) -> Result<(), RequestError> {
         if self.revision < state.floor {
@@ -137,8 +138,8 @@ pub(super) fn range(
     list(shared, current, request, TotalCount::Exact).map(Listing::into_response)
 }
 
-/// Executes a range request like [`range`], but returns the rows undecoded. Values are decompressed
-/// only to sort by value.
+/// Executes a range request like [`range`], but returns the key-value pairs in their stored form.
+/// Values are decompressed only if the request sorts by value.
 pub(super) fn list(
     shared: &Shared,
     current: Option<i64>,
@@ -212,9 +213,9 @@ pub fn is_in_order(request: &pb::RangeRequest) -> bool {
 
 /// Returns whether the request asks for ascending key order, which needs no sorting.
 ///
-/// With a sort target other than the key, order `NONE` means ascending by that target, so sorting
-/// is needed. etcd applies the limit before it sorts such a response, and so can omit keys that
-/// should come first. Quorate sorts before it applies the limit.
+/// If the sort target is not the key, the sort order `NONE` means ascending by that target, so the
+/// result must be sorted. For such a request, etcd applies the limit before sorting, and can
+/// therefore omit keys that should come first. Quorate sorts first and then applies the limit.
 pub(crate) fn is_default_order(request: &pb::RangeRequest) -> bool {
     request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend
 }
@@ -240,8 +241,8 @@ fn count_by_scanning(
     Ok(count)
 }
 
-/// A key-value pair in which only the fields needed for filtering and sorting are decoded. Most
-/// pairs may be discarded afterward, so the value is decompressed only if the request sorts by
+/// A key-value pair in which only the fields needed for filtering and sorting are decoded. The
+/// request might discard most pairs, so a value is decompressed here only if the request sorts by
 /// value.
 #[derive(Debug)]
 struct Candidate {

@@ -77,7 +77,8 @@ pub(super) fn key(encoded: &[u8]) -> &[u8] {
     encoded.get(at..at + len).unwrap_or(&[])
 }
 
-/// Parses a record. Returns `None` unless it is a valid `KeyValue` in which the key comes first.
+/// Parses an encoded `KeyValue`. Returns `None` if the encoding is invalid, or if the key is
+/// present but is not the first field.
 pub(super) fn parse(encoded: &[u8]) -> Option<Fields> {
     let mut fields = Fields::default();
     let mut at = 0;

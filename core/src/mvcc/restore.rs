@@ -1,7 +1,8 @@
 //! Bulk-loads a store from the rows of a checkpoint's `key` bucket.
 //!
 //! Rows are appended in revision order and then sorted once by key to build the index. Large values
-//! are not copied: they are read from the checkpoint file until they are compressed.
+//! are not copied into memory during the load. The store reads each large value from the checkpoint
+//! file until it has compressed that value into memory.
 
 use std::sync::Arc;
 
@@ -20,12 +21,12 @@ use super::stored_record::StoredRecord;
 use crate::museum::failpoint;
 use crate::types::{LeaseId, Revision};
 
-/// The maximum number of radix sort passes, each over 16 key bytes. Remaining ties are resolved by
-/// comparing full keys.
+/// The maximum number of radix sort passes. Each pass sorts by the next 16 bytes of the key. Keys
+/// that are still tied after the last pass are compared in full.
 const RADIX_PASSES_MAX: usize = if cfg!(test) { 3 } else { 12 };
 
-/// The radix sort stops splitting a group once it has at most this many rows. Such a group fits in
-/// the CPU cache, so it is sorted by comparing full keys.
+/// The radix sort stops splitting a group of key versions once the group has at most this many. A
+/// group this small fits in the CPU cache, so it is sorted by comparing full keys instead.
 const COMPARED_ROWS_MAX: usize = if cfg!(test) { 2 } else { 16 };
 
 /// An error in restoring a store from a checkpoint's rows.
@@ -52,12 +53,15 @@ pub enum RestoreError<E> {
     },
 }
 
-/// A restored store, and the (lease, key) pairs of its live keys that have a lease.
+/// A restored store, and a (lease ID, key) pair for each existing key that is attached to a lease.
 type Restored = (Store, Vec<(LeaseId, Bytes)>);
 
 impl Store {
-    /// Builds a store from `rows` in revision order, and returns it with the keys that have a
-    /// lease. Resumes a compaction that was `scheduled` but not `finished`.
+    /// Builds a store from `rows`, which must be in revision order. Returns the store and a (lease,
+    /// key) pair for each key that has a lease.
+    ///
+    /// `scheduled` and `finished` are the revisions of the last requested compaction and the last
+    /// finished compaction. If the requested compaction did not finish, the store resumes it.
     pub fn restore<E>(
         rows: impl Iterator<Item = Result<Row, E>>,
         scheduled: Option<Revision>,
@@ -157,8 +161,9 @@ struct UnsortedRows {
     rows: Vec<SortableRow>,
     /// The common prefix of all keys so far, or `None` before the first key.
     prefix: Option<Vec<u8>>,
-    /// The number of rows at the start of `rows` that were added before `prefix` last shrank. Their
-    /// abbreviated keys start at the wrong offset and must be recomputed.
+    /// The number of leading elements of `rows` that were added before `prefix` last became
+    /// shorter. A row's sort key is the 16 key bytes after `prefix`, so the sort keys of these rows
+    /// must be recomputed.
     outdated: usize,
 }
 
@@ -181,10 +186,10 @@ impl UnsortedRows {
         self.prefix.as_ref().map_or(0, Vec::len)
     }
 
-    /// Returns the rows, and the length of the prefix that all of their keys share.
+    /// Returns the rows, still unsorted, and the length of the prefix that all of their keys share.
     ///
-    /// Each row is sorted by the 16 key bytes that follow this prefix. For rows that were added
-    /// while the common prefix was still longer, those bytes are first recomputed.
+    /// A row's sort key is the 16 key bytes after this prefix. Some rows were added while the
+    /// common prefix was longer, so this method recomputes their sort keys.
     fn finish(mut self, arena: &Arena) -> (Vec<SortableRow>, usize) {
         let prefix_len = self.prefix_len();
         for sortable in &mut self.rows[..self.outdated] {
@@ -215,13 +220,13 @@ fn link_versions(
     rows
 }
 
-/// Sorts rows by key with an MSD radix sort. The sort is stable, so each key's rows stay in
-/// revision order. Each pass sorts by `abbrev`, which holds the 16 key bytes that start at
-/// `offset`.
+/// Sorts rows (key versions) by key with a most-significant-digit radix sort. The sort is stable,
+/// so each key's rows stay in revision order. Each pass sorts by `abbrev`, which holds the 16 key
+/// bytes that start at `offset`.
 ///
-/// A radix sort is used because Kubernetes keys share prefixes much longer than 16 bytes. Comparing
-/// full keys costs two cache misses per comparison, while another radix pass costs one cache miss
-/// per row.
+/// Kubernetes keys share prefixes much longer than 16 bytes, so one pass leaves many ties. Breaking
+/// the ties by comparing full keys costs two cache misses per comparison. Another radix pass costs
+/// only one cache miss per row.
 fn sort(arena: &Arena, rows: &mut [SortableRow], offset: usize, passes_left: usize) {
     rows.sort_by_key(|sortable| sortable.abbrev);
     let key = |sortable: &SortableRow| arena.key(sortable.row);
@@ -272,9 +277,8 @@ mod tests {
     use super::*;
 
     /// Generates keys that consist of runs of the byte 0 or the byte 1. Most runs are about 16
-    /// bytes long, which is the number of key bytes that one radix sort pass compares. Zero bytes
-    /// are included because the sort pads short keys with zeros, and must not confuse them with the
-    /// padding.
+    /// bytes long, because each pass of the radix sort compares 16 bytes of a key. The sort pads
+    /// short keys with zeros, so the zero bytes test that it can tell real zeros from padding.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         let part = (0..2_u8, prop_oneof![Just(16), Just(1), 14..18_usize]);
         vec(part.prop_map(|(byte, len)| vec![byte; len]), 1..6).prop_map(|parts| parts.concat())

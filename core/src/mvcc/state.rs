@@ -68,13 +68,13 @@ pub(super) struct Shared {
     turnstile: RwLock<()>,
     /// Whether the writer is waiting for `state`. Readers skip `turnstile` when this is false.
     is_writer_waiting: AtomicBool,
-    /// The number of readers that have pinned each revision. Pinning a revision stops compaction
-    /// from removing the key versions that the reader needs, even while the reader does not hold
-    /// the store's lock.
+    /// For each pinned revision, the number of readers that have pinned it. A reader pins a
+    /// revision to stop compaction from removing the key versions that the reader needs. The
+    /// protection holds even while the reader does not hold the store's lock.
     pins: RwLock<BTreeMap<i64, usize>>,
-    /// The range responses that are being sent to clients. They are queued here for the
-    /// `Relocator`, which replaces their references to deleted files so that the disk space can be
-    /// freed.
+    /// The range responses that are still being sent to clients. A response can refer to values in
+    /// a file that has since been deleted. The `Relocator` visits these responses and replaces such
+    /// references, so that the file's disk space can be freed.
     pub(super) streams: Registry,
     /// A copy of `State::revision` that can be read without the lock.
     revision: AtomicI64,
@@ -104,8 +104,8 @@ impl Shared {
     }
 
     /// Acquires the write lock with priority over readers. The thread that applies requests uses
-    /// this method. New readers are blocked during the call, so it waits only for the readers that
-    /// already hold the lock.
+    /// this method. New readers are blocked while the writer waits, so the writer waits only for
+    /// the readers that already hold the lock.
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, State> {
         match self.state.try_write() {
             Err(TryLockError::WouldBlock) => {}
@@ -118,7 +118,8 @@ impl Shared {
         state.expect("no writer has panicked")
     }
 
-    /// Acquires the write lock for background work, without taking priority over new readers.
+    /// Acquires the write lock for background work. Unlike `write`, this method does not make new
+    /// readers wait behind it.
     pub(super) fn write_background(&self) -> RwLockWriteGuard<'_, State> {
         self.state.write().expect("no writer has panicked")
     }
@@ -147,8 +148,8 @@ impl Shared {
         self.compacted.load(Ordering::Acquire)
     }
 
-    /// Prevents compaction from removing the rows that are visible at `revision`. Call it under the
-    /// read lock, so that no compaction step is running.
+    /// Prevents compaction from removing the key versions that are visible at `revision`. The
+    /// caller must hold the store's read lock, which guarantees that no compaction step is running.
     pub(super) fn pin(&self, revision: i64) {
         let mut pins = self.pins.write().expect("the pins lock is never poisoned");
         *pins.entry(revision).or_default() += 1;
@@ -163,8 +164,9 @@ impl Shared {
         }
     }
 
-    /// Whether a reader still needs a revision below `revision`, and has called `pin` to protect it
-    /// from compaction. The caller must hold the store's write lock.
+    /// Returns whether any reader has called `pin` to protect a revision below `revision` from
+    /// compaction, and has not released that revision yet. The caller must hold the store's write
+    /// lock.
     pub(super) fn is_pinned_below(&self, revision: i64) -> bool {
         let pins = self.pins.read().expect("the pins lock is never poisoned");
         pins.keys().next().is_some_and(|lowest| *lowest < revision)
@@ -175,13 +177,14 @@ impl Shared {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CompactionHash {
     pub(super) hash: HashKv,
-    /// Whether members can compare this hash. It is `false` if the compaction left no live key. In
-    /// that case, as in etcd, a member's hash at that revision depends on whether the member has
-    /// already compacted.
+    /// Whether this hash can be compared with the hashes of other members. It is `false` if no live
+    /// key exists at the compaction's revision. In that case, as in etcd, a member that has already
+    /// compacted and a member that has not would report different hashes for that revision.
     pub(super) is_comparable: bool,
 }
 
-/// The store's rows, indexes and revisions.
+/// The contents of the MVCC store: all stored key versions (called rows), the indexes that locate
+/// them, and the revision counters.
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) arena: Arena,
@@ -189,21 +192,21 @@ pub(super) struct State {
     pub(super) history: History,
     /// The current revision, which is that of the last committed transaction.
     pub(super) revision: i64,
-    /// The main revision of the most recently written row. It can differ from `revision` in two
-    /// cases. It is higher while a transaction is writing. It can be lower after a restore from a
-    /// checkpoint, if compaction had removed the newest row.
+    /// The main revision (as opposed to the sub revision) of the most recently written key version.
+    /// This field normally equals `revision`. It is higher while a transaction is writing. It can
+    /// be lower after a restore from a checkpoint, if compaction had removed the newest version.
     pub(super) newest: i64,
     /// The compact revision, below which reads fail, or -1 if the store was never compacted.
     pub(super) compacted: i64,
-    /// The revision of the most recent compaction that has started to remove rows (versions of
-    /// keys). A read at a lower revision could return incomplete results.
+    /// The revision of the most recent compaction that has actually begun removing old key
+    /// versions. A read below this revision could miss some of the versions that it needs.
     pub(super) floor: i64,
     /// The revision of the last requested compaction.
     pub(super) scheduled: Option<i64>,
     /// The revision of the most recent finished compaction. A compaction is finished once it has
     /// removed all the rows (versions of keys) that it makes obsolete.
     pub(super) finished: Option<i64>,
-    /// The hashes of the most recent compactions, oldest first.
+    /// The `HashKV` results that were computed during the most recent compactions, oldest first.
     pub(super) hashes: VecDeque<CompactionHash>,
     /// The total size, in bytes, that all stored versions of all keys would take up in a checkpoint
     /// (`db` file).
@@ -264,8 +267,8 @@ impl State {
         (!row.is_tombstone()).then(|| self.arena.share(row))
     }
 
-    /// Follows a key's version chain from `newest` to the first row at or below `revision`. Adds
-    /// the number of skipped versions to `steps`.
+    /// Follows a key's versions backward from `newest`, and returns the first version whose
+    /// revision is at most `revision`. Adds the number of skipped versions to `steps`.
     pub(super) fn row_at(&self, newest: Location, revision: i64, steps: &mut usize) -> Location {
         let mut row = newest;
         if self.newest > revision {
@@ -277,12 +280,13 @@ impl State {
         row
     }
 
-    /// Calls `visit`, in key order, with the location of each key in `keys` that exists at
-    /// `revision`. Stops if `visit` returns `false`.
+    /// Scans the keys in `keys` that exist at `revision`, in key order. For each key, calls `visit`
+    /// with the location of the version that is visible at `revision`. Stops if `visit` returns
+    /// `false`.
     ///
-    /// After examining about [`SCAN_STEPS_MAX`] keys and older versions, pauses and returns the key
-    /// to pass as `resume` in the next call. Returns `None` if the scan is complete or `visit`
-    /// stopped it.
+    /// One call examines only about [`SCAN_STEPS_MAX`] keys and older versions. If the scan is
+    /// unfinished by then, returns the key to pass as `resume` in the next call. Returns `None` if
+    /// the scan is complete or `visit` stopped it.
     pub(super) fn walk(
         &self,
         keys: KeyRange<'_>,
@@ -318,12 +322,13 @@ impl State {
         Some(self.index.count_live(from, to))
     }
 
-    /// Counts the keys in `keys` that exist at `revision`, and adds the result to `count`. If no
-    /// key in an index leaf has changed since `revision`, the leaf's cached count is used. Other
-    /// leaves are scanned.
+    /// Counts the keys in `keys` that exist at `revision`, and adds the result to `count`. Each
+    /// leaf of the key index caches its key count. A leaf is scanned only if one of its keys has
+    /// changed since `revision`.
     ///
-    /// Stops early after about [`SCAN_STEPS_MAX`] steps, and returns a key that the caller passes
-    /// as `resume` in the next call. Returns `None` when the count is complete.
+    /// Returns `None` when the count is complete. If the count needs more than about
+    /// [`SCAN_STEPS_MAX`] steps, returns a key instead. Pass that key as `resume` in the next call
+    /// to continue.
     pub(super) fn count(
         &self,
         keys: KeyRange<'_>,

@@ -21,7 +21,7 @@ use super::{compare, compressor, record};
 use crate::error::RequestError;
 use crate::types::{Index, LeaseId, Revision};
 
-/// The size of an empty checkpoint.
+/// The size in bytes of a checkpoint (the `db` file) of an empty store.
 const CHECKPOINT_BYTES_MIN: u64 = 20 << 10;
 
 /// The write handle of the MVCC store. Other threads read through a [`View`].
@@ -33,10 +33,11 @@ pub struct Store {
     /// Whether the last compaction step was blocked by a reader that still needs the compacted
     /// revisions.
     pub(super) is_compaction_blocked: bool,
-    /// Whether the compression backlog exceeded its limit after the last transaction.
+    /// Whether too much data was waiting for compression after the last transaction. If so, the
+    /// store compresses the excess before it begins the next transaction.
     is_compression_behind: bool,
-    /// The memory-mapped WAL segment that is being replayed, if any. The value of each replayed put
-    /// is a slice of this segment.
+    /// The memory-mapped WAL segment that is being replayed, if any. During replay, the store keeps
+    /// each large value as a reference into this segment instead of copying the value.
     source: Option<Arc<BackingFile>>,
     /// The index of the Raft entry that is being applied.
     entry: Index,
@@ -148,7 +149,7 @@ impl Store {
         compare::all_hold(&self.shared, self.shared.revision(), compares)
     }
 
-    /// Validates the revision of a range request inside a transaction.
+    /// Validates the revision of `request`, a range request that is part of a transaction.
     pub(crate) fn check_txn_range(&self, request: &pb::RangeRequest) -> Result<(), RequestError> {
         compare::check_range(&self.shared, self.shared.revision(), request)
     }
@@ -200,8 +201,8 @@ pub struct WriteTxn<'a> {
 }
 
 impl<'a> WriteTxn<'a> {
-    /// Returns the revision at which the transaction reads: the starting revision, plus one after
-    /// the first change.
+    /// Returns the revision at which the transaction reads. This is the starting revision until the
+    /// transaction makes a change, and the starting revision plus one afterward.
     pub fn revision(&self) -> Revision {
         Revision(self.start_revision + i64::from(self.changes > 0))
     }
@@ -238,9 +239,9 @@ impl<'a> WriteTxn<'a> {
         LeaseId(self.state().put(revision, key, value, lease.0))
     }
 
-    /// Like [`Self::put`], but stores a large `value` by reference instead of copying it. This
-    /// applies only while a backing file is set ([`Store::set_backing_file`]), and `value` must
-    /// then be a slice of that file.
+    /// Like [`Self::put`], but can store a large `value` by reference instead of copying it. The
+    /// value is stored by reference only while a backing file is set ([`Store::set_backing_file`]).
+    /// In that case, `value` must be a slice of the memory-mapped file.
     pub(crate) fn put_shared(&mut self, key: &[u8], value: &Bytes, lease: LeaseId) -> LeaseId {
         let is_large = value.len() >= compressor::VALUE_BYTES_MIN;
         let Some(source) = self.source.filter(|_| is_large) else {
@@ -252,8 +253,8 @@ impl<'a> WriteTxn<'a> {
         })
     }
 
-    /// Deletes a range of keys and returns their number. Calls `on_delete` with each key and its
-    /// lease, in key order.
+    /// Deletes the keys in a range, and returns how many were deleted. Calls `on_delete` with each
+    /// deleted key and its lease ID, in key order.
     pub fn delete_range(
         &mut self,
         key: &[u8],

@@ -25,21 +25,22 @@ use super::checksum;
 use super::codec::{Base, Dictionary, ZstdEncoder};
 use super::record::{self, Fields};
 
-/// The size of the trailer at the end of a record whose value is stored separately. One byte holds
-/// the length of the protobuf fields that follow the value, and four bytes hold the CRC-32C.
+/// The size of the trailer that ends a record if the record's value is stored separately. The
+/// trailer holds the length of the protobuf fields that follow the value (one byte), and a CRC-32C
+/// (four bytes).
 const TRAILER_BYTES: usize = 5;
 
-/// The minimum size ratio for delta encoding. A delta stores a value as its difference from an
-/// earlier compressed value, the base. If the delta is not at least this many times smaller than
-/// the base, the value is compressed on its own instead.
+/// A delta must be at least this many times smaller than its base. Otherwise the value is
+/// compressed without delta encoding. A delta stores a value as its difference from an earlier
+/// compressed value, the base.
 ///
-/// The ratio also bounds the memory that is wasted when a base is kept only because deltas refer to
-/// it.
+/// A base stays in memory as long as a delta refers to it. This ratio also bounds the memory that
+/// is wasted on such bases.
 const DELTA_RATIO_MIN: usize = 3;
 
-/// The backoff threshold for delta encoding. Once `MISSES_MAX` consecutive deltas have been
-/// rejected as too large, delta encoding is tried for only one in every `MISSES_MAX` values, until
-/// it succeeds again.
+/// The backoff threshold for delta encoding. A *miss* is a delta that is rejected as too large.
+/// After this many consecutive misses, the compressor tries delta encoding for only one in every
+/// `MISSES_MAX` values, until an attempt succeeds.
 const MISSES_MAX: usize = 8;
 
 /// An encoded `KeyValue`, as held by the store. Its value can be inline, compressed or file-backed.
@@ -47,23 +48,24 @@ const MISSES_MAX: usize = 8;
 #[derive(Clone, Debug)]
 pub(crate) struct StoredRecord {
     pub(super) bytes: Bytes,
-    /// The compressed or file-backed value, or `None` if the value is inline in `bytes`.
+    /// The record's value, if it is stored separately: either compressed or in a memory-mapped
+    /// file. `None` if the value is inline in `bytes`.
     pub(super) base: Option<Arc<Base>>,
 }
 
 impl StoredRecord {
-    /// Creates a record that references its value in the file `source` instead of copying it.
-    /// `encoded` must be a slice of that file. Returns `None` if the value cannot be separated from
-    /// the other fields of `encoded`.
+    /// Creates a record whose value stays in the file `source`, so the value is not copied.
+    /// `encoded` is the encoded record, and must be a slice of that file. Returns `None` if the
+    /// value cannot be separated from the other fields of `encoded`.
     pub(super) fn file_backed(encoded: &Bytes, source: &Arc<BackingFile>) -> Option<Self> {
         let plain = InlineParts::parse(encoded)?;
         let value = encoded.slice_ref(plain.value);
         Some(Self::from_file_parts(plain.head, value, plain.tail, source))
     }
 
-    /// Creates a copy of the in-memory record `encoded` that refers to a file for its value.
-    /// `value` is a slice of the file `source`. Returns `None` if `value` differs from the value in
-    /// `encoded`.
+    /// Creates a record that is equal to the in-memory record `encoded`, but reads its value from
+    /// the file `source`. `value` is the slice of that file that should hold the value. Returns
+    /// `None` if `value` differs from the value in `encoded`.
     pub(super) fn file_backed_if_equal(
         encoded: &[u8],
         value: Bytes,
@@ -100,7 +102,8 @@ impl StoredRecord {
         }
     }
 
-    /// Extends `crc` with the CRC-32C of the original record, without decompressing the value.
+    /// Updates the running CRC-32C `crc` with the bytes of the uncompressed record. This does not
+    /// require decompressing the value.
     pub(super) fn append_checksum(&self, crc: u32) -> u32 {
         match self.base {
             None => crc32c::crc32c_append(crc, &self.bytes),
@@ -183,8 +186,10 @@ impl StoredRecord {
 }
 
 /// The parsed parts of an encoded `KeyValue` whose value is stored separately, either compressed or
-/// in a file. `head` and `tail` are the encoded bytes before and after the value. `delta` turns the
-/// separately stored value into this record's value, and is empty if the two are equal.
+/// in a file. `head` and `tail` are the encoded bytes before and after the value.
+///
+/// The separately stored value can be that of another record. `delta` then holds the edits that
+/// produce this record's value from it. `delta` is empty if the two values are equal.
 struct OutOfLineParts<'a> {
     /// All fields except the value.
     fields: Fields,
@@ -236,8 +241,9 @@ pub(super) fn record_len(stored: &[u8]) -> usize {
     OutOfLineParts::parse(stored).record_len()
 }
 
-/// Extends `crc` with the CRC-32C of the encoded `KeyValue` that `stored` represents. `stored` ends
-/// with that checksum, so the value does not have to be read.
+/// Updates the running CRC-32C `crc` with the bytes of an encoded `KeyValue`. `stored` is the
+/// compressed form of that `KeyValue`. It ends with the CRC-32C of the uncompressed form, so the
+/// value does not have to be read.
 pub(super) fn append_checksum(crc: u32, stored: &[u8]) -> u32 {
     let parts = OutOfLineParts::parse(stored);
     checksum::combine(crc, parts.checksum, parts.record_len())
@@ -249,9 +255,9 @@ fn reassemble(stored: &[u8], base: &Base) -> Bytes {
     Bytes::from(record)
 }
 
-/// Reassembles the original encoded `KeyValue` from `stored` and the separately stored value
-/// `base`, and appends it to `out`.
-///
+/// Reassembles an encoded `KeyValue` whose value is stored separately, and appends the result to
+/// `out`. `stored` holds the other fields and a checksum. `base` holds the value. If `stored` also
+/// holds a delta, the value is `base` with that delta applied.
 /// # Panics
 /// If the checksum does not match. The member has then lost data and must not continue.
 pub(super) fn append(stored: &[u8], base: &Base, out: &mut Vec<u8>) {
@@ -274,11 +280,12 @@ pub(super) fn append(stored: &[u8], base: &Base, out: &mut Vec<u8>) {
     );
 }
 
-/// Rebuilds the original encoded `KeyValue` from `stored`, whose value is kept separately, and
-/// appends it to `out`. `append_value` must append the value. It receives the delta from `stored`,
-/// which is the difference between the value and a separately stored base value.
-///
+/// Rebuilds an encoded `KeyValue` from its compressed form `stored`, and appends it to `out`.
 /// Returns whether the result has the expected length and checksum.
+///
+/// In place of the value, `stored` holds a delta: the difference between the value and a separately
+/// stored base value. `append_value` receives that delta, and must append the full value to the
+/// buffer.
 fn assemble(
     stored: &[u8],
     out: &mut Vec<u8>,
@@ -322,11 +329,12 @@ impl<'a> InlineParts<'a> {
         })
     }
 
-    /// Appends this encoded `KeyValue` to `out`, with `delta` in place of its value, followed by a
-    /// checksum of the original.
+    /// Appends this encoded `KeyValue` to `out`, with its value replaced by `delta`. A checksum of
+    /// the unmodified `KeyValue` is appended at the end.
     ///
-    /// Then asserts that the appended bytes decode back to the original. That check calls
-    /// `append_value` to reconstruct the value from `delta`.
+    /// As a self-check, this method then rebuilds the `KeyValue` from the appended bytes, and
+    /// asserts that the result equals the unmodified one. `append_value` must reconstruct the value
+    /// from `delta`.
     fn write_out_of_line(
         &self,
         delta: &[u8],
@@ -347,21 +355,23 @@ impl<'a> InlineParts<'a> {
     }
 }
 
-/// Compresses the values of `KeyValue`s, either whole or as a delta against an earlier version.
+/// Compresses the value in a `KeyValue`. The value is either compressed on its own, or encoded as a
+/// delta against an earlier value of the same key.
 #[derive(Debug)]
 pub(super) struct RecordCompressor {
     compressor: ZstdEncoder,
     value_bytes_min: usize,
     require_savings: bool,
-    /// The number of consecutive values that were not delta-encoded, although an earlier version of
-    /// the key was available as a base. From `MISSES_MAX` on, delta encoding is tried only
-    /// occasionally.
+    /// The number of consecutive misses. A miss is a value that was not delta-encoded, even though
+    /// an earlier version of its key was available as a base. Once this number reaches
+    /// `MISSES_MAX`, delta encoding is tried only occasionally.
     misses: usize,
 }
 
 impl RecordCompressor {
-    /// Creates a compressor for values of at least `value_bytes_min` bytes. With `require_savings`,
-    /// a value is compressed only if that saves at least an eighth.
+    /// Creates a compressor for values of at least `value_bytes_min` bytes. If `require_savings` is
+    /// set, a value is stored in compressed form only if compression reduces its size by at least
+    /// one eighth.
     pub(super) fn new(value_bytes_min: usize, require_savings: bool) -> Self {
         Self {
             compressor: ZstdEncoder::default(),
@@ -371,10 +381,11 @@ impl RecordCompressor {
         }
     }
 
-    /// Appends the compressed record to `out`, and returns the [`Base`]: the separately stored
-    /// value that is needed to decompress the record. If the record's value is encoded as a delta
-    /// against `previous_base`, the result is `previous_base`. Otherwise, the result is a new
-    /// `Base` that holds the compressed value.
+    /// Compresses the record `encoded` and appends the result to `out`. Returns the record's
+    /// [`Base`], which is stored separately and is needed to decompress the record:
+    ///
+    /// - If the value was encoded as a delta against `previous_base`, returns `previous_base`.
+    /// - Otherwise, returns a new `Base` that holds the whole compressed value.
     ///
     /// Returns `None` and appends nothing if the record should stay uncompressed.
     pub(super) fn compress(
@@ -386,9 +397,9 @@ impl RecordCompressor {
     ) -> Option<Arc<Base>> {
         let plain =
             InlineParts::parse(encoded).filter(|it| it.value.len() >= self.value_bytes_min)?;
-        // A delta is encoded against a base, which is an earlier value. Skip the delta if the base
-        // is over 25% larger than this value, because the delta would keep that large base in
-        // memory, and every read would have to decompress it.
+        // A value can be stored as a delta against an earlier value, called the base. Do not use a
+        // delta if the base is more than 25% larger than this value. The delta would keep the large
+        // base in memory, and every read would have to decompress the base.
         let fits = |base: &Arc<Base>| base.value_len() * 4 <= plain.value.len() * 5;
         if let Some(base) = previous_base.filter(fits) {
             let should_try = self.misses < MISSES_MAX || self.misses.is_multiple_of(MISSES_MAX);

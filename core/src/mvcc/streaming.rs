@@ -1,17 +1,16 @@
-//! Prevents a client that reads a range response slowly from keeping deleted files allocated on
-//! disk.
+//! Prevents slow readers of range responses from pinning deleted files on disk.
 //!
-//! A large value in a [`Listing`] can be a reference into the checkpoint or WAL segment that held
-//! the value when the range was read. If the client stalls, such references keep a deleted
-//! checkpoint allocated on disk, possibly a different checkpoint for each client. The [`Relocator`]
-//! therefore revisits the unsent rows (key-value pairs) of every response that stays open:
+//! A range response ([`Listing`]) can refer to large values in a checkpoint or WAL segment instead
+//! of copying them. A deleted file keeps its disk space while such a reference exists, and each
+//! stalled client could pin a different checkpoint. The [`Relocator`] therefore revisits the unsent
+//! rows (key-value pairs) of every open response:
 //!
 //! - If the store still has the row, the response switches to the store's copy, which is in a
 //!   current file.
 //! - Rows that were compacted in the meantime are copied to memory, up to [`COPY_BYTES_MAX`].
-//! - If the compacted rows exceed that limit, they can keep referring to the old files until the
-//!   second checkpoint after the range was read. At that point, the rows are copied despite the
-//!   limit if the client is still reading. Otherwise the response is canceled.
+//! - If the compacted rows exceed that limit, they stay in the old files until two checkpoints have
+//!   been written since the range was read. If the client is still reading by then, the rows are
+//!   copied despite the limit. Otherwise the response is canceled.
 //!
 //! The bytes of a response never change, and a client that keeps reading always gets all of them.
 
@@ -24,28 +23,31 @@ use super::listing::{Listing, Projection};
 use super::state::Shared;
 use super::stored_record::{self, StoredRecord};
 
-/// The maximum total size of the values that one range response copies to memory right away when a
-/// compaction removes them from the store. If the values exceed this size, they are copied later,
-/// and only if the client is still reading the response.
+/// The limit on the compacted values that one range response copies to memory right away, in bytes.
+///
+/// While a response is being sent, compaction can remove its unsent values from the store. The
+/// response then copies them to memory, so that the files that hold them can be freed. If their
+/// total size exceeds this limit, they are copied later, and only if the client is still reading.
 const COPY_BYTES_MAX: usize = if cfg!(test) { 16 << 10 } else { 16 << 20 };
 
-/// The number of new checkpoints after which an unfinished range response must release the deleted
-/// files that hold its values.
+/// The number of new checkpoints after which an unfinished range response must stop referring to
+/// deleted files. Such references keep the files' disk space allocated.
 ///
-/// A response may keep its files after the first new checkpoint. At that point, all stalled
-/// responses refer to the same replaced checkpoint, so only one old checkpoint stays on disk.
+/// One new checkpoint is tolerated. At that point, all stalled responses refer to the checkpoint
+/// that was just replaced, so only one old checkpoint stays on disk.
 const CHECKPOINTS_MAX: u32 = 2;
 
-/// The number of [`Relocator::tick`] calls without progress after which a client counts as stalled.
-/// This is ten seconds in the server.
+/// A client counts as stalled if it reads none of its range response during this many consecutive
+/// calls to [`Relocator::tick`]. In the server, these calls span ten seconds.
 const STALLED_TICKS: u32 = 40;
 
-/// How often the unsent rows of a response are scanned for references to deleted files, counted in
-/// [`Relocator::tick`] calls. Most responses finish before their first scan.
+/// The number of [`Relocator::tick`] calls between two scans of a range response. A scan looks for
+/// unsent values that still refer to deleted files. Most responses finish before their first scan.
 const PASS_TICKS: u32 = 20;
 
-/// The number of unsent key-value pairs that the `Relocator` processes in one step, as it moves
-/// their values out of old files. This limit bounds how long the response and the store are locked.
+/// The `Relocator` moves the unsent values of a range response out of old files. It processes at
+/// most this many key-value pairs per step, which bounds how long the response and the store are
+/// locked.
 const STEP_ROWS: usize = if cfg!(test) { 4 } else { 64 };
 
 /// The result of a range read (a [`Listing`]) that is being sent to a client, as fast as the client
@@ -60,9 +62,9 @@ pub struct StreamedListing {
 /// is canceled.
 type Rows = RwLock<Option<Listing>>;
 
-/// The error for a range response that the server canceled because the client stopped reading it.
-/// The response's unsent values referred to deleted checkpoint or WAL files, so the disk space of
-/// those files could not be freed.
+/// The error returned when the server cancels a range response because the client stopped reading.
+/// The server cancels the response to free disk space: its unsent values still refer to checkpoint
+/// or WAL files that have been deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the response was canceled because the client stopped reading it and its revision has been \
@@ -86,9 +88,11 @@ impl StreamedListing {
         lock(&self.rows).as_mut().map(write).ok_or(Canceled)
     }
 
-    /// Registers this response with the store that it was read from. Unsent values that refer to a
-    /// deleted checkpoint or WAL file can then be moved, which frees the file's disk space. Call
-    /// this method before waiting for the client. Repeated calls do nothing.
+    /// Registers this response with the store that it was read from. Unsent values can refer to a
+    /// checkpoint or WAL file that is later deleted. Registration allows those values to be moved
+    /// elsewhere, so that the file's disk space is freed.
+    ///
+    /// Call this method before waiting for the client. Repeated calls do nothing.
     pub fn track(&mut self, view: &View) {
         if !std::mem::replace(&mut self.is_tracked, true) {
             lock(&view.shared.streams.0).push(Arc::downgrade(&self.rows));
@@ -96,15 +100,17 @@ impl StreamedListing {
     }
 }
 
-/// The range responses that have been registered with [`StreamedListing::track`], and that
-/// [`Relocator::tick`] has not picked up yet. The relocator keeps slow responses from holding
-/// deleted files on disk.
+/// A queue of newly started range responses. [`StreamedListing::track`] adds a response, and
+/// [`Relocator::tick`] takes it out. The relocator then ensures that a slow response does not keep
+/// a deleted file's disk space in use.
 #[derive(Debug, Default)]
 pub(super) struct Registry(RwLock<Vec<Weak<Rows>>>);
 
-/// Keeps range responses that are still being sent from holding deleted files on disk. An unsent
-/// value can refer to a checkpoint or WAL segment that has since been deleted. The relocator points
-/// such a value at a current file, or copies it to memory. It works in small steps.
+/// Frees the disk space of deleted files that in-progress range responses still refer to.
+///
+/// A value that has not been sent yet can refer to a checkpoint or WAL segment that has since been
+/// deleted. The `Relocator` points such a value at a current file, or copies the value to memory.
+/// It does this work in small steps.
 #[derive(Debug)]
 pub(crate) struct Relocator {
     shared: Arc<Shared>,
@@ -114,30 +120,35 @@ pub(crate) struct Relocator {
 #[derive(Debug)]
 struct OpenResponse {
     rows: Weak<Rows>,
-    /// The number of unsent rows at the last call to `Relocator::tick`, which periodically checks
-    /// whether the client is still reading.
+    /// The number of key-value pairs that were still unsent at the last call to `Relocator::tick`.
+    /// That method runs periodically, and uses this number to detect whether the client is still
+    /// reading.
     unsent: usize,
     ticks: u32,
     idle_ticks: u32,
-    /// The number of checkpoints (`db` files) written while the response might be keeping old files
-    /// on disk. It is reset to 0 when a scan of the unsent rows finds that no compacted row refers
-    /// to a file.
+    /// The number of checkpoints written since this range response was last known not to keep old
+    /// files on disk. Unsent rows can keep such files alive if compaction has removed those rows
+    /// from the store. The count is reset to 0 when a scan finds no such row that refers to a file.
     checkpoints: u32,
-    /// Whether this response still keeps old files on disk. That happens if the last pass over its
-    /// unsent rows found too many bytes of compacted rows to copy them to memory.
+    /// Whether this response prevents the space of old checkpoint or WAL files from being freed.
+    /// Unsent values that have since been compacted can still refer to those files. Such values are
+    /// normally copied to memory. This flag is set if the last scan of the response found them too
+    /// large in total to copy.
     holds_files: bool,
     pass: Option<Pass>,
 }
 
-/// One pass over the unsent rows of a range response. The pass redirects their file-backed values
-/// from deleted files to current files or to memory. It goes from the last row to the first,
-/// because rows are removed from the front as they are sent.
+/// One pass over the unsent rows of a range response. If a row's value is stored in a deleted file,
+/// the pass points the row at a current file or copies the value to memory.
+///
+/// The pass goes from the last row to the first, because rows are removed from the front as they
+/// are sent.
 #[derive(Debug, Default)]
 struct Pass {
     visited: usize,
-    /// Controls what happens to an unsent row that compaction has removed from the store. If
-    /// `true`, the row is copied to memory. If `false`, the row is left as it is, and its size is
-    /// added to `compacted_bytes`.
+    /// Controls how this pass treats an unsent row (key-value pair) of the response, if compaction
+    /// has removed that row from the store. With `true`, the pass copies the row to memory. With
+    /// `false`, the pass only adds the row's size to `compacted_bytes`.
     should_copy: bool,
     compacted_bytes: usize,
 }
@@ -181,18 +192,18 @@ impl Relocator {
         }
     }
 
-    /// Starts moving the unsent values of all open range responses out of deleted checkpoint and
-    /// WAL files. Call this method after the store has moved its own values to the newest
-    /// checkpoint.
+    /// Starts a scan of every open range response. The scan updates the unsent values so that they
+    /// no longer refer to deleted checkpoint or WAL files. Call this method once the store's own
+    /// values refer to the newest checkpoint.
     pub(crate) fn on_store_moved(&mut self) {
         for response in &mut self.responses {
             response.pass.get_or_insert_default();
         }
     }
 
-    /// Processes a few unsent rows of each open range response, so that their values no longer
-    /// refer to old checkpoint or WAL files. Returns whether there is more to do before the next
-    /// [`Self::tick`].
+    /// Does a small amount of work to detach in-progress range responses from old checkpoint and
+    /// WAL files. For each response, moves a few unsent values out of those files. Returns whether
+    /// work remains before the next [`Self::tick`].
     pub(crate) fn step(&mut self) -> bool {
         let mut has_more = false;
         for response in &mut self.responses {
@@ -216,10 +227,12 @@ impl OpenResponse {
         }
     }
 
-    /// Records whether the client has read any of the response since the last call. If needed,
-    /// cancels the response, or starts a scan that updates its unsent key-value pairs so that they
-    /// no longer refer to old checkpoint or WAL files. Returns `None` once the response has
-    /// finished or is canceled.
+    /// Checks whether the client has read any of the range response since the last call. The unsent
+    /// key-value pairs can refer to old checkpoint or WAL files, and so keep those files on disk.
+    /// To free the files, this method can start a scan that moves the values elsewhere, or cancel
+    /// the response if the client has stalled.
+    ///
+    /// Returns `None` once the response has finished or is canceled.
     fn tick(&mut self) -> Option<()> {
         let rows = self.rows.upgrade()?;
         let unsent = lock(&rows).as_ref()?.len();
@@ -228,8 +241,8 @@ impl OpenResponse {
         self.ticks += 1;
         if self.holds_files && self.checkpoints >= CHECKPOINTS_MAX {
             if self.idle_ticks >= STALLED_TICKS {
-                // Freeing the rows can be slow, so take them out under the lock and drop them after
-                // releasing it.
+                // Freeing the response's unsent key-value pairs can be slow. Hold the lock only to
+                // take them out, and drop them after the lock is released.
                 let canceled = lock(&rows).take();
                 drop(canceled);
                 return None;
@@ -244,9 +257,9 @@ impl OpenResponse {
         Some(())
     }
 
-    /// Updates the next few unsent key-value pairs so that their values no longer refer to old
-    /// checkpoint or WAL files. Returns the state of the scan for the next call to continue, or
-    /// `None` if no work is left.
+    /// Runs one step of a scan over the response's unsent key-value pairs. The step replaces their
+    /// references to old checkpoint or WAL files. Returns the scan state from which the next step
+    /// continues, or `None` if no work is left.
     fn step(&mut self, shared: &Shared) -> Option<Pass> {
         let mut pass = self.pass.take()?;
         let rows = self.rows.upgrade()?;
@@ -310,8 +323,8 @@ fn relocate(
         let state = shared.read();
         state.find(row.key(), modified(row).max(state.compacted))
     };
-    // Two rows with the same key and mod revision must have the same contents. The length and
-    // checksum are compared as well, but only to guard against a bug.
+    // A key and a mod revision are enough to identify a row (one version of a key). The length and
+    // checksum are compared only as a safeguard against bugs.
     let identity = |row: &StoredRecord| (modified(row), row.record_len(), row.append_checksum(0));
     let current = current.filter(|current| identity(current) == identity(row));
     current.or_else(|| should_copy.then(|| in_memory(row.clone().into_encoded())))

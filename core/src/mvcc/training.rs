@@ -2,22 +2,23 @@
 
 use super::codec::{Dictionary, ZstdEncoder};
 
-/// The factor by which the interval between trainings grows each time a dictionary is trained.
-/// Retraining is needed because the data may change over time, but it is expensive, so it becomes
-/// less and less frequent.
+/// After each attempt to train a zstd dictionary, the amount of data that must pass before the next
+/// attempt grows by this factor. Retraining is needed because the data can change over time. It is
+/// also expensive, so it happens less and less often.
 const INTERVAL_GROWTH: usize = 8;
 /// The maximum number of sample values. More samples barely improve the dictionary.
 const SAMPLES_MAX: usize = 256;
 /// The maximum length of a sample. Longer values are truncated.
 const SAMPLE_BYTES_MAX: usize = 16 << 10;
-/// The minimum total size of the samples for training a zstd dictionary. Training needs several
-/// megabytes of memory, and a dictionary trained on less data would gain little.
+/// A zstd dictionary is trained only if the samples total at least this many bytes. With less data,
+/// the dictionary would save too little to justify the several megabytes of memory that training
+/// needs.
 const TRAINING_BYTES_MIN: usize = 256 << 10;
 /// The maximum dictionary size, as recommended by zstd.
 const DICTIONARY_BYTES_MAX: usize = 112 << 10;
 
-/// Samples stored values and trains zstd dictionaries on them. The amount of data between two
-/// trainings grows exponentially.
+/// Samples stored values and periodically trains a new zstd dictionary on the samples. The interval
+/// between trainings is measured in bytes of values seen, and grows exponentially.
 #[derive(Debug)]
 pub(super) struct Trainer {
     samples: Samples,
@@ -42,9 +43,9 @@ impl Trainer {
         self.samples.observe(value);
     }
 
-    /// Trains a new dictionary if enough bytes have been observed since the last training. If
-    /// `require_savings` is set, the new dictionary is returned only if the compressed samples are
-    /// more than 1/16 smaller with it than with `current`.
+    /// Trains a new zstd dictionary from the sampled values, if enough bytes have been observed
+    /// since the last training. If `require_savings` is set, the new dictionary is returned only if
+    /// it beats `current`: it must reduce the compressed size of the samples by more than 1/16.
     pub(super) fn train(
         &mut self,
         current: Option<&Dictionary>,
@@ -104,8 +105,9 @@ fn build_dictionary(samples: &[Vec<u8>]) -> Vec<u8> {
             return content;
         }
     }
-    // With too little data to train on, use the samples themselves as a raw-content dictionary. The
-    // leading zero ensures that it does not start with zstd's dictionary magic number.
+    // If there is too little data to train on, or training fails, use the concatenated samples as a
+    // raw-content dictionary. Prepend a zero byte, so that the dictionary cannot start with zstd's
+    // dictionary magic number.
     joined.truncate(DICTIONARY_BYTES_MAX);
     joined.insert(0, 0);
     joined

@@ -20,8 +20,9 @@ use crate::types::Revision;
 
 /// A handle for reading the store concurrently with the writer. Cheap to clone, and `Send + Sync`.
 ///
-/// Each read sees a consistent state at one revision. A read visits at most a few hundred keys each
-/// time that it holds the store's lock. Results share the stored buffers by reference counting.
+/// Each read sees a consistent state at one revision. A long read releases the store's lock after
+/// at most a few hundred keys, and then acquires it again. Results hold reference-counted pointers
+/// to the store's buffers instead of copies.
 #[derive(Clone, Debug)]
 pub struct View {
     pub(super) shared: Arc<Shared>,
@@ -110,8 +111,9 @@ impl View {
         hash::hash_kv(self, revision.0)
     }
 
-    /// Returns the hashes of the most recent compactions, oldest first. Omits a compaction if no
-    /// key existed at its revision, because such a hash cannot be compared between members.
+    /// Returns the hashes of the most recent compactions, oldest first. A compaction is omitted if
+    /// the store had no keys at the compact revision, because its hash can then differ between
+    /// healthy members.
     pub fn compaction_hashes(&self) -> Vec<HashKv> {
         let state = self.shared.read();
         let comparable = state.hashes.iter().filter(|kept| kept.is_comparable);
@@ -121,8 +123,8 @@ impl View {
     /// Returns whether members can compare their `HashKV` results at `revision`.
     ///
     /// Returns `false` if `revision` has been compacted, or if the store has no keys at `revision`.
-    /// Without keys, the hash depends on whether the member has run a compaction, as it does in
-    /// etcd.
+    /// As in etcd, the hash of a store without keys depends on whether the member has run a
+    /// compaction, so it can differ between healthy members.
     pub fn is_hash_comparable_at(&self, revision: Revision) -> bool {
         let mut any = false;
         let mut resume = None;
@@ -149,12 +151,12 @@ impl View {
         decode_rows(self.stored_history(from, limit))
     }
 
-    /// Searches the history from the compact revision onward for a key that is missing from the key
-    /// index, and returns the first revision that changed such a key. A result of `Some` indicates
-    /// a bug.
+    /// Checks that every key in the history is also in the key index, starting at the compact
+    /// revision. Returns the first revision that changed a key that the index lacks. A result of
+    /// `Some` indicates a bug.
     ///
-    /// Only the simulator should call this method, because it holds the store's lock during the
-    /// scan.
+    /// Only the simulator should call this method, because the method holds the store's lock for
+    /// the whole scan.
     pub fn first_unindexed(&self) -> Option<Revision> {
         let state = self.shared.read();
         let rows = committed_rows(&state, (state.compacted, 0), usize::MAX);
@@ -167,8 +169,8 @@ impl View {
         committed_rows(&self.shared.read(), from, limit)
     }
 
-    /// Returns whether any value was ever compressed or left in a memory-mapped file. Reading such
-    /// a value takes a few microseconds.
+    /// Returns whether the store has ever compressed a value, or replaced one with a reference to a
+    /// memory-mapped file. Such a value is slower to read: each read takes a few microseconds.
     pub fn has_out_of_line_values(&self) -> bool {
         self.shared.read().arena.has_out_of_line_values
     }
@@ -280,9 +282,9 @@ impl Pin {
         Some(rows.take_while(|row| row.main <= self.revision.0).collect())
     }
 
-    /// Returns up to `limit` rows (key versions) in revision order, starting at the (main, sub)
-    /// revision `from`. The result can include rows that were written after this compaction guard
-    /// was created. Returns `None` if a Raft snapshot has replaced the store.
+    /// Returns up to `limit` key versions in revision order, starting at the (main, sub) revision
+    /// `from`. The result can include versions that were written after `self` was created. Returns
+    /// `None` if a Raft snapshot has replaced the store.
     pub(super) fn read_batch(&self, from: (i64, i64), limit: usize) -> Option<RowBatch> {
         let state = self.view.shared.read();
         if !self.matches_epoch(&state) {
@@ -311,7 +313,8 @@ impl Drop for Pin {
     }
 }
 
-/// A history row whose value is decompressed on demand, because scans often need only the key.
+/// One version of a key in the MVCC history. Its value is decompressed only on demand, because
+/// scans often need only the key.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredRow {
     pub(crate) main: i64,

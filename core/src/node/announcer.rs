@@ -14,7 +14,8 @@ use crate::types::{MemberId, Revision};
 /// the values that it last reported.
 #[derive(Debug)]
 pub(super) struct Announcer {
-    /// The (revision, compact revision) at the last [`Output::StoreAdvanced`].
+    /// The store's revision and compact revision at the time when [`Output::StoreAdvanced`] was
+    /// last emitted.
     revisions: (Revision, Revision),
     lists: Lists,
 }
@@ -29,7 +30,8 @@ pub(super) struct Lists {
 }
 
 impl Announcer {
-    /// Creates the announcer and emits the initial [`Output::Peers`].
+    /// Creates the announcer, which reports changes of the applied state to the code that runs this
+    /// node. Emits the initial list of peers as an [`Output::Peers`].
     pub(super) fn new(cx: &mut Context) -> Self {
         let mut announcer = Self {
             revisions: revisions(&cx.state),

@@ -23,8 +23,8 @@ impl Node {
         };
         self.cx.metrics.begin_batch(last > self.cx.recovered_last);
         // At startup, the payloads of replayed entries are slices of memory-mapped WAL segments.
-        // Naming the WAL as the store's backing file lets the store keep references to large values
-        // instead of copying them.
+        // Tell the store that these payloads are backed by a file, so that it keeps references to
+        // large values instead of copying them.
         let is_replayed = self.cx.state.index < self.cx.recovered_last;
         let source = is_replayed.then(|| BackingFile::new("member/wal", None));
         self.cx.state.store.set_backing_file(source);
@@ -36,8 +36,8 @@ impl Node {
                 return self.cx.lifecycle.stop(error.to_string(), &mut self.cx.out);
             }
         }
-        // A sole member has no followers to cache entries for. A member that is added later catches
-        // up from the WAL.
+        // A single-member cluster needs no entry cache, because the cache serves only followers. If
+        // a member is added later, the leader reads the entries for it from the WAL.
         let cache_bytes_max = match self.cx.state.membership.members().count() {
             0 | 1 => 0,
             _ => self.cx.config.log_bytes_in_memory_max,
@@ -47,8 +47,9 @@ impl Node {
 
     /// Applies the next committed entry, or skips it if the applied state already includes it.
     ///
-    /// Entries are skipped after a restart: replay starts at the WAL's last snapshot record, but
-    /// the state comes from the checkpoint, which can be newer than that record.
+    /// Skipping can be necessary after a restart. Replay starts at the WAL's last snapshot record,
+    /// but the state is loaded from the checkpoint, which can be newer than that record. A skipped
+    /// entry can still update the membership, if the membership lags behind the rest of the state.
     fn apply_or_skip(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {
         let (state, index) = (&mut self.cx.state, Index(entry.index));
         if index <= state.index {
@@ -83,9 +84,9 @@ impl Node {
     fn apply_v2(&mut self, data: &Bytes) {
         if let Some(member) = self.cx.state.apply_v2(data) {
             self.announcer.on_members_changed(&mut self.cx);
-            // Treat this process's attributes (name and client URLs) as published only if the entry
-            // was appended after startup. A v2 entry that is replayed from the WAL was written by
-            // etcd, and may list different client URLs.
+            // A new entry that sets this member's name and client URLs means that the member has
+            // published them. An entry that is replayed from the WAL does not count: etcd wrote
+            // that v2 entry before this process started, and it might list different client URLs.
             let is_new = self.cx.state.index > self.cx.recovered_last;
             if is_new && member == self.cx.config.member {
                 self.upkeep.on_published();
@@ -158,8 +159,9 @@ impl Node {
         Ok(())
     }
 
-    /// Reports the effects of an applied request on alarms, auth tokens and member attributes to
-    /// the driver and to the node's other components.
+    /// Announces the changes that an applied request made to alarms, auth tokens and member
+    /// attributes. The announcements go to the node's other components, and to the driver (the
+    /// server or simulator that runs this node).
     fn announce_effects(&mut self, request: &pb::InternalRaftRequest) {
         let cx = &mut self.cx;
         if request.alarm.is_some() {
@@ -169,8 +171,9 @@ impl Node {
             }
         }
         let changes = cx.state.auth.take_token_changes();
-        // Discard the token changes of entries that are replayed from the WAL at startup. Emitting
-        // them would extend the lifetime of old tokens.
+        // An applied entry can issue or invalidate auth tokens. Discard these changes if the entry
+        // is being replayed from the WAL at startup, because issuing an old token again would
+        // extend its lifetime.
         if cx.state.index > cx.recovered_last {
             cx.out.extend(changes.into_iter().map(Output::Token));
         }

@@ -1,5 +1,6 @@
-//! Checkpoint scheduling. Once a checkpoint is written, this module also records it in the WAL,
-//! lets the WAL be purged and replies to the waiting requests.
+//! Schedules checkpoints, which write the applied state to the `db` file. Once a checkpoint is
+//! written, this module records it in the WAL, allows older WAL segments to be purged, and replies
+//! to the requests that were waiting for the checkpoint.
 
 use std::time::Duration;
 
@@ -10,17 +11,17 @@ use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
 use crate::types::{Index, Ticket, Time};
 
-/// The delay after which unsaved changes trigger a checkpoint in a small store. A large store waits
-/// longer. Operators copy the checkpoint file for disaster recovery, so the file must catch up even
-/// on a cluster with few writes.
+/// A checkpoint is written once a change has been missing from the checkpoint file for this long. A
+/// large store waits longer. This timer keeps the file up to date even on a cluster with few
+/// writes, which matters because operators copy the file for disaster recovery.
 const AGE_MIN: Duration = Duration::from_secs(30);
-/// The maximum average write rate, in bytes per second, of time-triggered checkpoints. Such a
-/// checkpoint normally starts once a change has been unsaved for [`AGE_MIN`]. A large store waits
-/// longer, so that it stays within this rate.
+/// Limits how often elapsed time alone triggers a checkpoint. On average, those checkpoints write
+/// at most this many bytes per second. A small store is checkpointed once a change has been unsaved
+/// for [`AGE_MIN`]. A large store waits longer, to stay within the limit.
 const AGE_BYTES_PER_SECOND: u64 = 256 << 10;
-/// The delay before a failed checkpoint is retried. The delay doubles after each failure, up to
-/// [`RETRY_DELAY_MAX`]. Each attempt could fill the disk, so only an explicit checkpoint request
-/// skips the delay.
+/// The initial delay before a failed checkpoint is retried. The delay doubles after each failure,
+/// up to [`RETRY_DELAY_MAX`]. Retries are delayed because each attempt could fill the disk. Only an
+/// explicit request for a checkpoint skips the delay.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
@@ -36,13 +37,14 @@ pub(super) struct Checkpoints {
     /// The index, term and membership of the latest durable checkpoint, or `None` if there is no
     /// checkpoint that can be sent to a follower.
     record: Option<SnapshotRecord>,
-    /// The time of the oldest change that is not yet covered by a checkpoint. A checkpoint that is
-    /// still being written counts as covering its changes.
+    /// The time of the oldest change that no checkpoint includes yet. A change counts as included
+    /// as soon as a checkpoint that contains it starts being written.
     stale_since: Option<Time>,
     /// The checkpoint that is being written.
     in_flight: Option<SnapshotRecord>,
-    /// The index of the Raft entry that lowered the cluster version. A checkpoint must be written
-    /// at or after this index, so that an older binary finds no data from the newer version.
+    /// The index of the Raft entry that lowered the cluster version. The member must write a
+    /// checkpoint that includes this entry. An older binary can then start from that checkpoint
+    /// without encountering data from the newer version.
     downgrade_index: Option<Index>,
     /// The requests that get their response when the next checkpoint has been written or has
     /// failed.
@@ -58,9 +60,9 @@ impl Checkpoints {
     /// Creates the checkpoint schedule at startup. `cx.state` must be either empty or freshly
     /// loaded from a checkpoint.
     pub(super) fn new(cx: &mut Context, reconciliation: Option<&Reconciliation>) -> Self {
-        // `reconciliation` is set if etcd wrote the `db` file. Such a file cannot be sent as a
-        // snapshot, because no `.snap` file holds its metadata. A follower that needs a snapshot
-        // must therefore wait until this member writes a new checkpoint.
+        // `reconciliation` is set if etcd wrote the `db` file. Such a `db` file has no matching
+        // `.snap` file with its Raft snapshot metadata, so it cannot be sent as a snapshot. A
+        // follower that needs a snapshot must wait until this member writes a new checkpoint.
         let can_send = cx.state.index > Index(0) && reconciliation.is_none();
         let is_stale = reconciliation.is_some_and(|it| it.is_file_stale);
         let mut checkpoints = Self::default();
@@ -68,10 +70,11 @@ impl Checkpoints {
         checkpoints
     }
 
-    /// Records that a received snapshot has replaced the checkpoint. The new checkpoint is
-    /// immediately marked as available for sending to followers, although its installation is not
-    /// durable yet. This is safe, because the installation becomes durable before this member can
-    /// become leader.
+    /// Records that a snapshot from the leader has become this member's checkpoint (its `db` file).
+    ///
+    /// The new checkpoint is immediately marked as available for sending to followers, although its
+    /// installation is not durable yet. This is safe, because the installation becomes durable
+    /// before this member can become leader.
     pub(super) fn on_installed(&mut self, cx: &mut Context, is_stale: bool) {
         assert!(
             self.in_flight.is_none(),
@@ -83,9 +86,9 @@ impl Checkpoints {
     /// Resets the checkpoint schedule after the state was loaded from a checkpoint or snapshot
     /// file.
     ///
-    /// `can_send` says whether that file may be sent to followers as a snapshot. `is_stale` says
-    /// that the membership in the file is outdated. In that case, a new checkpoint is due as soon
-    /// as one more entry is applied.
+    /// `can_send` is true if this member is allowed to send that file to followers as a snapshot.
+    /// `is_stale` is true if the membership in the file is outdated. A stale file makes a new
+    /// checkpoint due as soon as one more entry is applied.
     fn adopt(&mut self, cx: &mut Context, can_send: bool, is_stale: bool) {
         self.durable_index = cx.state.index;
         self.record = can_send.then(|| snapshot_record(&cx.state));
@@ -143,8 +146,10 @@ impl Checkpoints {
     }
 
     /// Returns whether to start a checkpoint now. Call this method only if entries have been
-    /// applied since the last checkpoint. To measure the age of those entries, the method stores
-    /// the current time in `stale_since` if that field is unset.
+    /// applied since the last checkpoint.
+    ///
+    /// Also sets `stale_since` to the current time if the field is unset. Later calls use the field
+    /// to tell how long the checkpoint has been out of date.
     fn is_due(&mut self, cx: &Context) -> bool {
         let is_requested = !self.waiting.is_empty();
         if let Some((failed_at, delay)) = self.backoff
@@ -156,10 +161,11 @@ impl Checkpoints {
         let stale_since = *self.stale_since.get_or_insert(cx.now);
         let size_estimate = self.data_bytes.saturating_add(self.bytes_since);
         let is_old = cx.now >= stale_since.after(age_max(size_estimate));
-        // Checkpoint once the entries since the last checkpoint add up to the size that the store
-        // had at that checkpoint (or to `checkpoint_bytes_min`, if that is larger). The store's
-        // current size would not work as the threshold: in an insert-only workload, the store grows
-        // as fast as the Raft log.
+        // Write a checkpoint once the entries applied since the last checkpoint are as large as the
+        // store was at that checkpoint. The threshold is at least `checkpoint_bytes_min`.
+        //
+        // The store's current size would not work as the threshold. In an insert-only workload, the
+        // store grows as fast as the Raft log, so the threshold might never be reached.
         let is_log_long = self.bytes_since >= self.data_bytes.max(cx.config.checkpoint_bytes_min);
         let is_needed = cx.consensus.wants_checkpoint() || self.is_behind_downgrade();
         is_requested || is_old || is_log_long || is_needed
@@ -213,8 +219,8 @@ impl Checkpoints {
 
     pub(super) fn check(&self, cx: &Context) {
         let applied = cx.state.index;
-        // After a restart, the checkpoint can be ahead of the commit index in the WAL. Its entries
-        // are committed too, so use the higher of the two indexes.
+        // After a restart, the checkpoint can be ahead of the commit index that the WAL recorded. A
+        // checkpoint covers only committed entries, so use the higher of the two indexes.
         let known_committed = cx.consensus.committed().max(self.durable_index);
         assert!(applied <= known_committed, "applied_not_beyond_committed");
         assert!(
@@ -233,7 +239,8 @@ fn is_state_stable(cx: &Context) -> bool {
     !cx.state.store.is_compacting() && !cx.consensus.is_restoring()
 }
 
-/// Builds the WAL snapshot record for a checkpoint of `state`.
+/// Builds the WAL record that describes a checkpoint of `state`. etcd's WAL format calls it a
+/// snapshot record.
 pub(super) fn snapshot_record(state: &State) -> SnapshotRecord {
     SnapshotRecord {
         index: state.index,
@@ -242,7 +249,8 @@ pub(super) fn snapshot_record(state: &State) -> SnapshotRecord {
     }
 }
 
-/// Returns how long a store of `data_bytes` may wait before it writes a change to a checkpoint.
+/// Returns how long a change can remain unsaved before a checkpoint becomes due. The delay grows
+/// with `data_bytes`, the size of the store.
 fn age_max(data_bytes: u64) -> Duration {
     Duration::from_secs(data_bytes / AGE_BYTES_PER_SECOND).max(AGE_MIN)
 }

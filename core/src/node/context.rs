@@ -43,9 +43,9 @@ impl Context {
     /// initial entries and hard state.
     pub(super) fn new(config: Config, recovered: Recovered, now: Time) -> Self {
         let Recovered { log, state, .. } = recovered;
-        // Applying any entry up to the end of the recovered log counts as WAL replay. The commit
-        // index on disk cannot mark the end of the replay, because the member may have applied
-        // entries beyond that index before the restart.
+        // Entries up to the end of the recovered log are treated as replayed from the WAL, not as
+        // new. The commit index on disk would be too low a boundary, because the member may have
+        // applied entries beyond that index before the restart.
         let recovered_last = log.last_index();
         let bootstrap = recovered
             .is_bootstrap
@@ -84,8 +84,9 @@ impl Context {
         from == sender.0 && !self.state.membership.is_removed(sender)
     }
 
-    /// Whether a proposal that the node makes itself can succeed: this member is not removed, a
-    /// leader is known, and no leadership transfer is in progress.
+    /// Returns whether this node can make a proposal of its own, as opposed to one for a client.
+    /// That requires that this member has not been removed, that a leader is known, and that no
+    /// leadership transfer is in progress.
     pub(super) fn can_propose_internal(&self) -> bool {
         !self.lifecycle.is_removed()
             && self.consensus.leader().is_some()
@@ -104,7 +105,8 @@ impl Context {
         self.proposals.queue(Ticket(id), proposal);
     }
 
-    /// Proposes an alarm for `member`. ID zero means the whole cluster.
+    /// Proposes raising an alarm for `member`. If `member` is 0, the alarm concerns the whole
+    /// cluster.
     pub(super) fn raise_alarm(&mut self, member: MemberId, kind: pb::AlarmType) {
         let alarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate as i32,

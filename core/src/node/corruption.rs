@@ -39,17 +39,18 @@ pub(super) struct CorruptionChecks {
 #[derive(Debug)]
 enum Stage {
     Idle,
-    /// The first stage of a full check, which hashes all data: waiting for this member's hash and
-    /// the peers' hashes.
+    /// The first stage of a full corruption check, which hashes all data. The check is waiting for
+    /// this member's hash and the peers' hashes.
     FirstHash,
-    /// Full check: waiting for a linearizable read, which brings this member up to date.
+    /// The full corruption check, which hashes all data, is waiting for a linearizable read. The
+    /// read brings this member up to date before it hashes its store again.
     ReadIndex(InitialHash, Vec<PeerHash>),
     /// The full corruption check is waiting for this member to hash its store a second time, after
     /// the linearizable read.
     SecondHash(InitialHash, Vec<PeerHash>),
-    /// The compaction check is waiting for the peers to return their hashes of one compaction. The
-    /// vector holds this member's hashes of the compactions that are not verified yet, oldest
-    /// first. The pending request is for the last compaction in the vector.
+    /// The check that compares compaction hashes is waiting for the peers to respond. The vector
+    /// holds this member's hash for each compaction that has not been verified yet, oldest first.
+    /// The peers were asked only for the last compaction in the vector.
     Compactions(Vec<HashKv>),
 }
 
@@ -105,8 +106,9 @@ impl CorruptionChecks {
                 let view = cx.state.store.view();
                 let first = InitialHash {
                     hash: own.hash,
-                    // If no key exists at a revision, the hash depends on whether a member has
-                    // compacted. Healthy members can then have different hashes.
+                    // If the store is empty at the hashed revision, the hash depends on whether the
+                    // member has run a compaction. Even healthy members can then have different
+                    // hashes, so the hashes must not be compared.
                     is_telling: view.is_hash_comparable_at(own.hash.hash_revision),
                 };
                 self.stage = Stage::ReadIndex(first, gathered.peers);
@@ -138,8 +140,8 @@ impl CorruptionChecks {
         }
     }
 
-    /// Abandons the running corruption check, because its linearizable read timed out. Only a full
-    /// check, which hashes all data, performs such a read.
+    /// Abandons the running corruption check, because the check's linearizable read timed out. Only
+    /// the check that hashes the whole store makes such a read.
     pub(super) fn on_read_timeout(&mut self) {
         self.stage = Stage::Idle;
     }
@@ -167,8 +169,9 @@ impl CorruptionChecks {
         }
     }
 
-    /// Takes the newest compaction in `hashes`, and requests the peers' hashes at its revision.
-    /// Ends the corruption check instead if `hashes` is empty or there are no peers.
+    /// `hashes` holds this member's hash for each compaction to check, oldest first. Requests the
+    /// peers' hashes at the revision of the newest one. If `hashes` is empty or there are no peers,
+    /// ends the corruption check instead.
     fn request_compaction_hashes(&mut self, cx: &mut Context, hashes: Vec<HashKv>) {
         let others = other_members(cx);
         match hashes.last() {

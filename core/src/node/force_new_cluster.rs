@@ -29,15 +29,18 @@ pub struct ForcedNewCluster {
     pub writes: Vec<Write>,
     /// The members that are removed.
     pub removed: Vec<MemberId>,
-    /// The number of entries that were truncated from the end of the Raft log. The log is truncated
-    /// at an uncommitted entry that would remove this member, if there is one.
+    /// The number of entries that were dropped from the end of the Raft log. If an uncommitted
+    /// entry would remove this member from the cluster, that entry and all later entries are
+    /// dropped.
     pub dropped: usize,
 }
 
 impl Recovered {
-    /// Removes every member except `member_id` from the cluster. `learners_max` is the maximum
-    /// number of learners. It must have the same value as when the member first applied the log,
-    /// because this method replays the log's membership changes.
+    /// Removes every member except `member_id` from the cluster.
+    ///
+    /// `learners_max` is the cluster's limit on the number of learners. Pass the same limit that
+    /// the member used when it originally applied its log, because this method replays the log's
+    /// membership changes.
     ///
     /// # Errors
     /// Fails if `member_id` has been removed from the cluster or has not joined it yet.
@@ -69,14 +72,15 @@ impl Recovered {
         })
     }
 
-    /// If the Raft log ends before the checkpoint's index and `member_id` is the only voter, resets
-    /// the log so that it continues from that index.
+    /// Handles a Raft log that ends before the checkpoint's index. If `member_id` is the only
+    /// voter, resets the log so that it continues from the checkpoint's index.
     ///
-    /// etcd can leave such a gap after a power loss. A sole voter has no leader to send it the
-    /// missing entries. Without the reset, its new entries would reuse the indexes of the missing
-    /// entries, and would be skipped as already applied.
+    /// etcd can leave such a gap after a power loss. A sole voter cannot get the missing entries
+    /// from a leader. Without the reset, the voter would give its new entries the indexes of the
+    /// missing ones, and would then skip the new entries as already applied.
     ///
-    /// Returns the WAL writes to append and sync before the member starts. Usually there are none.
+    /// Returns the WAL writes to append and sync before the member starts. The list is usually
+    /// empty.
     pub fn close_log_gap(&mut self, member_id: MemberId, learners_max: usize) -> Vec<Write> {
         if self.log.last_index() >= self.state.index {
             return Vec::new();
@@ -88,9 +92,9 @@ impl Recovered {
         self.append_committed(members, &[])
     }
 
-    /// Applies the log's conf changes, and returns the resulting membership and the number of
-    /// entries to keep. The whole log is kept, unless an uncommitted entry removes `member_id`.
-    /// That entry and all later ones are then left out.
+    /// Applies the log's conf changes to a copy of the membership. Returns that copy, and the
+    /// number of log entries to keep. Normally all entries are kept. If an uncommitted entry
+    /// removes `member_id`, that entry and all later entries are neither applied nor kept.
     fn membership_at_log_end(
         &self,
         member_id: MemberId,
@@ -127,8 +131,8 @@ impl Recovered {
         };
         if last_index < self.state.index {
             // The checkpoint is ahead of the Raft log, so the log is about to be discarded.
-            // `members` already includes the log's conf changes. Adopt it as the membership, so
-            // that those changes are not lost.
+            // `members` already includes the log's conf changes. Store `members` as the current
+            // membership, so that those changes are not lost.
             self.state.membership = members;
             self.state.membership_index = None;
             self.state.term = self.state.term.max(Term(last_term));

@@ -1,5 +1,5 @@
-//! Tracks leader changes and handles leadership transfers. It also lets a restarted member campaign
-//! without waiting for its first election timeout.
+//! Tracks leader changes and handles leadership transfers. This module also lets a restarted member
+//! campaign without waiting for its first election timeout.
 
 use super::context::Context;
 use super::nanos;
@@ -7,8 +7,9 @@ use crate::boundary::Response;
 use crate::error::RequestError;
 use crate::types::{MemberId, Ticket, Time};
 
-/// A sole voter delays its campaign while more than this many committed entries are unapplied,
-/// because raft-rs copies all of them when it campaigns.
+/// A member that is the only voter does not start an election while more than this many committed
+/// entries are unapplied. The reason is that raft-rs copies all unapplied entries when an election
+/// starts.
 const CAMPAIGN_UNAPPLIED_MAX: u64 = 10_000;
 
 /// This member's view of the cluster's leadership.
@@ -23,16 +24,18 @@ pub(super) struct Leadership {
     transfers: Vec<(Ticket, MemberId, Time)>,
 }
 
-/// Tracks whether a restarted member campaigns immediately, without waiting for its first election
-/// timeout.
+/// The state of a restarted member's early election campaign. Such a campaign starts immediately,
+/// without waiting for the first election timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum RestartCampaign {
-    /// The member will not campaign early. Either campaigning on restart is disabled, or a leader
-    /// is already known, or the member did not cast its last vote for itself.
+    /// The member waits for the normal election timeout. This state applies if campaigning on
+    /// restart is disabled, if a leader is already known, or if the member's last vote was not for
+    /// itself.
     #[default]
     None,
     Due,
-    /// The member has requested pre-votes. It requests them again when a peer connects.
+    /// The member has started its early campaign by requesting pre-votes. It repeats the request
+    /// whenever a peer connects.
     Started,
 }
 
@@ -68,8 +71,9 @@ impl Leadership {
         }
     }
 
-    /// Records the current leader, and replies to the leadership transfer requests that have
-    /// finished or timed out. Returns whether there is a new leader.
+    /// Records the current leader, and returns whether a new leader has appeared since the last
+    /// call. Also replies to leadership transfer requests that have finished or timed out, and
+    /// starts a campaign if one is due after a restart.
     pub(super) fn update(&mut self, cx: &mut Context) -> bool {
         self.campaign_when_due(cx);
         let leader = cx.consensus.leader();
@@ -96,7 +100,8 @@ impl Leadership {
         if self.restart_campaign == RestartCampaign::None {
             return;
         }
-        // The set of voters is current only once the WAL has been replayed.
+        // Do not campaign until the WAL has been replayed, because the set of voters can be out of
+        // date before then.
         let is_replayed = cx.state.index >= cx.consensus.committed();
         if cx.consensus.leader().is_some() || !cx.consensus.has_voted_for_itself() {
             self.restart_campaign = RestartCampaign::None;
@@ -116,7 +121,8 @@ impl Leadership {
         }
     }
 
-    /// Starts a leadership transfer, or replies at once if none is needed or possible.
+    /// Starts a leadership transfer. If a transfer is unnecessary or impossible, replies to the
+    /// request immediately instead.
     pub(super) fn transfer(&mut self, cx: &mut Context, ticket: Ticket, target: Option<MemberId>) {
         let me = cx.config.member;
         if !cx.consensus.is_leader() {
@@ -140,9 +146,9 @@ impl Leadership {
         self.transfers.push((ticket, target, deadline));
     }
 
-    /// Chooses the error for a proposal that timed out, as etcd does. If the proposal started
-    /// within two election timeouts before the current leader was elected, the error blames the
-    /// previous leader's failure.
+    /// Chooses the same error as etcd for a proposal that timed out. The error blames the previous
+    /// leader's failure if the proposal started shortly before the current leader was elected,
+    /// meaning less than two election timeouts earlier.
     pub(super) fn timeout_error(&self, cx: &Context, started: Time) -> RequestError {
         let window = 2 * nanos(cx.config.election_timeout());
         let lost_at = Time(self.elected_at.0.saturating_sub(window));

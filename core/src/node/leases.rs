@@ -1,13 +1,13 @@
 //! The leader's lease duties: it proposes the revocation of expired leases and serves renewals.
 //!
-//! A renewal is served only after a ReadIndex round confirms leadership. A deposed leader would
-//! otherwise acknowledge a renewal that its successor never sees, and the lease would expire early
-//! (etcd#15247). Like a linearizable read, a renewal therefore waits for a heartbeat round that
-//! started after the renewal arrived.
+//! Like a linearizable read, a renewal waits for a ReadIndex round that started after the renewal
+//! arrived. This confirms that the member is still the leader. Otherwise a deposed leader could
+//! acknowledge a renewal that its successor never sees, and the lease would expire early
+//! (etcd#15247).
 //!
-//! If a revocation or a lease checkpoint (a replicated remaining TTL) is in flight for the same
-//! lease, the renewal then waits for that proposal too. The lessor, not this module, makes all
-//! decisions about the lease itself.
+//! A renewal also waits for any in-flight proposal that revokes the lease or checkpoints its
+//! remaining TTL. All decisions about the lease itself are made by the `Lessor`, not by this
+//! module.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,21 +50,22 @@ enum Stage {
     /// that confirmation, the renewal is also queued as a linearizable read, under the same request
     /// ID.
     Unconfirmed,
-    /// Leadership was confirmed after the renewal arrived.
+    /// After the lease renewal arrived, a quorum confirmed that this member is still the leader.
     Confirmed,
-    /// Leadership was confirmed, but an earlier lease checkpoint has replicated a remaining TTL
-    /// that is shorter than the lease's full TTL. The leader has proposed to clear that remaining
-    /// TTL, and the renewal waits for the proposal.
+    /// Leadership was confirmed, but the renewal must still wait. An earlier lease checkpoint saved
+    /// a remaining TTL that is shorter than the lease's full TTL. The leader has proposed to clear
+    /// the saved value, and the renewal waits until that proposal is applied.
     Clearing,
 }
 
 impl Leases {
-    /// Starts lease expiration when a new leader applies the first empty entry of its term. That
-    /// entry is the leader's no-op, so all entries from earlier terms have been applied by then.
+    /// Starts the lease expiration timers when a new leader applies its no-op entry, which is the
+    /// first empty entry of its term. By then, the leader has applied all entries from earlier
+    /// terms.
     ///
-    /// The same term can contain more empty entries, because raft-rs replaces each conf change that
-    /// it rejects with one. This function ignores those entries, because restarting the lease
-    /// timers would revive expired leases.
+    /// More empty entries can follow in the same term, because raft-rs turns each rejected conf
+    /// change into an empty entry. This function ignores them, because restarting the timers would
+    /// revive expired leases.
     pub(super) fn on_empty_entry(&mut self, cx: &mut Context, term: Term) {
         let is_leader = cx.consensus.is_leader() && cx.consensus.term() == term;
         if is_leader && self.promoted_term != Some(term) {
@@ -74,7 +75,8 @@ impl Leases {
         }
     }
 
-    /// Stops lease expiration after a step-down, and drops the revocations that are still queued.
+    /// If this member has lost leadership, stops expiring leases. Also drops the revocations of
+    /// expired leases that this member has queued but not yet proposed.
     pub(super) fn demote_if_deposed(&mut self, cx: &mut Context) {
         if !cx.consensus.is_leader() && cx.state.lessor.is_leader() {
             cx.proposals.drop_internal();
@@ -84,8 +86,9 @@ impl Leases {
         }
     }
 
-    /// Proposes revocations of expired leases, and any lease checkpoints (replicated remaining
-    /// TTLs) that are due. The proposals take effect only when applied.
+    /// Proposes the revocation of each expired lease. Also proposes the lease checkpoints that are
+    /// due, which record remaining TTLs in the Raft log. Leases change only when these proposals
+    /// are applied.
     pub(super) fn propose_expirations(cx: &mut Context) {
         if cx.now < cx.state.lessor.deadline() {
             return;
@@ -125,10 +128,14 @@ impl Leases {
         renewal.expect("a confirmed renewal is pending").stage = Stage::Confirmed;
     }
 
-    /// Attempts each pending lease renewal for which a quorum has confirmed that this member is the
-    /// leader. A renewal stays pending in two cases: the lease has expired but is not revoked yet,
-    /// or the lease's persisted remaining TTL must be cleared first. If this member has lost
-    /// leadership, all renewals fail with `NotLeader`.
+    /// Tries to complete the pending lease renewals. A renewal is tried only after a quorum has
+    /// confirmed that this member is still the leader. If this member has lost leadership, all
+    /// renewals fail with `NotLeader`.
+    ///
+    /// A renewal that is tried still stays pending in two cases:
+    ///
+    /// - The lease has expired, but has not been revoked yet.
+    /// - A remaining TTL was persisted for the lease, and must be cleared first.
     pub(super) fn retry_renewals(&mut self, cx: &mut Context) {
         let (is_leader, term) = (cx.state.lessor.is_leader(), cx.consensus.term());
         let ready = self.renewals.extract_if(.., |_, renewal| {
@@ -179,9 +186,9 @@ impl Leases {
         cx.reply(ticket, Err(RequestError::Timeout));
     }
 
-    /// Fails lease renewals with a timeout if they arrived at or before `cutoff`. Skips the
-    /// renewals that are still waiting for a quorum to confirm leadership, because those are also
-    /// in the read queue, which times them out.
+    /// Times out the lease renewals that arrived at or before `cutoff`. Skips renewals that still
+    /// wait for a quorum to confirm leadership. Those are also queued as linearizable reads, and
+    /// time out through that queue.
     pub(super) fn expire_renewals(&mut self, cx: &mut Context, cutoff: Time) {
         let expired = self.renewals.extract_if(.., |_, renewal| {
             renewal.stage != Stage::Unconfirmed && renewal.arrived_at <= cutoff
@@ -193,9 +200,9 @@ impl Leases {
 
     pub(super) fn check(&self, cx: &Context, has_leader: bool) {
         if cx.state.lessor.is_leader() {
-            // If the lessor is in the leader role, the last `Node::flush` must have seen a leader.
-            // Raft's own `is_leader` cannot be asserted here: after Raft steps down, the lessor
-            // keeps the leader role until the next `Node::flush`.
+            // The lessor (the lease manager) may act as leader only if the last `Node::flush` saw a
+            // leader. Asserting that Raft is still leader would be too strict: after Raft steps
+            // down, the lessor keeps the leader role until the next `Node::flush`.
             assert!(has_leader, "only_the_leader_expires_leases");
             assert!(
                 self.promoted_term.is_some(),

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::boundary::Output;
 use crate::types::Time;
 
-/// How long a removed member keeps running so that its peers learn that the removal is committed,
-/// as in etcd.
+/// How long a member keeps running after it has been removed from the cluster. The delay lets its
+/// peers learn that the removal is committed. etcd waits for the same time.
 const EXIT_DELAY: Duration = Duration::from_secs(1);
 /// The stop reason of a removed member, in etcd's wording. Any other stop reason indicates a
 /// failure.

@@ -1,7 +1,8 @@
-//! Counters and apply latencies for metrics. The node's behavior never depends on them.
+//! The counters and apply latencies that are exported as metrics. They never affect the node's
+//! behavior.
 //!
-//! The core has no clock, so latencies are measured only if the driver supplies one with
-//! [`Node::set_stopwatch`](super::Node::set_stopwatch).
+//! This crate does not read a clock itself. It measures latencies only if the caller supplies a
+//! clock through [`Node::set_stopwatch`](super::Node::set_stopwatch).
 
 use std::time::Duration;
 
@@ -11,11 +12,12 @@ use crate::apply;
 use crate::boundary::Response;
 use crate::mvcc;
 
-/// The number of buckets in [`Counts::lease_ttls`], not counting the final overflow bucket. Their
-/// upper bounds are powers of two, in seconds.
+/// The number of buckets in [`Counts::lease_ttls`], not counting the final overflow bucket. Each
+/// bucket's upper bound is a power of two, in seconds.
 pub const LEASE_TTL_BOUNDS: usize = 24;
 
-/// A node's counters since startup. All are monotonic, except [`Counts::is_compacting`].
+/// A node's counters since startup. The counters never decrease. [`Counts::is_compacting`] is a
+/// flag, not a counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// The store's counters.
@@ -57,11 +59,13 @@ pub struct Applied {
 pub(super) struct NodeMetrics {
     pub(super) counts: Counts,
     stopwatch: Option<fn() -> Duration>,
-    /// When the previous request in this batch finished applying. It doubles as the next request's
-    /// start time, because reading the clock costs a tenth as much as applying a put.
+    /// The time at which the node finished applying the previous request in this batch. This time
+    /// is reused as the next request's start time, which saves a clock read. A clock read takes a
+    /// tenth as long as applying a put.
     previous_end: Option<Duration>,
     applied: Vec<Applied>,
-    /// Whether timing is disabled for the current batch.
+    /// Whether to skip measuring apply latency for the current batch of committed entries. This is
+    /// the case for entries that are replayed from the WAL at startup.
     is_untimed: bool,
 }
 
@@ -74,8 +78,9 @@ impl NodeMetrics {
         self.applied.drain(..)
     }
 
-    /// Starts a batch of committed entries. `is_timed` is `false` for entries replayed from the WAL
-    /// at startup, because the previous process already measured them.
+    /// Starts measuring the apply latency of a batch of committed entries. Pass `false` as
+    /// `is_timed` for entries that are replayed from the WAL at startup, because they were already
+    /// measured before the restart.
     pub(super) fn begin_batch(&mut self, is_timed: bool) {
         (self.previous_end, self.is_untimed) = (None, !is_timed);
     }
@@ -125,8 +130,8 @@ impl NodeMetrics {
     }
 }
 
-/// Returns a request's operation name in etcd's metrics, or `unknown` for a kind that etcd never
-/// applies.
+/// Returns the name that etcd's metrics use for the request's operation. Returns `unknown` for a
+/// request type that etcd never applies.
 pub(super) fn operation(request: &pb::InternalRaftRequest) -> &'static str {
     macro_rules! first_set {
         ($($field:ident => $name:literal,)*) => {

@@ -1,7 +1,8 @@
-//! The checks that etcd runs before it proposes a membership change.
+//! The checks that a member runs before it proposes a membership change. They are the same as in
+//! etcd.
 //!
-//! These checks run on the member that received the request, using its own view of its peers.
-//! `crate::member` validates the change again, deterministically, when it is applied.
+//! The member that received the request runs these checks, based on its own view of its peers. When
+//! the change is applied, `crate::member` validates it again, deterministically.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use crate::types::{Index, MemberId, Ticket, Time};
 
 /// How long a peer must stay connected to count as healthy, as in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
-/// A learner can be promoted once its match index reaches this percentage of the leader's, as in
-/// etcd.
+/// The leader can promote a learner once the learner's match index is at least this percentage of
+/// the leader's own match index, as in etcd.
 const READY_PERCENT: u64 = 90;
 
 /// Decides whether a membership change is safe, given which peers are connected.
@@ -110,7 +111,7 @@ impl Reconfiguration {
         if started_voters(cx, Some(id)) < quorum(remaining) {
             return Err(RequestError::MemberNotEnoughStarted);
         }
-        // Removing a member that is already down cannot break the active quorum.
+        // A member that is already down does not help to form a quorum, so it is safe to remove.
         if id != cx.config.member && !self.active_since.contains_key(&id) {
             return Ok(());
         }
@@ -165,8 +166,8 @@ fn proposal(ticket: Ticket, change: &MembersChange) -> Proposal {
     Proposal::Change(Bytes::from(payload))
 }
 
-/// Rejects peer URLs that Go cannot parse. If such a URL were committed, every etcd member in the
-/// cluster would fail at startup.
+/// Rejects a change that sets an empty list of peer URLs, or a peer URL that Go cannot parse. If an
+/// unparsable URL were committed, every etcd member in the cluster would fail at startup.
 fn check_urls(change: &MembersChange) -> Result<(), RequestError> {
     let peer_urls = match change {
         MembersChange::Add(member) => &member.peer_urls,

@@ -82,7 +82,8 @@ use versions::Versions;
 /// The limit on pending proposals and reads. Further requests fail with `too many requests`.
 const OPEN_REQUESTS_MAX: usize = 1 << 16;
 
-/// One member's state machine.
+/// The state machine of one cluster member. It combines Raft, the applied state and the pending
+/// requests, and performs no I/O.
 #[derive(Debug)]
 pub struct Node {
     cx: Context,
@@ -117,8 +118,8 @@ impl Node {
         node
     }
 
-    /// Like [`Self::new`], but waits a full election timeout at startup
-    /// (`--initial-election-tick-advance=false`).
+    /// Like [`Self::new`], but never shortens the first election timeout after startup. This
+    /// implements `--initial-election-tick-advance=false`.
     pub fn without_tick_advance(config: Config, mut recovered: Recovered, now: Time) -> Self {
         let reconciliation = recovered.reconciliation.take();
         let mut cx = Context::new(config, recovered, now);
@@ -157,14 +158,15 @@ impl Node {
         self.automation.set_policies(policies, &self.cx.config);
     }
 
-    /// Removes and returns the automatic actions, such as learner promotions, that the leader has
-    /// taken under its [`Policies`] since the last call. Each action comes with its reason.
+    /// Returns and clears the record of the automatic actions, such as learner promotions, that
+    /// this member has taken as leader since the last call. Its [`Policies`] determine these
+    /// actions. Each action comes with its reason.
     pub fn take_decisions(&mut self) -> impl Iterator<Item = Decision> + '_ {
         self.automation.take_decisions()
     }
 
-    /// Sets a monotonic clock for measuring apply latency. The driver must then drain the samples
-    /// with [`Self::take_applied`] after each flush.
+    /// Sets a monotonic clock for measuring apply latency. Once a clock is set, the caller must
+    /// drain the latency samples with [`Self::take_applied`] after each call to `flush`.
     pub fn set_stopwatch(&mut self, stopwatch: fn() -> Duration) {
         self.cx.metrics.set_stopwatch(stopwatch);
     }
@@ -217,9 +219,9 @@ impl Node {
     pub fn flush(&mut self, out: &mut Vec<Output>) {
         while !self.cx.lifecycle.is_stopped() {
             self.run_background_work();
-            // Serve the ready reads before submitting proposals. A learner promotion waits in the
-            // read queue, and creates its proposal when it is served. In this order, that proposal
-            // is submitted in the same iteration.
+            // Serve the ready reads before submitting proposals. A request to promote a learner
+            // waits in the read queue, and serving it creates a proposal. Because reads go first,
+            // that proposal is submitted in the same loop iteration.
             self.release_reads();
             let cx = &mut self.cx;
             cx.proposals.submit(&mut cx.consensus);
@@ -254,13 +256,15 @@ impl Node {
         if cx.lifecycle.is_stopped() {
             return Time::NEVER;
         }
-        // Wake up soon for the next compaction step. If a reader blocks the compaction, wait for
-        // the next Raft tick instead, to avoid spinning.
+        // If a compaction is in progress, wake up soon to run its next step. The exception is a
+        // compaction that a reader is blocking. That compaction waits for the next Raft tick, to
+        // avoid spinning.
         if cx.state.store.is_compacting() && !cx.state.store.is_compaction_blocked() {
             return cx.now.after(COMPACT_INTERVAL);
         }
-        // While this member cannot propose, do not wake up for expired leases, because it could not
-        // revoke them. A later Raft tick handles them.
+        // Revoking an expired lease takes a Raft proposal. If this member cannot propose right now,
+        // ignore the next lease expiration when choosing the wake-up time. A later Raft tick
+        // handles the expired leases.
         let leases = if cx.can_propose_internal() {
             cx.state.lessor.deadline()
         } else {

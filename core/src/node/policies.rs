@@ -1,6 +1,6 @@
-//! Executes the automatic membership and leadership changes that [`crate::policy`] chooses on the
-//! leader. Each change passes the same checks and produces the same Raft entries as if an operator
-//! had requested it.
+//! Executes the leader's automatic actions: membership changes and leadership transfers.
+//! [`crate::policy`] chooses the actions. Each action passes the same checks and produces the same
+//! Raft entries as if an operator had requested it.
 
 use super::context::Context;
 use super::membership::Reconfiguration;
@@ -66,8 +66,8 @@ fn member_samples(cx: &Context) -> Vec<MemberSample> {
     samples.collect()
 }
 
-/// Starts the leadership transfer or membership change that `step` names. Returns `false` if it
-/// fails the checks that also apply to an operator's request.
+/// Starts the leadership transfer or membership change that `step` describes. The step must pass
+/// the same checks as if an operator had requested it. Returns `false` if it does not pass.
 fn execute(cx: &mut Context, reconfiguration: &Reconfiguration, step: Step) -> bool {
     let change = match step {
         Step::HandOver(to) => {

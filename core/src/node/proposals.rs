@@ -56,8 +56,9 @@ impl Proposals {
         }
     }
 
-    /// Returns the next batch to submit, in order. The batch includes at most one conf change,
-    /// because raft-rs would drop a second change, and no conf change unless `may_change` is set.
+    /// Returns the next batch of proposals to submit to Raft, in queue order. If `may_change` is
+    /// false, the batch includes no conf change. Otherwise it includes at most one, because raft-rs
+    /// would drop a second conf change.
     fn queued(&self, may_change: bool) -> Vec<Proposal> {
         if self.queued.is_empty() {
             return Vec::new(); // Fast path for the common case.
@@ -71,9 +72,9 @@ impl Proposals {
         batch.map(|(_, proposal)| proposal.clone()).collect()
     }
 
-    /// Removes the submitted proposals from the queue once Raft has accepted them. These are the
-    /// proposals that [`Self::queued`] returned for the same `may_change`. Conf changes that were
-    /// left out of that batch stay queued.
+    /// Removes a batch of proposals from the queue after Raft has accepted it. The batch came from
+    /// [`Self::queued`], and `may_change` must have the same value as in that call. Conf changes
+    /// that were left out of the batch stay queued.
     fn on_accepted(&mut self, may_change: bool) {
         let mut changes = usize::from(!may_change);
         self.queued.retain(|(_, proposal)| {
@@ -83,12 +84,14 @@ impl Proposals {
         });
     }
 
-    /// Whether a request waits for this proposal.
+    /// Returns whether a request is still waiting for the result of the proposal with the request
+    /// ID `ticket`.
     pub(super) fn is_open(&self, ticket: Ticket) -> bool {
         self.open.contains_key(&ticket)
     }
 
-    /// Stops tracking a proposal. Returns whether a request was waiting for it.
+    /// Stops tracking a proposal. Returns whether a request was still waiting for the proposal's
+    /// result.
     pub(super) fn close(&mut self, ticket: Ticket) -> bool {
         self.open.remove(&ticket).is_some()
     }

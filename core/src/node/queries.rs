@@ -1,12 +1,13 @@
-//! Requests that need the node's up-to-date state: lease TTL, the lease list and learner promotion.
+//! Queries: requests that need this member's state to be up to date. They are lease TTL lookups,
+//! lease listings and learner promotions.
 //!
-//! A response must reflect every write that was acknowledged before the query arrived. Even the
-//! leader's state can lack such a write, because an entry can be committed by the followers' disks
-//! before it is on the leader's disk. Queries therefore wait in the same queue as linearizable
-//! reads.
+//! A query's response must reflect every write that was acknowledged before the query arrived. Even
+//! the leader's state can lack such a write, because an entry can commit once a quorum of followers
+//! has stored it, before it reaches the leader's own disk. Queries therefore wait in the same queue
+//! as linearizable reads.
 //!
-//! Lease queries also need a ReadIndex round. Without one, a deposed leader could report the TTL of
-//! a lease that the new leader has revoked.
+//! Lease queries also need a ReadIndex round. Without that round, a deposed leader could report the
+//! TTL of a lease that the new leader has revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -14,7 +14,8 @@ use crate::types::{Index, Term, Ticket, Time};
 /// The timeout after which a ReadIndex round is retried, as in etcd.
 const ROUND_RETRY: Duration = Duration::from_millis(500);
 
-/// The operation to resume once ReadIndex has completed and this member has caught up.
+/// The kind of operation that is waiting for a ReadIndex. The operation resumes once this member
+/// has applied the Raft log up to the read index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadPurpose {
     /// A client's linearizable read.
@@ -35,12 +36,13 @@ pub(super) struct PendingRead {
     arrived_at: Time,
 }
 
-/// The maximum number of ReadIndex rounds that await a quorum's confirmation. Beyond this, the
-/// oldest round is abandoned and its reads join the second oldest.
+/// The maximum number of ReadIndex rounds that can await a quorum's confirmation. If the limit is
+/// exceeded, the oldest round is abandoned, and its reads move to the second-oldest round.
 const ROUNDS_MAX: usize = 32;
 
-/// A round of linearizable reads that share one ReadIndex request, which has a unique context. The
-/// round holds the reads that arrived since the previous round started.
+/// A batch ("round") of linearizable reads that share one ReadIndex request. `context` uniquely
+/// identifies that request. The round holds the reads that arrived between the start of the
+/// previous round and its own start.
 #[derive(Debug)]
 pub(crate) struct ReadRound {
     pub(crate) context: [u8; 8],
@@ -91,7 +93,8 @@ impl Reads {
         self.arrived.len() + in_rounds.sum::<usize>() + confirmed.sum::<usize>()
     }
 
-    /// Starts a round (one ReadIndex request that covers all waiting reads), if a new round is due.
+    /// Sends one ReadIndex request on behalf of all waiting reads, if such a request is due. Each
+    /// of these requests is called a round.
     pub(super) fn begin_when_due(
         &mut self,
         now: Time,
@@ -105,8 +108,8 @@ impl Reads {
         }
     }
 
-    /// Returns the time at which the newest unconfirmed ReadIndex round must be retried, or
-    /// `Time::NEVER` if there is no such round or reads cannot be confirmed now.
+    /// Returns the time at which the newest unconfirmed ReadIndex request must be retried. Returns
+    /// `Time::NEVER` if no request is unconfirmed, or if Raft is currently unable to confirm reads.
     pub(super) fn deadline(&self, consensus: &Consensus) -> Time {
         match self.rounds.back() {
             Some(newest) if consensus.can_confirm_reads() => newest.started_at.after(ROUND_RETRY),
@@ -114,11 +117,11 @@ impl Reads {
         }
     }
 
-    /// Returns whether to start a ReadIndex round. If no round is pending, a round starts as soon
-    /// as a read is waiting.
+    /// Returns whether to send a new ReadIndex request (a round). If no round is pending, returns
+    /// `true` as soon as any read is waiting.
     ///
-    /// If rounds are pending, a new round is a retry. A retry is due if the newest round started at
-    /// or before `retry_cutoff`, or if that round started in a term other than `term`.
+    /// Otherwise, a new round would be a retry. Returns `true` if the newest pending round started
+    /// at or before `retry_cutoff`, or started in a term other than `term`.
     fn may_begin(&self, retry_cutoff: Option<Time>, term: Term) -> bool {
         match self.rounds.back() {
             None => !self.arrived.is_empty(),
@@ -128,8 +131,8 @@ impl Reads {
         }
     }
 
-    /// Starts one ReadIndex request (a round) that covers all waiting reads. Returns the request's
-    /// context, a unique ID that is never reused.
+    /// Starts a new round: one ReadIndex request on behalf of all waiting reads. Returns the ID to
+    /// send as that request's Raft context. IDs are never reused.
     fn begin(&mut self, now: Time, term: Term, ids: &mut RequestIds) -> [u8; 8] {
         failpoint!(return hook node::retry_with_old_context(self.rounds.back_mut(), now, term));
         let context = ids.take().to_be_bytes();
@@ -146,8 +149,9 @@ impl Reads {
         context
     }
 
-    /// Confirms the round with this `context` and all earlier rounds. Ignores a round that was
-    /// abandoned or is already confirmed.
+    /// Handles a ReadIndex response. A round is one ReadIndex request, shared by a batch of reads.
+    /// The round identified by `context` and all earlier rounds get `index` as their read index.
+    /// Does nothing if that round was abandoned or already has a read index.
     pub(super) fn confirm(&mut self, context: &[u8], index: Index) {
         if let Some(position) = self.rounds.iter().position(|it| it.context == context) {
             let rounds = self.rounds.drain(..=position);
@@ -164,7 +168,8 @@ impl Reads {
         released.flat_map(|(_, reads)| reads).collect()
     }
 
-    /// Removes reads whose requests have already received a reply.
+    /// Removes the reads with the request IDs in `tickets`. The caller has already replied to those
+    /// requests.
     pub(super) fn remove(&mut self, tickets: &BTreeSet<Ticket>) {
         if !tickets.is_empty() {
             self.extract(|read| tickets.contains(&read.ticket));
@@ -182,8 +187,9 @@ impl Reads {
         self.extract(|read| read.arrived_at <= cutoff)
     }
 
-    /// Removes and returns the reads for which `matches` is true. If that leaves every pending
-    /// ReadIndex round empty, drops the rounds so that they are not retried.
+    /// Removes and returns the reads for which `matches` is true. If no remaining read is waiting
+    /// for a ReadIndex response, also forgets the outstanding ReadIndex requests (`rounds`), so
+    /// that they are not retried.
     fn extract(&mut self, matches: impl Fn(&PendingRead) -> bool) -> Vec<PendingRead> {
         let in_rounds = self.rounds.iter_mut().map(|round| &mut round.reads);
         let confirmed = self.confirmed.iter_mut().map(|(_, reads)| reads);

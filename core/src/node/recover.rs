@@ -22,15 +22,17 @@ pub struct Recovered {
     /// Whether the entries and hard state belong to a new cluster and still have to be written to
     /// the WAL.
     pub(super) is_bootstrap: bool,
-    /// The result of checking the membership in the `db` file against the Raft log, including any
-    /// corrections. Set only if etcd wrote the file and the check was needed.
+    /// Recovery can check the membership in the `db` file against the Raft log, and correct it.
+    /// This field holds the result. It is `None` unless etcd wrote the file and the file needed
+    /// that check.
     pub(super) reconciliation: Option<Reconciliation>,
 }
 
 impl LogContents {
-    /// Whether the member crashed while it wrote the first entries of a new cluster. A hard state
-    /// follows those entries, so a WAL without one indicates such a crash. The member has sent no
-    /// messages yet, so it can bootstrap again on this WAL.
+    /// Returns whether the member crashed while writing the first entries of a new cluster. The
+    /// member writes a hard state after those entries, so a WAL without a hard state indicates such
+    /// a crash. At that point the member had not sent any messages, so it can safely bootstrap
+    /// again on this WAL.
     pub fn is_incomplete_bootstrap(&self) -> bool {
         self.hard_state.is_empty() && self.snapshot_index == Index(0)
     }
@@ -61,17 +63,18 @@ impl LogContents {
         Ok(())
     }
 
-    /// Returns the start timestamp for generating request IDs, like
-    /// [`Recovered::request_ids_begin_ms`]. The computation scans every log entry. This method does
-    /// not need the checkpoint, so it can run while the checkpoint is still loading.
+    /// Returns the timestamp from which this member starts generating request IDs. The result is
+    /// the same as that of [`Recovered::request_ids_begin_ms`], and takes a scan of every log
+    /// entry. This method needs only the log, so the scan can run while the checkpoint is still
+    /// loading.
     pub fn request_ids_begin_ms(&self, member: MemberId, unix_ms: u64, entropy: u64) -> u64 {
         request_ids::begin_ms(member, unix_ms, entropy, &self.entries)
     }
 }
 
 impl Recovered {
-    /// Creates the state of an initial member of a new cluster. All initial members get the same
-    /// entries.
+    /// Creates the starting state of one of a new cluster's initial members. Every initial member
+    /// starts with the same Raft log entries.
     pub fn fresh(members: &[MemberRecord], lease: lease::Config) -> Self {
         let mut members: Vec<_> = members.to_vec();
         members.sort_unstable_by_key(|member| member.id);
@@ -100,9 +103,9 @@ impl Recovered {
         (self.log.hard_state, self.log.entries, self.state)
     }
 
-    /// Recovery checks the membership in a `db` file that etcd wrote against the Raft log, and
-    /// corrects any errors. Returns those corrections, or `None` if the file did not need the
-    /// check.
+    /// Returns the corrections that recovery made to the membership in the `db` file. If etcd wrote
+    /// that file, recovery checks its membership against the Raft log. Returns `None` if the file
+    /// did not need this check.
     pub fn reconciliation(&self) -> Option<&Reconciliation> {
         self.reconciliation.as_ref()
     }
@@ -112,9 +115,10 @@ impl Recovered {
         self.state.membership.members().cloned().collect()
     }
 
-    /// Returns the start timestamp for [`RequestIds::new`], given the wall clock time. IDs
-    /// generated from this timestamp differ from every ID that is in the member's log, and from
-    /// every ID that was in flight when the member stopped.
+    /// Returns the timestamp to pass to [`RequestIds::new`], based on the wall clock time
+    /// `unix_ms`. Request IDs that are generated from this timestamp do not collide with earlier
+    /// ones. Earlier IDs include those in the member's log, and those of requests that were in
+    /// flight when the member stopped.
     ///
     /// [`RequestIds::new`]: crate::boundary::RequestIds::new
     pub fn request_ids_begin_ms(&self, member: MemberId, unix_ms: u64, entropy: u64) -> u64 {
@@ -132,7 +136,8 @@ impl Recovered {
         }
     }
 
-    /// Recovers a restarted member. `checkpoint` is the content of `snap/db`, if that exists.
+    /// Recovers a restarted member's state from disk. `checkpoint` is the content of the file
+    /// `snap/db`, or `None` if that file does not exist.
     pub fn from_disk(
         checkpoint: Option<Content>,
         log: LogContents,
@@ -141,8 +146,9 @@ impl Recovered {
         Self::from_files(checkpoint, log, None, lease)
     }
 
-    /// Like [`Self::from_disk`], but also takes `base`, the Raft snapshot that the WAL continues
-    /// from. It is needed to verify the membership in a `db` file that etcd wrote.
+    /// Like [`Self::from_disk`], but also takes `base`, the Raft snapshot that precedes the WAL's
+    /// entries. If etcd wrote the `db` file, `base` is needed to verify the membership in that
+    /// file.
     pub(crate) fn from_files(
         checkpoint: Option<Content>,
         log: LogContents,

@@ -1,13 +1,14 @@
-//! Snapshot transfer. A leader sends its checkpoint to a follower that needs purged entries, and
-//! the follower installs it.
+//! Snapshot transfer. If a follower needs entries that the leader has purged from its WAL, the
+//! leader sends its checkpoint (its `db` file) as a snapshot. The follower installs the snapshot.
 //!
-//! A received snapshot is passed to Raft once no local checkpoint is being written. If Raft ignores
-//! the snapshot, the file is discarded. If Raft accepts the snapshot, it replaces the applied
-//! state. A single WAL write then installs the file and appends a snapshot record.
+//! The follower first finishes any checkpoint of its own, and then passes the snapshot to Raft. If
+//! Raft ignores the snapshot, the file is discarded. If Raft accepts it, the snapshot replaces the
+//! follower's applied state. A single WAL write then installs the file and appends a snapshot
+//! record.
 //!
-//! The in-memory state is replaced immediately, because the snapshot holds only committed data. The
-//! acknowledgment to the leader waits until the WAL write is durable. Read handles for the store
-//! stay valid, so watches resume from their current revision.
+//! The in-memory state is replaced without waiting for that write, which is safe because a snapshot
+//! holds only committed data. The acknowledgment to the leader waits until the write is durable.
+//! Read handles for the store stay valid, so watches resume from their current revision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,8 +24,8 @@ use crate::consensus::convert::sorted;
 use crate::museum::failpoint;
 use crate::types::{Index, MemberId, Term, Time};
 
-/// After a snapshot has been sent, the WAL keeps the entries that follow the snapshot for this
-/// long, as etcd does. The receiver needs those entries to catch up.
+/// How long after sending a snapshot the leader keeps the subsequent Raft entries in its WAL, as in
+/// etcd. The receiver of the snapshot needs those entries to catch up.
 const WAL_RETENTION_AFTER_SEND: Duration = Duration::from_secs(30);
 
 /// The snapshot transfers to and from this member.
@@ -42,15 +43,16 @@ pub(super) struct Snapshots {
 #[derive(Debug)]
 struct AcceptedState {
     state: State,
-    /// Whether the membership stored in the snapshot file is outdated. `state` holds the corrected
-    /// membership.
+    /// Whether the snapshot file contained an outdated membership. If so, the membership in `state`
+    /// has been corrected, but the file has not.
     is_stale: bool,
 }
 
 /// A snapshot transfer that is in progress or recently finished.
 #[derive(Clone, Copy, Debug)]
 struct OutgoingSnapshot {
-    /// The snapshot's index. The receiver needs the entries after it.
+    /// The index of the last Raft entry that the snapshot covers. The receiver will need all later
+    /// entries.
     index: Index,
     /// When the transfer finished, or `None` while it is in progress.
     finished_at: Option<Time>,
@@ -88,10 +90,10 @@ impl Snapshots {
             return;
         };
         let (state, install, is_stale) = (received.state, received.install, received.is_stale);
-        // A crash during an earlier snapshot installation can leave this member's applied index
-        // ahead of its Raft log. Raft might then accept a snapshot that is older than the applied
-        // index, so discard such a snapshot here. Accept a snapshot at exactly the applied index,
-        // because installing it brings the Raft log up to date.
+        // Discard a snapshot that is older than the applied index. Raft itself might accept such a
+        // snapshot, because a crash during an earlier installation can leave the Raft log behind
+        // the applied index. A snapshot at exactly the applied index is kept, because installing it
+        // brings the Raft log up to date.
         if state.index < cx.state.index {
             return cx.out.push(Output::Discard(install));
         }
@@ -109,15 +111,15 @@ impl Snapshots {
         let accepted = self.accepted.take().expect("a snapshot was accepted");
         let mut state = accepted.state;
         assert!(state.index >= cx.state.index, "the snapshot is outdated");
-        // Other threads hold read handles to the current key-value store and auth store, so these
-        // two objects must stay in use. Load the snapshot's data into them. Then swap them into
-        // `state`, which becomes the node's new state.
+        // The key-value store and auth store in `cx.state` must stay in use, because other threads
+        // hold read handles to them. Load the snapshot's data into these existing stores. Then move
+        // the stores into `state`, which becomes the node's new state.
         cx.state.store.replace(std::mem::take(&mut state.store));
         std::mem::swap(&mut cx.state.store, &mut state.store);
         if state.auth.rules() != cx.state.auth.rules() {
             cx.state.auth.replace(state.auth.export());
-            // Invalidate all auth tokens. This member never applies the entries that the snapshot
-            // covers, and those entries may have revoked any token.
+            // Invalidate all auth tokens. The snapshot replaces entries that this member will never
+            // apply, so the member cannot know which tokens those entries revoked.
             cx.out.push(Output::Token(TokenChange::AllVoid));
         }
         std::mem::swap(&mut cx.state.auth, &mut state.auth);
@@ -125,8 +127,8 @@ impl Snapshots {
         accepted.is_stale
     }
 
-    /// Records each snapshot that `outputs` sends, so that the WAL keeps the entries that the
-    /// receiver will need after it.
+    /// Records each outgoing snapshot in `outputs`. The WAL then keeps the entries that follow the
+    /// snapshot, because the receiver will need them to catch up.
     pub(super) fn track_outgoing(&mut self, outputs: &[Output]) {
         for output in outputs {
             if let Output::SendSnapshot { to, message } = output {

@@ -1,4 +1,5 @@
-//! Background work: publishing member attributes, raising NOSPACE and incremental compaction.
+//! A member's background work. It publishes the member's name and client URLs, raises the NOSPACE
+//! alarm, and runs compactions in small steps.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::checkpoint::MemberRecord;
 use crate::consensus::Proposal;
 use crate::types::{Ticket, Time};
 
-/// How long the node waits for one of its own proposals to take effect before it proposes it again.
+/// How long the node waits for one of its own proposals to take effect before it retries the
+/// proposal.
 pub(super) const PROPOSAL_RETRY: Duration = Duration::from_secs(2);
 /// The number of rows (key revisions) that one compaction step removes. A step of this size takes
 /// about a millisecond.
@@ -22,17 +24,22 @@ const COMPACT_ROWS_PER_FLUSH: usize = 2000;
 /// so other threads can run during the other half.
 pub(super) const COMPACT_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The state of the node's background work: publishing the member's name and client URLs, raising
-/// the NOSPACE alarm, and compaction. The first two are Raft proposals, which can be lost, so each
-/// has a timer that retries it until it is applied.
+/// The state of the node's three background tasks:
+///
+/// - Publishing the member's name and client URLs.
+/// - Raising the NOSPACE alarm.
+/// - Compaction.
+///
+/// The first two tasks submit Raft proposals, which can be lost. Each of these tasks has a timer
+/// that retries the proposal until it is applied.
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     is_published: bool,
     publish_due: Time,
     wants_no_space_alarm: bool,
     alarm_due: Time,
-    /// The replies to compaction requests with `physical` set, held until the compacted revisions
-    /// are removed.
+    /// The delayed replies to compaction requests that set `physical`. Each reply is sent once the
+    /// compacted revisions have been removed from the store.
     compactions: Vec<(Ticket, Response)>,
 }
 
@@ -55,9 +62,9 @@ impl Upkeep {
         }
         self.publish_due = cx.now.after(PROPOSAL_RETRY);
         let (name, client_urls) = (cx.config.name.clone(), cx.config.client_urls.clone());
-        // etcd 3.4 panics on `ClusterMemberAttrSetRequest`, so use the v2 request if the cluster
-        // version is below 3.5. Version 3.0 is excluded: it is the placeholder that the leader sets
-        // while some member's version is unknown.
+        // etcd 3.4 panics on `ClusterMemberAttrSetRequest`, so use the older v2 request for cluster
+        // versions 3.1 to 3.4. Cluster version 3.0 does not indicate an old member. It is a
+        // placeholder that the leader sets while some member's version is unknown.
         if cluster_version(&cx.state).is_some_and(|version| ((3, 1)..(3, 5)).contains(&version)) {
             let member = MemberRecord {
                 id: cx.config.member,
@@ -76,7 +83,8 @@ impl Upkeep {
         cx.propose_internal(|request| request.cluster_member_attr_set = Some(set));
     }
 
-    /// Records that this member rejected a write for lack of space, with no alarm active.
+    /// Records that this member must raise the NOSPACE alarm, because it rejected a write for lack
+    /// of space while that alarm was not active.
     pub(super) fn on_quota_exceeded(&mut self) {
         self.wants_no_space_alarm = true;
     }

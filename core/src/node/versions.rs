@@ -16,17 +16,18 @@ use crate::types::{MemberId, Time};
 /// How long a new leader waits to learn every member's version, if the cluster has no version yet.
 /// After this timeout, the leader proposes `CLUSTER_VERSION_MIN` as the cluster version.
 const PEER_VERSIONS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The cluster version to use while some member's version is unknown.
+/// The version that the leader proposes if the cluster has no version yet and some member's version
+/// is still unknown after `PEER_VERSIONS_TIMEOUT`.
 const CLUSTER_VERSION_MIN: MajorMinor = (3, 0);
 
 /// The members' server versions, from which the leader derives the cluster version.
 #[derive(Debug)]
 pub(super) struct Versions {
-    /// Each member's version, as reported to the node by the server or simulator that runs it.
-    /// `None` for an unreachable member.
+    /// Each member's server version, or `None` for an unreachable member. The Raft state machine
+    /// does no IO, so the server or the simulator supplies these versions.
     members: BTreeMap<MemberId, Option<MajorMinor>>,
-    /// The earliest time for the leader's next proposal to set the cluster version or to end a
-    /// downgrade.
+    /// The leader does not propose a new cluster version, or the end of a downgrade, before this
+    /// time. This spaces out retries of those proposals.
     proposal_due: Time,
 }
 
@@ -46,9 +47,9 @@ impl Versions {
         self.proposal_due = now;
     }
 
-    /// Proposes a new cluster version if one is due. During a downgrade, once all members run the
-    /// target version, proposes to end the downgrade instead. Until that happens, the cluster can
-    /// neither upgrade nor start another downgrade.
+    /// Proposes a new cluster version if such a proposal is due. If a downgrade is in progress and
+    /// all members run its target version, proposes to end the downgrade instead. Until a downgrade
+    /// has ended, the cluster can neither upgrade nor start another downgrade.
     pub(super) fn propose_when_due(&mut self, cx: &mut Context, elected_at: Time) {
         if cx.now < self.proposal_due || !cx.consensus.has_committed_in_term() {
             return;

@@ -173,14 +173,15 @@ pub trait RestoreObserver {
     /// Reports that about `bytes` more bytes of the backup were read.
     fn on_read(&mut self, bytes: usize);
 
-    /// Returns whether the restore may complete and make the directory startable. Called after the
-    /// whole backup has been read.
+    /// Returns `true` to let the restore finish, or `false` to abort it. The restore calls this
+    /// method after it has read the whole backup. If it is aborted, no member can start from the
+    /// data directory.
     fn may_end(&mut self) -> bool;
 }
 
 impl Backup {
-    /// Loads everything except the key-value data, and verifies the checksum if Quorate wrote the
-    /// file.
+    /// Opens a backup, and loads everything except the key-value data. Verifies the file's checksum
+    /// if there is one. Only files written by Quorate have this checksum.
     pub fn open(db: Bytes, observer: &mut impl RestoreObserver) -> Result<Self, DatabaseError> {
         let loaded = checkpoint::load_with_progress(db.clone(), |bytes| observer.on_read(bytes))?;
         Ok(Self { db, loaded })
@@ -281,8 +282,8 @@ fn write_new_cluster<D: Disk + Clone, E: Into<OfflineError>>(
     if plan.bumped.is_some() {
         contents.scheduled_compact = plan.bumped;
     }
-    // If the restore raises the revision to `plan.bumped`, add a keyless row at that revision. The
-    // row makes the restored store start at that revision.
+    // If the restore raises the revision to `plan.bumped`, add a placeholder row that has this
+    // revision and no key. The restored store takes its current revision from that row.
     let revision_marker = plan.bumped.map(|Revision(main)| {
         Ok(Row {
             main,
@@ -415,11 +416,13 @@ pub fn set_storage_version<D: Disk>(
     Ok(())
 }
 
-/// Corrects the membership in a `db` file that etcd wrote, as a member does at startup, and
-/// rewrites the file if it was wrong. Returns `None` if the file's membership needs no check.
+/// Corrects the membership in a `db` file that etcd wrote. A member makes the same correction at
+/// startup. The file is rewritten only if its membership was wrong. Returns `None` if the
+/// membership needs no check.
 ///
 /// # Errors
-/// Fails, without changing the directory, if a member could not start from it.
+/// Fails if a member would be unable to start from the data directory. The directory is then left
+/// unchanged.
 pub fn reconcile_membership<D: Disk + Clone>(
     disk: &mut D,
     log: &wal::Options,

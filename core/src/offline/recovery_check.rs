@@ -1,9 +1,9 @@
-//! The safety check for disaster recovery, which decides whether one member's disk may become a new
-//! cluster.
+//! The safety check for disaster recovery. The check decides whether it is safe to start a new
+//! cluster from one member's disk.
 //!
 //! Starting a second cluster next to a live one causes a split brain, so the check requires
-//! positive evidence that the old cluster cannot be serving. An error or timeout never counts as a
-//! dead member.
+//! positive evidence that the old cluster cannot be serving. A timeout, or any error other than a
+//! refused connection, does not prove that a member is down.
 
 use super::DiskSummary;
 use crate::member::quorum;
@@ -36,7 +36,7 @@ pub struct PeerStatus {
     pub leader: Option<MemberId>,
     /// The term and index of the last entry in the server's Raft log.
     pub last: (Term, Index),
-    /// Its commit index.
+    /// The server's commit index.
     pub committed: Index,
     /// The revision of the server's store.
     pub revision: Revision,
@@ -68,8 +68,8 @@ pub enum Refusal {
     /// The server at the given member's address is not that member. The second field holds the
     /// member ID and cluster ID that the server reported.
     Replaced(MemberId, Metadata),
-    /// The running voters and the member being recovered form a quorum, so the cluster needs no
-    /// recovery.
+    /// The cluster needs no disaster recovery, because it would have a quorum if the member being
+    /// recovered simply rejoined the running voters.
     QuorumIntact {
         /// The number of running voters, counting the member being recovered if it is a voter.
         available: usize,
@@ -80,7 +80,8 @@ pub enum Refusal {
     HasLeader(MemberId),
     /// These members accept connections but did not report their status.
     Unidentified(Vec<MemberId>),
-    /// The given member has a more recent log, which ends at the given term and index.
+    /// The given member's Raft log is more up to date than the log on the disk being recovered. The
+    /// tuple is the term and index of that member's last entry.
     NewerLog(MemberId, (Term, Index)),
     /// These members could not be reached, so it is unknown whether they are running.
     Unreachable(Vec<MemberId>),
@@ -90,7 +91,8 @@ pub enum Refusal {
 /// that disk, and `others` holds what is known about each of the other members.
 ///
 /// # Errors
-/// Returns the strongest reason against recovery.
+/// Returns the reason why recovery is refused. If several reasons apply, returns the first in
+/// the declaration order of `Refusal`.
 pub fn check_recovery(
     summary: &DiskSummary,
     others: &[(MemberId, Evidence)],
@@ -118,8 +120,8 @@ pub fn check_recovery(
     }
 
     // Refuse the recovery if a running member reports itself as the leader, or reports a leader
-    // that is not in the member list. If it names another listed member as the leader, that proves
-    // nothing: a learner never starts an election, so it can keep reporting a leader that is dead.
+    // that is not in the member list. A report that another listed member is the leader proves
+    // nothing: a learner never starts an election, so it can keep reporting a dead leader.
     let is_known =
         |id: MemberId| id == summary.own.member || others.iter().any(|(other, _)| *other == id);
     for (id, status) in &running {

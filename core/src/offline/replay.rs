@@ -26,8 +26,9 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Starts from a checkpoint, or from an empty state if the log is complete from index 1.
-    /// `learners_max` must be the limit that the log was originally applied with.
+    /// Starts a replay from `checkpoint`. Pass `None` to start from an empty state, which requires
+    /// the complete log from index 1. `learners_max` must equal the learner limit that was in
+    /// effect when the cluster applied the log.
     ///
     /// # Errors
     /// Fails if the checkpoint is corrupt.
@@ -60,9 +61,10 @@ impl Replay {
         self.state.store.revision()
     }
 
-    /// Returns a hash of the revision, the compact revision, the lease IDs, the auth revision and
-    /// whether auth is enabled. If clients could tell two states of one cluster apart, the states
-    /// have different hashes. Elections and restarts do not change the hash.
+    /// Returns a hash that summarizes the state. The hash covers the revision, the compact
+    /// revision, the lease IDs, the auth revision and whether auth is enabled. Within one cluster,
+    /// two states that look different to clients have different hashes. Elections and restarts do
+    /// not change the hash.
     pub fn fingerprint(&self) -> u64 {
         super::fingerprint(self.state.checkpoint().contents(), self.revision())
     }
@@ -87,12 +89,13 @@ impl Replay {
         self.state.membership.members().cloned().collect()
     }
 
-    /// Applies an entry. An entry that the checkpoint already includes is skipped, unless the
-    /// membership lags behind the checkpoint's data. In that case, the entry is applied to the
-    /// membership only.
+    /// Applies a Raft entry, or skips it if the checkpoint already includes it.
+    ///
+    /// In a checkpoint that etcd wrote, the membership can be older than the key-value data. If
+    /// only the key-value data includes the entry, the entry is applied to the membership alone.
     ///
     /// # Errors
-    /// Fails if earlier entries are missing, or if this version cannot apply the entry.
+    /// Fails if earlier entries are missing, or if this version of Quorate cannot apply the entry.
     pub fn apply(&mut self, entry: &Entry) -> Result<(), OfflineError> {
         let next = self.state.index.next();
         if entry.index < next.0 {
@@ -148,8 +151,9 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies an entry to the membership only, because the store already includes it. This happens
-    /// with a `db` file from etcd, whose store can be ahead of the commit index in its WAL.
+    /// Applies only the entry's effect on the membership, because the key-value store already
+    /// reflects the entry. This case arises with a `db` file that etcd wrote, because such a file
+    /// can be ahead of the commit index in etcd's WAL.
     fn catch_up_membership(&mut self, entry: &Entry) {
         let (index, term) = (Index(entry.index), Term(entry.term));
         let change = apply::reconcile::conf_change(entry);
@@ -160,7 +164,8 @@ impl Replay {
         }
     }
 
-    /// Writes the data directory of a new cluster with this state, like restoring a backup.
+    /// Writes this state to the data directory of a new cluster, in the same way as a restore from
+    /// a backup.
     ///
     /// # Errors
     /// Fails on a disk error, or if `observer` rejects the restore.

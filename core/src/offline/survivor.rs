@@ -48,12 +48,13 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Recovers a member's disk in the same way as at startup, then applies WAL entries until
-    /// `should_apply` returns `false`. To avoid data loss, the caller should apply every entry,
-    /// because entries beyond the commit index might be the only copy of acknowledged writes.
+    /// Runs the normal startup recovery on a member's disk, and then applies WAL entries until
+    /// `should_apply` returns `false`. To avoid data loss, the caller should apply every entry.
+    /// Even an entry beyond this member's commit index might be the only copy of an acknowledged
+    /// write.
     ///
     /// # Errors
-    /// Fails if no member can start from the disk, or if the member was removed from its cluster.
+    /// Fails if the disk holds no usable member data, or if the member was removed from its cluster.
     pub fn read<D: Disk + Clone>(
         disk: D,
         log: wal::Options,
@@ -79,9 +80,9 @@ impl Survivor {
                 others.extend(replay.members().into_iter().map(|it| (it.id, it)));
             }
             replay.apply(entry)?;
-            // `latest` tracks this member's own `MemberRecord`. A removal of this member counts
-            // only if it is known to be committed. If an entry beyond the commit index removes the
-            // member, keep the previous record.
+            // `latest` is this member's own `MemberRecord`, or `None` once the member has been
+            // removed. Ignore a removal in an entry beyond the commit index, because that entry is
+            // not known to be committed.
             if entry.index <= hard_state.commit {
                 latest = record(&replay);
             } else {
@@ -120,7 +121,8 @@ impl Survivor {
         self.replay.state.checkpoint()
     }
 
-    /// Returns the surviving member as the old cluster's member list describes it.
+    /// Returns the surviving member's entry in the member list of the old cluster, which is the
+    /// cluster that disaster recovery replaces.
     pub fn own(&self) -> &MemberRecord {
         &self.own
     }

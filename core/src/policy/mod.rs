@@ -1,13 +1,13 @@
-//! Automatic cluster management by the leader: learner promotion, dead voter replacement, and
-//! leadership transfer away from a slow disk.
+//! Automatic cluster management by the leader: learner promotion, replacement of dead voters, and
+//! leadership transfer when the leader's disk is slow.
 //!
-//! Everything is disabled unless an operator sets [`Policies`]. On each Raft tick, `PolicyMonitor`
-//! derives each member's health from its messages and its match index, and chooses at most one
-//! action.
+//! All of these actions are disabled unless an operator enables them in [`Policies`]. On each Raft
+//! tick, `PolicyMonitor` determines each member's health from that member's messages and match
+//! index. It then chooses at most one action.
 //!
-//! Time is counted in the leader's own ticks, so a stalled leader does not mistake its peers for
-//! dead. All counters reset when leadership changes. The membership changes only while every voter
-//! is either healthy or has been silent long enough to count as dead.
+//! Time is measured in the leader's own Raft ticks, so a stalled leader does not conclude that its
+//! peers are dead. All counters reset when leadership changes. The leader changes the membership
+//! only if each voter is either healthy, or has been silent long enough to count as dead.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -21,28 +21,30 @@ use crate::types::{Index, MemberId};
 const TRANSFER_COOLDOWN_TIMEOUTS: u64 = 30;
 /// The minimum time between automatic membership changes, in election timeouts.
 const CHANGE_COOLDOWN_TIMEOUTS: u64 = 2;
-/// The minimum time that a member must be silent before it counts as dead, in election timeouts.
-/// One timeout would be too short: a leader that resumes from a stall can run a whole election
-/// timeout of Raft ticks before it reads any message.
+/// The minimum time without a message from a member before the leader considers that member dead,
+/// in election timeouts. One timeout would be too short. After a stall, the leader can process a
+/// whole election timeout's worth of Raft ticks before it reads any message.
 const DEAD_TIMEOUTS_MIN: u64 = 3;
-/// A leader with a slow disk transfers leadership only if its own lag is at least this many times
-/// the recent peak lag of the transferee. A member's lag is the age of the oldest entry that it has
-/// not stored yet.
+/// A leader with a slow disk transfers leadership only to a member that is this many times faster.
+/// Speed is measured as lag, which is the age of the oldest entry that a member has not stored yet.
+/// The leader's lag is compared with the other member's highest recent lag.
 const SPEEDUP_MIN: u64 = 2;
 
-/// The thresholds for the leader's automatic actions. Zero disables an action.
+/// The thresholds at which the leader automatically changes the membership or transfers leadership.
+/// A threshold of zero disables the corresponding action.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Policies {
-    /// Promotes a learner that has been in sync for this long.
+    /// The leader promotes a learner once the learner has kept up with the Raft log for this long.
     pub promote_learners_after: Duration,
-    /// Replaces a voter that has been silent for this long with a learner that is in sync.
+    /// Once a voter has sent no message for this long, the leader replaces it. The replacement must
+    /// be a learner that has caught up with the Raft log.
     pub replace_members_after: Duration,
     /// The leader transfers leadership once an entry has waited this long to be written to the
     /// leader's own disk.
     pub leave_slow_disk_after: Duration,
 }
 
-/// An automatic action by the leader.
+/// A membership or leadership change that the leader makes automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Promotes a learner to voter.
@@ -80,7 +82,7 @@ pub(crate) struct MemberSample {
 struct MemberHealth {
     is_voter: bool,
     is_started: bool,
-    /// The ticks since the member's last message.
+    /// The number of Raft ticks since the last message from this member was received.
     silent_ticks: u64,
     /// The age, in Raft ticks, of the oldest log entry that this member has not stored yet.
     lag_ticks: u64,
@@ -91,7 +93,8 @@ struct MemberHealth {
     peak_lag: [u64; 2],
 }
 
-/// The thresholds of [`Policies`] and the election timeout, converted to ticks.
+/// The durations that trigger the leader's automatic actions ([`Policies`]), and the election
+/// timeout. All values are in Raft ticks (heartbeat intervals).
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     promote: Option<u64>,
@@ -100,8 +103,9 @@ struct Limits {
     election: u64,
 }
 
-/// Tracks the members' health for as long as this member is the leader. It decides when to promote
-/// a learner, replace a dead voter, or transfer leadership away from a slow disk.
+/// Tracks the health of all members while this member is the leader. Decides when to promote a
+/// learner, when to replace a dead voter, and when to transfer leadership because the leader's own
+/// disk is slow.
 #[derive(Debug)]
 pub(crate) struct PolicyMonitor {
     me: MemberId,
@@ -111,7 +115,7 @@ pub(crate) struct PolicyMonitor {
     /// The leader's last log index at each recent Raft tick, oldest first. Looking up a member's
     /// match index in this history shows how many ticks the member lags behind.
     last_index_history: VecDeque<Index>,
-    /// The ticks since this member became leader.
+    /// The number of Raft ticks since this member became leader.
     leader_ticks: u64,
     ticks_since_step: u64,
 }
@@ -161,13 +165,16 @@ impl PolicyMonitor {
         }
     }
 
-    /// Updates every member's health for one tick. `last` is the leader's last log index.
+    /// Updates the tracked health of every member. The leader calls this once per Raft tick. `last`
+    /// is the leader's last log index.
     pub(crate) fn on_tick(&mut self, last: Index, members: &[MemberSample]) {
         let (election, transfer) = (self.limits.election, self.limits.transfer);
         self.leader_ticks += 1;
         self.ticks_since_step += 1;
         self.last_index_history.push_back(last);
-        // Keep only enough history to measure the largest lag that any threshold needs.
+        // `last_index_history` holds the leader's last index at each recent tick, and is used to
+        // measure by how many ticks a member lags. Keep only as many ticks as the largest lag
+        // threshold needs.
         let window = (2 * election).max(transfer.unwrap_or(0).saturating_mul(SPEEDUP_MIN));
         while self.last_index_history.len() as u64 > window.saturating_add(2) {
             self.last_index_history.pop_front();
@@ -208,14 +215,14 @@ impl PolicyMonitor {
         Some(Decision { step, reason })
     }
 
-    /// Starts the cooldown after an action, so that its effects are visible before the next
-    /// decision.
+    /// Starts the cooldown that follows a leadership transfer or membership change. The cooldown
+    /// lets that action take effect before the next decision is made.
     pub(crate) fn on_step(&mut self) {
         self.ticks_since_step = 0;
     }
 
-    /// Returns a voter to transfer leadership to, if the leader's disk is slow and that voter's is
-    /// faster.
+    /// Returns the voter that should become the next leader because this leader's disk is slow.
+    /// Returns `None` if no transfer is due, or if no other voter has a sufficiently faster disk.
     fn successor(&self) -> Option<MemberId> {
         let (transfer, election) = (self.limits.transfer?, self.limits.election);
         let cooldown = TRANSFER_COOLDOWN_TIMEOUTS * election;
@@ -236,11 +243,12 @@ impl PolicyMonitor {
         best.map(|(id, _)| *id)
     }
 
-    /// Returns the next automatic membership change, if any.
+    /// Returns the next automatic membership change, if any. A voter counts as *dead* once it has
+    /// been silent for the configured time.
     ///
     /// If the number of voters is even, removing a dead voter takes precedence over promoting a
     /// learner. If the number is odd, a learner must be promoted before a dead voter is removed.
-    /// Neither change reduces the number of healthy voters.
+    /// Neither a removal nor a promotion reduces the number of healthy voters.
     fn membership_change(&self) -> Option<Step> {
         let election = self.limits.election;
         if self.ticks_since_step < CHANGE_COOLDOWN_TIMEOUTS * election {

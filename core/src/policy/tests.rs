@@ -6,7 +6,7 @@ const TICK: Duration = Duration::from_millis(100);
 const ELECTION: u32 = 10;
 const COOLDOWN: u64 = TRANSFER_COOLDOWN_TIMEOUTS * ELECTION as u64;
 
-/// A model leader (member 1) that appends one entry per tick.
+/// A simulated leader with member ID 1. It appends one entry per Raft tick (heartbeat interval).
 struct Leader {
     monitor: PolicyMonitor,
     last: u64,
@@ -218,9 +218,9 @@ fn stalled_leader_does_not_declare_peers_dead() {
     for id in 2..=4 {
         leader.set(id, SILENT);
     }
-    // After a stall, a leader processes one election timeout's worth of ticks before it reads any
-    // message, so all peers appear silent. Their messages then arrive one peer at a time. The
-    // leader must not remove any peer.
+    // A leader that resumes after a stall processes an election timeout's worth of ticks before it
+    // reads any message, so all peers appear silent. The peers' messages then arrive, one peer at a
+    // time. The leader must not remove any peer in the meantime.
     assert_eq!(leader.run(u64::from(ELECTION)), []);
     for id in 2..=4 {
         leader.set(id, HEALTHY);

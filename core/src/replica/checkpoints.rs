@@ -23,7 +23,7 @@ pub fn write_checkpoint<D: Disk>(
     (written, Input::Checkpointed { index, done })
 }
 
-/// Opens the checkpoint file that must accompany the Raft snapshot `message`, and adds the cluster
+/// Opens the checkpoint file to send with `message`, a Raft snapshot message. Also adds the cluster
 /// membership to `message`. Returns the file's bytes, which stay valid even if a later checkpoint
 /// replaces the file.
 pub fn snapshot_to_send<D: Disk>(disk: &mut D, message: &mut Message) -> Result<Bytes, DiskError> {

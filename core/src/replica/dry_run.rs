@@ -24,8 +24,9 @@ impl<D: Disk> ReadDisk for D {
     }
 }
 
-/// A [`Disk`] that discards all changes, such as the repair of a torn WAL tail. WAL recovery still
-/// gives the right result, because it reads only the intact part of each segment.
+/// A [`Disk`] that discards all changes. For example, the repair of a torn WAL tail is never
+/// written. WAL recovery still gives the right result, because it reads only the intact part of
+/// each segment.
 #[derive(Debug)]
 pub struct DryRun<D>(D);
 

@@ -52,8 +52,8 @@ use crate::wal::{Metadata, Options, Purge, SegmentRequest, Wal, WalError};
 /// startup reads and verifies every segment.
 const EXTRA_SEGMENTS_RETAINED: usize = 1;
 
-/// A disk operation for a [`Replica`], which holds a member's WAL and checkpoint directory. The
-/// order of operations matters.
+/// A disk operation for a [`Replica`], which manages a member's WAL and its checkpoint directory.
+/// Operations must not be reordered.
 #[derive(Debug)]
 pub enum Work {
     /// Appends to the WAL, first installing any attached snapshot. Produces [`Input::Written`].
@@ -86,8 +86,9 @@ pub enum Work {
 pub struct Copied {
     /// The first requested index.
     pub first: Index,
-    /// Contiguous entries starting at `first`. The list is empty if the WAL lacks that index. An
-    /// error from reading these entries does not stop the member.
+    /// The consecutive entries that were read, starting at `first`. The list is empty if the WAL
+    /// does not contain that index. A read error is only returned here, and does not stop the
+    /// member.
     pub entries: Result<Vec<Entry>, WalError>,
 }
 
@@ -101,13 +102,13 @@ pub struct Batch {
     pub writes: u64,
     /// Whether the batch needs an fsync before it is acknowledged.
     pub must_sync: bool,
-    /// Entries before this index may be purged.
+    /// If set, the WAL is allowed to delete the entries before this index.
     pub purge_before: Option<Index>,
     /// The number of purged WAL segments, including those whose files the caller still has to
     /// delete.
     pub purged: usize,
-    /// The error from deleting a discarded snapshot file, if that failed. The file is left on disk
-    /// until the next startup deletes it.
+    /// The error, if any, from deleting a snapshot file that was received but will not be
+    /// installed. After such an error, the file stays on disk until the next startup deletes it.
     pub left: Option<DiskError>,
     /// The entries that [`Work::Copy`] operations read from the WAL, for example for a backup.
     pub copied: Vec<Copied>,
@@ -121,16 +122,16 @@ pub struct Batch {
     last_write: Option<WriteNumber>,
 }
 
-/// A member's open WAL and checkpoint directory. Each batch of work goes through
-/// [`Replica::append`], then [`Replica::finish`].
+/// A member's storage: its open WAL and the directory that holds its checkpoint. To perform a batch
+/// of disk work, call [`Replica::append`] and then [`Replica::finish`].
 pub struct Replica<D: Disk> {
     /// The disk handle for installing and discarding received snapshots.
     disk: D,
     metadata: Metadata,
     wal: Wal<D>,
-    /// The Raft snapshot that preceded the WAL's entries at startup. It is used to verify the
-    /// cluster membership in a `db` file that etcd wrote, and is `None` if it cannot be needed for
-    /// that.
+    /// The Raft snapshot from which the WAL's entries continue, as read at startup. If etcd wrote
+    /// the `db` file, recovery uses this snapshot to verify the cluster membership in that file.
+    /// `None` if it is already known that no verification is needed.
     base: Option<BaseSnapshot>,
     batch: Batch,
     /// The WAL reads that the Raft node requested in the current batch, as (first index, last
@@ -193,8 +194,8 @@ impl<D: Disk> Replica<D> {
         self.latch_failure(appended)
     }
 
-    /// Finishes a batch of WAL writes: makes it durable, and purges old WAL segments. Appends the
-    /// outcomes to `results`, as inputs for the Raft node.
+    /// Finishes a batch of WAL writes: makes the writes durable, and purges old WAL segments.
+    /// Appends to `results` the inputs that tell the Raft node what has completed.
     pub fn finish(&mut self, results: &mut Vec<Input>) -> Result<(), WalError> {
         let finished = self.try_finish(results);
         self.latch_failure(finished)
@@ -206,15 +207,15 @@ impl<D: Disk> Replica<D> {
         &self.batch
     }
 
-    /// Removes and returns the Raft entries that the last batch read for [`Work::Copy`] requests,
-    /// on behalf of a consumer such as a backup.
+    /// Removes and returns the Raft entries that were read for the [`Work::Copy`] requests in the
+    /// last batch. Those requests come from a consumer other than Raft, such as the backup.
     pub fn take_copied(&mut self) -> Vec<Copied> {
         std::mem::take(&mut self.batch.copied)
     }
 
     /// Returns a request to preallocate the next WAL segment, at most once per segment. The caller
-    /// should execute the request in the background. Otherwise, the WAL allocates the segment
-    /// itself when the segment is needed, and writes block in the meantime.
+    /// should execute the request in the background. If no preallocated segment is ready in time,
+    /// the WAL allocates one itself, which blocks writes.
     pub fn needs_segment(&mut self) -> Option<SegmentRequest> {
         self.wal.needs_segment()
     }
@@ -308,9 +309,10 @@ impl<D: Disk> Replica<D> {
             };
         }
         if self.reads.is_empty() {
-            // Unmap the WAL segments that recovery or earlier reads mapped. This batch has no
-            // reads, so no follower is catching up from those segments. The entries that recovery
-            // read have been applied by now.
+            // Unmap the WAL segments that were memory-mapped by recovery or by earlier reads. These
+            // segments are no longer needed. This batch has no reads, so no follower is catching up
+            // from the WAL. The entries that were loaded during recovery have also been applied by
+            // now.
             self.wal.release_read();
         }
         for (first, last, bytes_max) in self.reads.drain(..) {
@@ -338,8 +340,9 @@ impl<D: Disk> Replica<D> {
 }
 
 /// Copies the entries' payloads out of the memory-mapped WAL segments. The entries can stay in
-/// memory indefinitely while they wait for a slow follower or backup target. Without the copy, they
-/// would keep a purged segment mapped, and its disk space could not be freed.
+/// memory indefinitely while they wait to be sent to a slow follower or backup target. Without the
+/// copy, a payload would keep its segment mapped even after the segment is purged, so the segment's
+/// disk space could not be freed.
 fn copy_out(mut entries: Vec<Entry>) -> Vec<Entry> {
     for data in entries.iter_mut().filter_map(|entry| entry.data.as_mut()) {
         *data = Bytes::copy_from_slice(data);

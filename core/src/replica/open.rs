@@ -41,16 +41,18 @@ pub struct ExistingData<D: Disk> {
     pub replica: Replica<D>,
 }
 
-/// The state loaded from a checkpoint before or during WAL recovery.
+/// The state that was loaded from a checkpoint early, without waiting for WAL recovery to finish.
 pub struct PreloadedCheckpoint(pub(super) State);
 
-/// Loads the checkpoint without reading the WAL, so that the caller can read both in parallel.
+/// Loads the checkpoint. This function does not need the WAL, so the caller can read the WAL in
+/// parallel.
 ///
-/// Returns `None` if the checkpoint is missing or unreadable, or if a received snapshot may still
-/// replace it. [`ExistingData::recover`] then loads the checkpoint itself, or reports the error.
+/// Returns `None` if the checkpoint is missing or unreadable, or if recovery might still replace it
+/// with a snapshot received from the leader. [`ExistingData::recover`] then loads the checkpoint or
+/// reports the error.
 ///
-/// `join` must run the two closures that it receives, in parallel if possible. The first verifies
-/// the checksum, and the second loads the data.
+/// `join` must run the two closures that it receives, in parallel if possible. The first closure
+/// verifies the checksum, and the second loads the data.
 pub fn preload_checkpoint<D: Disk>(
     disk: &mut D,
     lease: lease::Config,
@@ -85,7 +87,8 @@ pub enum OpenError {
     /// An interrupted snapshot installation cannot be completed or cleaned up.
     #[error(transparent)]
     Settle(#[from] SnapshotRecoveryError),
-    /// The WAL and the checkpoint are invalid or inconsistent.
+    /// The member's state cannot be recovered, for example because the checkpoint is invalid or is
+    /// inconsistent with the WAL.
     #[error(transparent)]
     Recover(#[from] RecoverError),
     /// A checkpoint exists without a WAL.
@@ -160,7 +163,8 @@ impl<D: Disk + Clone> EmptyDisk<D> {
 }
 
 impl<D: Disk> ExistingData<D> {
-    /// Loads the checkpoint, and returns the node's initial state and the open storage.
+    /// Loads the checkpoint. Returns the initial state of the Raft node, and the member's storage,
+    /// which is open for appends.
     pub fn recover(mut self, lease: lease::Config) -> Result<(Recovered, Replica<D>), OpenError> {
         let recovered =
             Recovered::from_files(self.image, self.log, self.replica.base.take(), lease)?;

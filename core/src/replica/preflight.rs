@@ -1,5 +1,5 @@
-//! A read-only check of a data directory that is being migrated from etcd, that is, whose `db` file
-//! was written by etcd.
+//! A read-only check of a data directory that is being migrated from etcd. The check applies if
+//! etcd wrote the directory's `db` file.
 //!
 //! Normal recovery repairs the WAL and deletes temporary files before it reads the `db` file. This
 //! check runs before recovery, so that the directory is still unmodified if the migration is
@@ -23,15 +23,16 @@ use crate::wal;
 pub(crate) struct Preflight {
     /// The Raft snapshot that the WAL continues from.
     pub(crate) base: BaseSnapshot,
-    /// The cluster membership, verified against the Raft log. It is `None` if a snapshot from the
-    /// leader is about to replace the `db` file, because a snapshot's membership needs no
-    /// verification.
+    /// The cluster membership, verified against the Raft log. It is `None` if recovery is about to
+    /// replace the `db` file with a snapshot that was received from the leader. The membership in
+    /// such a snapshot needs no verification.
     pub(crate) reconciled: Option<Reconciled>,
 }
 
-/// Checks, without changing any file, that a member can start from a data directory whose `db` file
-/// etcd wrote. Returns `None` if the membership in the `db` file needs no verification, or if the
-/// file is missing or damaged. Normal recovery handles those cases.
+/// Checks that a member can start from a `db` file that etcd wrote. The check modifies no files.
+///
+/// Returns `None` if the cluster membership in the `db` file does not have to be verified against
+/// the Raft log, or if the file is missing or damaged. Normal recovery handles those cases.
 pub(crate) fn preflight<D: Disk + Clone>(
     disk: &mut D,
     options: &wal::Options,
@@ -49,8 +50,9 @@ pub(crate) fn preflight<D: Disk + Clone>(
         return Ok(None);
     }
     if contents.consistent_index < record.index {
-        // The WAL is ahead of the `db` file. etcd records a received snapshot in the WAL before it
-        // installs the file, so check the received file, which recovery will install.
+        // The WAL's snapshot record is newer than the `db` file. This happens if etcd recorded a
+        // received snapshot in the WAL, but stopped before it installed the snapshot's file.
+        // Recovery will install that file, so check it instead of the `db` file.
         let received = format!("{DIRECTORY}/{:016x}.snap.db", record.index.0);
         contents = read_contents(disk, &received)?.unwrap_or(contents);
     }
@@ -78,9 +80,10 @@ fn read_contents<D: Disk>(disk: &mut D, path: &str) -> Result<Option<Contents>, 
         return Ok(None);
     };
     let bytes = file.bytes().clone();
-    // A corrupt file can appear to have an unknown version, or a membership that must be verified
-    // against the Raft log. In those two cases, verify the file's checksum first. If the checksum
-    // is wrong, return `None`, so that normal recovery reports the corruption.
+    // Corruption can make a file appear to have an unknown version. It can also make the file's
+    // membership appear to need verification against the Raft log. In both cases, check the file's
+    // checksum first. If the checksum is wrong, return `None`, so that normal recovery reports the
+    // corruption.
     let mut is_damaged =
         || checkpoint::verify_checksum(bytes.clone(), |n| file.on_read(n)).is_err();
     match checkpoint::load_membership(bytes.clone()) {

@@ -1,7 +1,9 @@
-//! Stateless validation of key-value requests, and their cost against the storage quota.
+//! Validates key-value requests without reading the store, and computes their cost against the
+//! storage quota.
 //!
-//! The checks follow etcd's API layer, including its order, errors and quirks. Later stages assume
-//! that a request has passed them. Checks that depend on the state run when the request is applied.
+//! The checks match those of etcd's API layer, including their order, errors and quirks. Later
+//! stages assume that a request has passed these checks. Checks that depend on the store's state
+//! run when the request is applied.
 
 mod overlap;
 #[cfg(test)]
@@ -113,10 +115,11 @@ pub fn is_read_only(request: &pb::TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(is_range)
 }
 
-/// Returns whether a read-only transaction can be served from local state, without ReadIndex: it
-/// has at least one range, and all of its ranges are `serializable`.
+/// Returns whether a read-only transaction can be served from local state, without ReadIndex. This
+/// is the case if it has at least one range request, and all of its range requests have the
+/// `serializable` flag.
 ///
-/// Compares have no such flag, so a transaction with only compares is linearizable.
+/// Comparisons have no such flag, so a transaction with only comparisons is linearizable.
 pub fn is_serializable(request: &pb::TxnRequest) -> bool {
     let is_serializable = |operation: &pb::RequestOp| matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable);
     let mut operations = request.success.iter().chain(&request.failure).peekable();

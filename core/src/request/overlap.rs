@@ -1,15 +1,17 @@
-//! Detects transactions that write a key twice, using an interval set of the deleted ranges.
+//! Detects transactions that write a key twice. The deleted ranges are tracked in an interval set.
 //!
-//! A transaction is rejected if it puts a key twice, or puts a key within a range that it deletes.
-//! This applies across nested transactions too. The two branches of a nested transaction are
-//! allowed to put the same key, because only one of them runs. As in etcd, one overlap goes
-//! undetected: a nested transaction that deletes a key after an earlier nested transaction has put
-//! that key.
+//! A transaction is rejected if it puts a key twice, or if it both puts a key and deletes a range
+//! that contains the key. Writes in nested transactions count too, with two exceptions:
 //!
-//! A delete with no upper bound covers all keys from its start key onward, so a later put of such a
-//! key is rejected. etcd 3.7 accepts that put, but cannot apply it correctly. If the put has
-//! `ignore_value` or `ignore_lease`, the etcd members crash. Otherwise the put is lost at the next
-//! compaction.
+//! - The two branches of a nested transaction are allowed to put the same key, because only one of
+//!   them runs.
+//! - As in etcd, no overlap is detected if one nested transaction puts a key and a later nested
+//!   transaction deletes it.
+//!
+//! A delete with no upper bound covers all keys from its start key onward, so Quorate rejects a
+//! transaction that then puts one of those keys. etcd 3.7 accepts that transaction, but cannot
+//! apply it correctly. If the put has `ignore_value` or `ignore_lease`, the etcd members crash.
+//! Otherwise the put is lost at the next compaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -71,11 +73,11 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Adds the writes of a nested transaction. `nested` and `other` hold the writes of its two
-    /// branches.
+    /// Adds the writes of a nested transaction. `nested` holds the writes of one branch, and
+    /// `other` holds the writes of the other branch.
     ///
-    /// Each merge inserts the smaller key set into the larger one. Otherwise, the same keys would
-    /// be moved and rechecked at every nesting level.
+    /// To merge two key sets, this method inserts the smaller set into the larger one. Otherwise,
+    /// the same keys would be moved and rechecked at every nesting level.
     fn add_nested(&mut self, mut nested: Self, other: Self) -> Result<(), RequestError> {
         merge(&mut nested.puts, other.puts);
         nested.deletes.add_all(other.deletes);

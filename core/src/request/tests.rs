@@ -92,9 +92,9 @@ fn nested_txns_share_the_operation_limit_with_their_parent() {
     assert_eq!(check(vec![], gets(5)), Err(TooManyOps));
     assert_eq!(check(nested_gets(3), vec![]), Ok(()));
     assert_eq!(check(nested_gets(4), vec![]), Err(TooManyOps));
-    // The outer transaction counts as its longer branch, so it uses 2 of the 4 allowed operations.
-    // The remaining 2 are too few for the 3 nested gets, even though those gets are in the other
-    // branch.
+    // A transaction uses as many operations as its longer branch has. Here the failure branch is
+    // longer, so the outer transaction uses 2 of the 4 allowed operations. That leaves only 2 for
+    // the 3 nested gets, even though the nested gets are in the success branch.
     assert_eq!(check(nested_gets(3), gets(2)), Err(TooManyOps));
 }
 

@@ -1,5 +1,5 @@
-//! An in-memory disk with fault injection. Data is durable only where the [`Disk`] contract
-//! guarantees that it is.
+//! An in-memory disk with fault injection. It makes data durable only in the cases in which the
+//! [`Disk`] trait promises durability.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,7 +28,8 @@ struct State {
     fail_once: Option<usize>,
     /// Whether creating a file fails with a disk-full error.
     is_full: bool,
-    /// If set, the next file sync fails, and this generator chooses which writes reach the disk.
+    /// If set, the next fsync of a file fails. The random number generator decides which of the
+    /// unsynced writes still reach the disk.
     fail_sync: Option<Random>,
     /// How many retries [`Disk::wait_for_space`] allows.
     retries_max: u32,
@@ -61,8 +62,8 @@ impl TestDisk {
         })))
     }
 
-    /// Returns a copy of the disk after a power loss that destroys a random part of the unsynced
-    /// state.
+    /// Returns a copy of the disk as it would be after a power loss. `random` chooses which of the
+    /// unsynced changes are lost.
     pub fn power_loss(&self, random: &mut Random) -> Self {
         self.copy_with_survivors(&mut |_, changes| random.below(changes + 1))
     }
@@ -95,9 +96,9 @@ impl TestDisk {
         self.0.borrow_mut().is_full = true;
     }
 
-    /// Makes the next file sync fail. `random` chooses which unsynced writes become durable anyway.
-    /// All sectors are then marked clean, so a later sync does not store the remaining writes
-    /// either.
+    /// Makes the next file sync fail. `random` chooses which unsynced writes become durable despite
+    /// the failure. The other unsynced writes are marked clean, so a later sync does not make them
+    /// durable either.
     pub fn fail_sync(&self, random: Random) {
         self.0.borrow_mut().fail_sync = Some(random);
     }
@@ -108,8 +109,8 @@ impl TestDisk {
         self.0.borrow_mut().retries_max = retries;
     }
 
-    /// Returns how many buffers from earlier file reads are still referenced. On a real disk, each
-    /// would keep a memory map alive.
+    /// Returns the number of buffers that file reads have returned and that callers still hold. On
+    /// a real disk, each such buffer would keep a file memory-mapped.
     pub fn live_maps(&self) -> usize {
         let maps = &mut self.0.borrow_mut().maps;
         maps.retain(|map| !map.is_unique());

@@ -16,12 +16,13 @@ use crate::checkpoint::bolt::{Bucket, Database, Item, MemoryFile, fix_meta_check
 use crate::checkpoint::{DatabaseError, load, write_database};
 use crate::wal::{Options, WalError, recover};
 
-/// Recovers a WAL from arbitrary segment files. If recovery succeeds, the WAL must be consistent
-/// and must accept a further append.
+/// A fuzz target that recovers a WAL from arbitrary segment files. If recovery succeeds, the WAL
+/// must be consistent and must accept a further append.
 ///
-/// `input` starts with a flags byte. If its bit 0 is set, the record checksums are recomputed, so
-/// that the fuzzer reaches the record contents. Any number of segments follow, each encoded as its
-/// first entry index (`u8`), its length (little-endian `u16`) and its bytes.
+/// `input` starts with a flags byte. If bit 0 of that byte is set, the record checksums are
+/// recomputed, so that mutated records pass the checksum check. Any number of segments follow. Each
+/// segment is encoded as its first entry index (`u8`), its length (little-endian `u16`) and its
+/// bytes.
 pub fn wal_recover(input: &[u8]) {
     let Some((&flags, mut rest)) = input.split_first() else {
         return;

@@ -1,8 +1,9 @@
-//! The crash model of [`TestDisk`](super::TestDisk): files and directories that remember their
-//! unsynced changes.
+//! The crash model of [`TestDisk`](super::TestDisk). Each file and directory tracks its unsynced
+//! changes.
 //!
-//! On a power loss, each sector and each directory independently reverts to any version that it has
-//! had since its last sync. A file's length becomes either the synced or the latest length.
+//! A power loss resets each sector and each directory to a random one of the versions that it has
+//! had since its last sync. Each of these choices is independent. A file's length becomes either
+//! its synced length or its latest length.
 
 use std::collections::BTreeMap;
 
@@ -62,8 +63,8 @@ impl Loss {
     }
 }
 
-/// A part of the disk that a power loss reverts independently of other parts: a directory's
-/// entries, a file's length, or one sector of a file.
+/// A part of the disk: a directory's entries, a file's length, or one sector of a file. A power
+/// loss can undo the unsynced changes to each part independently.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Part {
     Names,
@@ -80,8 +81,8 @@ pub(super) type Survivors<'a> = dyn FnMut(Part, usize) -> usize + 'a;
 pub(super) struct Directory {
     /// The inode number of each entry.
     pub(super) names: BTreeMap<String, usize>,
-    /// The values that `names` has had since the directory was last synced, oldest first and
-    /// excluding the current value. The first element is the synced value.
+    /// The earlier states of `names` since the directory was last synced, oldest first. The first
+    /// element is the state that was synced. The current state is not included.
     versions: Vec<BTreeMap<String, usize>>,
     /// The entries removed since the last sync. Each may independently reappear after a power loss.
     removed: Vec<(String, usize)>,
@@ -178,8 +179,9 @@ impl File {
         self.sync();
     }
 
-    /// Calls `survivors` to choose which version of each dirty sector has reached the disk. If an
-    /// outdated version is chosen, stores that version in `unwritten`.
+    /// Calls `survivors` to choose, for each dirty sector, which of its versions has reached the
+    /// disk. If that version is not the newest, the disk now differs from the page cache, so the
+    /// on-disk version is saved in `unwritten`.
     fn write_back(&mut self, survivors: &mut Survivors<'_>) {
         for (sector, mut versions) in std::mem::take(&mut self.versions) {
             let reached = survivors(Part::Sector(sector), versions.len());

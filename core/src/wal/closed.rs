@@ -20,8 +20,8 @@ pub(crate) struct ClosedSegment {
     pub(crate) last: Index,
 }
 
-/// Lists the WAL segments on disk that the writer no longer appends to (all but the newest), oldest
-/// first.
+/// Lists the closed WAL segments, oldest first. Every segment except the newest is closed, because
+/// the writer appends only to the newest.
 pub(crate) fn closed_segments(
     disk: &impl Disk,
     options: &Options,

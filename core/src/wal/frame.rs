@@ -22,7 +22,7 @@ const SECTOR_BYTES: usize = 512;
 /// A block of zeros, for checking or clearing the unused part of a segment after its last frame.
 pub(super) static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
-/// The bits of a length word that hold the record length.
+/// The bits of a frame's 8-byte prefix (the length word) that hold the record's length.
 const RECORD_LENGTH_MASK: u64 = (1 << 56) - 1;
 
 /// Returns the number of zero bytes that pad a record to the frame alignment.
@@ -52,7 +52,8 @@ pub(super) enum ParsedFrame {
     },
     /// The frame extends past the end of the file.
     Truncated,
-    /// An invalid length word: the length is zero or inconsistent with the padding.
+    /// The frame's 8-byte length prefix, which this variant holds, is invalid. The prefix encodes
+    /// either a record length of zero, or the wrong amount of padding for the record's length.
     Malformed(u64),
 }
 
@@ -104,9 +105,10 @@ pub(super) fn has_zero_sector(bytes: &[u8], body: Range<usize>) -> bool {
     false
 }
 
-/// Returns whether the record that ends at offset `end` looks like an interrupted write: its last
-/// byte and all later bytes are zero. A complete record almost never ends in a zero byte, so this
-/// tells an interrupted write from a complete record that was corrupted later.
+/// Returns whether the record that ends at offset `end` looks like an interrupted write. That is
+/// the case if the record's last byte and all later bytes are zero. A complete record almost never
+/// ends in a zero byte, so this test distinguishes an interrupted write from later corruption of a
+/// complete record.
 pub(super) fn is_truncated_before(bytes: &[u8], end: usize) -> bool {
     content_end(bytes) < end
 }

@@ -1,12 +1,13 @@
-//! A sparse in-memory index from Raft log index to WAL position. The writer and recovery maintain
-//! it, and reads use it.
+//! A sparse in-memory map from Raft log index to WAL position. The WAL writer and WAL recovery
+//! update the map, and reads use it to locate entries. This module performs no I/O.
 //!
-//! This module owns the rules by which later records supersede earlier ones. It performs no I/O.
+//! The map is a gapless sequence of spans. A span is a run of consecutive entries that have the
+//! same term and are in the same segment. Records of other types can lie between those entries.
 //!
-//! The index is a gapless sequence of spans. A span is a run of consecutive entries of one term in
-//! one segment, possibly interleaved with other record types. As in Raft, appending at an existing
-//! index truncates the log from there. A snapshot record that is ahead of the log, or conflicts
-//! with it, resets the log.
+//! This module also defines how later WAL records supersede earlier ones:
+//!
+//! - As in Raft, appending an entry at an existing log index truncates the log from there.
+//! - A snapshot record resets the log if the snapshot is ahead of the log or conflicts with it.
 
 use crate::types::{Index, Term};
 
@@ -15,7 +16,8 @@ use crate::types::{Index, Term};
 /// limit bounds how much the read decodes before it reaches the requested entry.
 const SPAN_BYTES_MAX: u64 = 64 * 1024;
 
-/// The position of a frame in the WAL, with the CRC state needed to start decoding there.
+/// The position of a frame (one length-prefixed record) in the WAL. The position includes the
+/// running CRC, so that decoding can start at that frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     /// The sequence number of the segment.
@@ -45,8 +47,8 @@ pub(crate) struct Span {
 pub(crate) struct EntryIndex {
     /// The runs of consecutive entries that make up the log, sorted by Raft index and without gaps.
     spans: Vec<Span>,
-    /// The index and term just before the first entry in `spans`, if known. They come from a
-    /// snapshot record, or from the last purged entry.
+    /// The index and term of the entry that precedes the first entry in `spans`, if known. Both
+    /// values come from a snapshot record or from the last purged entry.
     base: Option<Base>,
 }
 
@@ -56,15 +58,15 @@ struct Base {
     index: Index,
     term: Term,
     /// Whether the next entry must have index `index + 1`. This is false if older WAL segments were
-    /// purged. The WAL can then start with an old snapshot record, and the entries right after that
-    /// snapshot can be missing.
+    /// purged. In that case, the first remaining segment can start with an old snapshot record, and
+    /// the entries that directly followed that snapshot can be missing.
     contiguous: bool,
 }
 
 /// The reason why an entry cannot be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Misplaced {
-    /// Entries are missing between the given last index and the new entry.
+    /// The new entry would leave a gap in the log. The field is the last index before the gap.
     Gap(Index),
     /// The new entry has a lower term than the previous entry. The field is the previous entry's
     /// term.
@@ -107,8 +109,8 @@ impl EntryIndex {
         terms
     }
 
-    /// Returns the [`Span`] (run of entries) that contains `index`, and all later ones. The result
-    /// is empty if the log does not contain `index`.
+    /// Returns the [`Span`] that contains `index`, and all later spans. A span is a sequence of
+    /// consecutive entries. The result is empty if the log does not contain `index`.
     pub(crate) fn spans_from(&self, index: Index) -> &[Span] {
         match self.count_leading(|span| span.last < index) {
             at if self.spans.get(at).is_some_and(|span| span.first <= index) => &self.spans[at..],
@@ -116,7 +118,8 @@ impl EntryIndex {
         }
     }
 
-    /// Adds an entry. If its index already exists, the log is first truncated from that index.
+    /// Adds an entry. If the log already has an entry at `index`, that entry and all later entries
+    /// are removed first.
     pub(super) fn add_entry(
         &mut self,
         index: Index,
@@ -142,9 +145,9 @@ impl EntryIndex {
         let follows = index == last.next();
         self.truncate_from(index);
         match self.spans.last_mut() {
-            // Extend the last span only if the new entry is appended at the end of the log
-            // (`follows`). If the new entry overwrites older entries, it must start a new span,
-            // because the overwritten entries are still on disk between the last span and the new
+            // If the new entry is appended at the end of the log (`follows`), it can extend the
+            // last span. An entry that overwrites older entries must start a new span instead,
+            // because the overwritten entries remain on disk between the last span and the new
             // entry.
             Some(span) if follows && span.can_extend(term, position) => span.last = index,
             _ => self.spans.push(Span {
@@ -171,9 +174,10 @@ impl EntryIndex {
 
     /// Discards all entries and restarts the log after the snapshot at `index` and `term`.
     pub(super) fn reset(&mut self, index: Index, term: Term) {
-        // If a snapshot with a nonzero index is the first thing found in the WAL, then older WAL
-        // segments were purged. Those segments may also have held the first entries after the
-        // snapshot, so the log is allowed to have a gap there.
+        // Decide whether the next entry must directly follow the snapshot. If the WAL begins with a
+        // snapshot record at a nonzero index, older WAL segments have been purged. The entries
+        // right after the snapshot may have been purged with them, so a gap is allowed in that
+        // case.
         let has_history = index == Index(0) || self.base.is_some() || !self.spans.is_empty();
         self.base = Some(Base {
             index,
@@ -207,8 +211,8 @@ impl EntryIndex {
         }
     }
 
-    /// Returns the term of the entry at `index - 1`. That entry must be in the log, or be the entry
-    /// just before the log's first entry (`base`). Otherwise returns `None`.
+    /// Returns the term of the entry at `index - 1`. The term is known if that entry is in the log
+    /// or immediately precedes the log's first entry (`base`). Otherwise returns `None`.
     fn term_before(&self, index: Index) -> Option<Term> {
         let before = Index(index.0 - 1);
         self.term(before).or(self
@@ -217,11 +221,12 @@ impl EntryIndex {
             .map(|base| base.term))
     }
 
-    /// Returns the number of leading spans that satisfy `predicate`, like `partition_point`. A span
-    /// is a run of entries with the same term in one segment.
+    /// Returns the number of spans at the start of the log that satisfy `predicate`, like
+    /// `partition_point`. A span is a run of consecutive entries that have the same term and are in
+    /// the same WAL segment.
     ///
-    /// The last two spans are tried before the binary search, because every append looks up the end
-    /// of the log three times.
+    /// As a fast path, the last two spans are checked before the binary search. Lookups at the end
+    /// of the log are frequent: every append makes three.
     fn count_leading(&self, predicate: impl Fn(&Span) -> bool) -> usize {
         match &self.spans[..] {
             [.., before, last] if predicate(before) => {
@@ -344,8 +349,8 @@ mod tests {
             for (&index, &(term, offset)) in &model {
                 prop_assert_eq!(log.term(Index(index)), Some(Term(term)));
                 let span = log.spans_from(Index(index))[0];
-                // A read that scans forward from the start of the span must find the current
-                // version of the entry before any overwritten version.
+                // An overwritten entry stays in the WAL, so several frames can have the same index.
+                // A forward scan from the start of the span must reach the current frame first.
                 let start = span.position.sequence * 1_000_000 + span.position.offset;
                 let found = frames.iter().find(|frame| frame.0 >= start && frame.1 == index).unwrap();
                 prop_assert_eq!(found, &(offset, index, term));

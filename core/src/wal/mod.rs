@@ -88,9 +88,9 @@ impl Options {
 
     /// Returns the parent of the WAL directory. The parent must be synced when the WAL is created.
     ///
-    /// Returns `None` if the WAL directory is an absolute path, because the operator then owns the
-    /// parent, and this process may lack permission to read it. In that case, the `Disk`
-    /// implementation syncs the parent only if it has to create a directory in it.
+    /// Returns `None` if the WAL directory is an absolute path. The parent then belongs to the
+    /// administrator, and this process might lack permission to read it. For an absolute path, the
+    /// `Disk` implementation syncs the parent itself, but only after creating a directory there.
     fn parent(&self) -> Option<&str> {
         let parent = self
             .directory

@@ -13,11 +13,12 @@ use crate::types::Index;
 use crate::wal::Wal;
 
 impl<D: Disk> Wal<D> {
-    /// Returns the latest version of the entries `first..=last`, zero-copy if the disk supports
-    /// memory maps.
+    /// Returns the entries `first..=last`. If Raft has overwritten an entry, only its latest
+    /// version is returned. The read is zero-copy if the disk supports memory maps.
     ///
-    /// Stops once the payloads exceed `bytes_max`, but reads at least one entry. The result is
-    /// empty if the WAL does not contain `first`, and shorter if the WAL ends before `last`.
+    /// The read stops once the total payload size exceeds `bytes_max`, but not before the first
+    /// entry. The result is empty if the WAL does not contain `first`. If the WAL ends before
+    /// `last`, the result ends there too.
     pub fn read_entries(
         &mut self,
         first: Index,

@@ -23,20 +23,21 @@ use crate::types::{ClusterId, Index, MemberId, Term};
 pub struct Recovered<D: Disk> {
     /// The IDs of the member and cluster that own the WAL.
     pub metadata: Metadata,
-    /// The WAL's snapshot records whose index is at most the commit index, in the order in which
-    /// they were written. There is always at least one. Replay starts after the last of these
-    /// records.
+    /// The WAL's snapshot records, in the order in which they were written. Records with an index
+    /// above the commit index are omitted. The list is never empty. Replay starts after the last
+    /// record in the list.
     pub snapshots: Vec<SnapshotRecord>,
     /// The last hard state, or an empty one if none was written.
     pub hard_state: HardState,
     /// The consecutive Raft entries after the last record in `snapshots`. Their payloads are
-    /// zero-copy slices of the WAL segments. The `db` file can be newer than that snapshot record,
-    /// so the file may already include the effects of some or all of these entries.
+    /// zero-copy slices of the WAL segments. Some or all of these entries might already be applied
+    /// in the `db` file, because that file can be newer than the snapshot record.
     pub entries: Vec<Entry>,
-    /// The terms of the older entries that are still in the WAL. These are the entries up to the
-    /// index of the last record in `snapshots`. Each pair `(first index, term)` describes a run of
-    /// entries with the same term. The runs are in ascending order and have no gaps. Use
-    /// [`Wal::read_entries`] to read the entries themselves.
+    /// The terms of the WAL's entries that precede `entries`. These older entries end at the index
+    /// of the last record in `snapshots`. Use [`Wal::read_entries`] to read them.
+    ///
+    /// Each pair `(first index, term)` describes a run of consecutive entries with the same term.
+    /// The runs are in ascending order and have no gaps.
     pub older: Vec<(Index, Term)>,
     /// The WAL, open for appending.
     pub wal: Wal<D>,
@@ -48,7 +49,7 @@ pub struct Recovered<D: Disk> {
 /// The truncated data was never acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
-    /// The path of the last segment.
+    /// The path of the repaired file, which is the last WAL segment.
     pub path: String,
     /// The offset at which the segment's data ends after the repair.
     pub offset: u64,
@@ -56,7 +57,8 @@ pub struct Repair {
     pub bytes: u64,
     /// A description of the invalid data.
     pub reason: String,
-    /// The path of a copy of the segment from before the repair. `None` if the disk was full.
+    /// The path of a backup copy of the segment, which was made before the repair. `None` if the
+    /// disk was too full to make the copy.
     pub copy: Option<String>,
 }
 
@@ -67,10 +69,10 @@ pub fn exists<D: Disk>(disk: &D, options: &Options) -> Result<bool, WalError> {
 }
 
 /// Opens the WAL: validates every segment, selects the snapshot to start from, and truncates a torn
-/// tail.
+/// tail. All returned data is durable, even if the process that wrote the data never synced it.
 ///
-/// Corruption that a power loss cannot explain is an error, and leaves the files unmodified. All
-/// returned data is durable, even if the process that wrote it never synced it.
+/// If the WAL has corruption that a power loss cannot explain, returns an error without modifying
+/// any file.
 pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, WalError> {
     let mut segments = open_segments(&mut disk, &options)?;
     let (mut scan, tail) = scan_segments(&mut segments)?;
@@ -84,8 +86,8 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
         None => missing_first_segment(&scan, oldest),
     };
     let last = segments.last_mut().expect("a WAL has at least one segment");
-    // A missing segment is not an error in itself. Report it only if recovery from the remaining
-    // segments fails.
+    // A missing segment is not necessarily an error, because the remaining segments can be enough
+    // for recovery. If they are not, report the missing segment as the cause.
     let snapshots = choose_snapshots(&mut scan, first)
         .map_err(|mismatch| missing.unwrap_or_else(|| mismatch.at(&last.path, last.length)))?;
     let begin = snapshots.last().expect("a snapshot was chosen").index;
@@ -198,9 +200,9 @@ fn missing_segment<F>(before: &Segment<F>, after: &Segment<F>) -> WalError {
     Mismatch::new(expected, "a gap in the sequence numbers").at(&after.path, 0)
 }
 
-/// Returns an error if a required segment is missing before `oldest`, the oldest segment on disk.
-/// Earlier segments are required unless some snapshot record covers all entries that precede
-/// `oldest`. Returns `None` if there is such a record, or if `oldest` is segment 0.
+/// Checks that no required WAL segment is missing before `oldest`, the oldest segment on disk.
+/// Returns `None` if `oldest` is segment 0, or if a snapshot record covers all Raft entries that
+/// precede `oldest`. Otherwise the preceding segment is required, and an error is returned.
 fn missing_first_segment<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError> {
     let before = oldest.sequence.checked_sub(1)?;
     let mut records = scan.snapshots.iter();
@@ -209,9 +211,9 @@ fn missing_first_segment<F>(scan: &Scan, oldest: &Segment<F>) -> Option<WalError
     (!is_covered).then(|| Mismatch::new(expected, "no such file").at(&oldest.path, 0))
 }
 
-/// Handles a crash between the write of a snapshot record and the write of the hard state that
-/// commits the snapshot. Marks the snapshot record and everything after it as a torn write, which
-/// recovery then truncates.
+/// Handles a crash that happened after a snapshot record was written, but before the hard state
+/// that commits the snapshot was written. Marks the WAL as torn from the snapshot record onward, so
+/// that recovery truncates that part.
 fn drop_unfinished_snapshot<F>(
     scan: &mut Scan,
     last: &mut Segment<F>,
@@ -230,10 +232,10 @@ fn drop_unfinished_snapshot<F>(
     Ok(())
 }
 
-/// Returns the snapshot records at or below the commit index. Fails if Raft entries are missing
-/// after the last of these snapshots.
+/// Returns the WAL's snapshot records whose index is at or below the commit index. Fails if Raft
+/// entries are missing after the last of these records.
 ///
-/// `oldest` is the index of the first entry in the oldest usable WAL segment, as given by that
+/// `oldest` is the Raft index at which the oldest usable WAL segment starts, according to the
 /// segment's file name.
 fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord>, Mismatch> {
     let commit = scan.hard_state.commit;
@@ -252,8 +254,8 @@ fn choose_snapshots(scan: &mut Scan, oldest: Index) -> Result<Vec<SnapshotRecord
         return Err(Mismatch::new(expected, "none"));
     };
     match scan.log.range() {
-        // The oldest segment starts beyond the entry that follows the snapshot. The entries in
-        // between were in a missing segment, and may have been acknowledged.
+        // There is a gap between the snapshot and the start of the oldest segment. The entries in
+        // the gap were in a segment that is now missing, and they might have been acknowledged.
         None if oldest > begin.index.next() => {
             return Err(Mismatch::new(
                 format!("entry {} after the snapshot", begin.index.next().0),
@@ -306,9 +308,10 @@ fn repair_tail<D: Disk>(
 
 /// Makes the last segment durable, and extends it to the full segment size.
 ///
-/// An fsync alone is not enough. If an earlier fsync failed, the page cache may have marked data as
-/// clean that never reached the disk, and a new fsync would skip that data. The data from the last
-/// CRC record (at `crc_offset`) onward may never have been synced, so it is written again first.
+/// An fsync alone is not enough. After a failed fsync, the kernel can mark pages as clean although
+/// they never reached the disk. A later fsync skips such pages. This function therefore first
+/// rewrites all data that might be unsynced, which is everything from the last CRC record (at
+/// `crc_offset`) onward.
 fn make_durable<D: Disk>(
     disk: &mut D,
     options: &Options,

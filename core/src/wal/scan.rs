@@ -31,15 +31,16 @@ pub(super) struct Scan {
     pub(super) snapshots: Vec<walpb::Snapshot>,
     /// The index that maps each Raft entry scanned so far to its term and WAL position.
     pub(super) log: EntryIndex,
-    /// The snapshot records that have not taken effect yet. A record takes effect when a later hard
-    /// state commits its index, and all earlier entries are then discarded.
+    /// The snapshot records that have not taken effect yet. A snapshot record takes effect once the
+    /// commit index in a hard state record reaches the snapshot's index. The scan then discards the
+    /// Raft entries that precede the snapshot.
     pub(super) pending: Vec<PendingSnapshot>,
-    /// The offset of the last CRC record within the last segment. Every segment starts with a CRC
-    /// record, so the last segment always has one. All data before this offset was synced
-    /// successfully.
+    /// The offset of the last CRC record in the last segment. Such a record always exists, because
+    /// every segment starts with one. All data before this offset was synced successfully.
     pub(super) crc_offset: u64,
-    /// The latest sequence of consecutive Raft entries after the last snapshot record. Recovery
-    /// usually needs only these entries, and then does not have to read the segments a second time.
+    /// The most recently scanned entries. They have consecutive indexes and follow the last
+    /// snapshot record. Recovery usually needs only these entries, so keeping them avoids reading
+    /// the segments a second time.
     entries: Vec<Entry>,
     /// The position of the last record scanned.
     last_record: Option<Position>,
@@ -48,17 +49,17 @@ pub(super) struct Scan {
 /// A WAL snapshot record that is ahead of the Raft log or conflicts with it. The record takes
 /// effect once a later hard state commits the snapshot's index.
 ///
-/// If the entries after the record continue the old log instead, the WAL writer crashed before it
-/// wrote that hard state. The record is then ignored.
+/// The record is ignored if the entries after it continue the old log instead of the snapshot. Such
+/// entries show that the WAL writer crashed before it could commit the snapshot.
 #[derive(Debug)]
 pub(super) struct PendingSnapshot {
     index: Index,
     term: Term,
     /// The position of the snapshot record.
     position: Position,
-    /// A copy of `Scan::log` from before the log was reset to this snapshot. The scan makes the
-    /// copy when it finds an entry that follows the snapshot. If the snapshot is never committed,
-    /// the log is restored from the copy.
+    /// A copy of `Scan::log` that allows the scan to undo this snapshot. When the scan finds an
+    /// entry that follows the snapshot, it saves the copy and then resets the log to the snapshot.
+    /// If the snapshot is never committed, the scan restores the log from the copy.
     log_before: Option<EntryIndex>,
 }
 
@@ -86,7 +87,7 @@ struct WalkResult {
 enum WalkEnd {
     /// Decoding reached the end of the file, or a frame whose length field is zero.
     Clean,
-    /// An invalid frame that a torn write can explain.
+    /// Decoding stopped at an invalid frame that could be the result of a torn write.
     Torn(Mismatch),
     /// An invalid frame that a torn write cannot explain.
     Damaged(Mismatch),
@@ -139,10 +140,10 @@ impl Scan {
         Ok(Tail { length, torn })
     }
 
-    /// Resets the scan when it finds that a segment is missing, as if all earlier segments had been
-    /// purged. The metadata and the hard state are kept. The scan can therefore still check that
-    /// later segments belong to the same member, and that they do not lower the term or the commit
-    /// index.
+    /// Resets the scan after a missing segment, as if all earlier segments had been purged. The
+    /// metadata and the hard state are kept, so that the scan can still validate the later
+    /// segments. Those segments must belong to the same member, and must not lower the term or the
+    /// commit index.
     pub(super) fn skip_gap(&mut self) {
         *self = Self {
             metadata: self.metadata.take(),
@@ -165,9 +166,10 @@ impl Scan {
                 ParsedFrame::Malformed(word) => {
                     let word = format!("{:016x}", word.swap_bytes());
                     let mismatch = Mismatch::new("a valid frame length", word);
-                    // The frame is torn if only zeros follow its length prefix.
-                    // `is_truncated_before` takes the end of the record, which is unknown here. A
-                    // record has at least one byte, so the `+ 1` gives the earliest possible end.
+                    // Treat the frame as a torn write if only zeros follow its length prefix.
+                    // `is_truncated_before` needs the offset at which the record ends, but the
+                    // length is invalid. Pass the earliest possible end instead: a record has at
+                    // least one byte, hence the `+ 1`.
                     let is_truncated =
                         frame::is_truncated_before(bytes, offset + frame::LENGTH_BYTES + 1);
                     break if is_truncated {
@@ -255,7 +257,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Caches an entry for replay. Cached entries with the same or a higher index are discarded.
+    /// Caches `entry` for replay. The new entry overwrites the tail of the log, so cached entries
+    /// at its index or above are discarded first.
     fn cache_entry(&mut self, entry: Entry) {
         let first = self.entries.first().map_or(entry.index, |it| it.index);
         let offset = entry.index.checked_sub(first);
@@ -303,9 +306,9 @@ impl Scan {
         Ok(())
     }
 
-    /// Applies the last pending snapshot record whose index is committed: resets the Raft log to
-    /// that snapshot, unless an entry after the record has already caused the reset. Removes that
-    /// record and all earlier ones from `pending`.
+    /// Finds the last snapshot record in `pending` whose index is committed, and resets the Raft
+    /// log to that snapshot. The reset is skipped if the scan already performed it on reading an
+    /// entry that follows the snapshot. Removes that record and all earlier records from `pending`.
     fn commit_pending(&mut self) {
         let commit = self.hard_state.commit;
         let Some(at) = self.pending.iter().rposition(|it| it.index.0 <= commit) else {
@@ -317,9 +320,9 @@ impl Scan {
         }
     }
 
-    /// Rolls back a snapshot record that was never committed, because the writer crashed before it
-    /// wrote the hard state that would commit the record. Such a record is either the last record
-    /// in the WAL, or is followed by entries that reached the disk without that hard state.
+    /// Rolls back an uncommitted snapshot record. Such a record remains if the WAL writer crashed
+    /// before it wrote the hard state that commits the snapshot. The record is then either the last
+    /// one in the WAL, or is followed by entries that reached the disk without that hard state.
     ///
     /// Returns the record's position. The caller must truncate the WAL there, because appending
     /// after the record would be unsafe.
@@ -340,13 +343,14 @@ impl Scan {
         Some(pending.position)
     }
 
-    /// Resolves the uncommitted snapshot records (`pending`) when the next WAL record is an entry
-    /// at `index`.
+    /// Decides what happens to the uncommitted snapshot records in `pending` when the scan reaches
+    /// a Raft entry at `index`.
     ///
-    /// If `index` would leave a gap in the Raft log and is one more than the index of a pending
-    /// snapshot, the log is provisionally reset to that snapshot. Otherwise the WAL writer
-    /// abandoned the snapshots, and they are dropped. Does nothing if the log is already
-    /// provisionally reset.
+    /// If the entry does not connect to the Raft log but directly follows a pending snapshot, the
+    /// log is reset to that snapshot. The reset is undone if the snapshot is never committed. In
+    /// any other case, the WAL writer had abandoned the pending snapshots, so they are dropped.
+    ///
+    /// Does nothing if the log has already been reset to a pending snapshot.
     fn resolve_pending(&mut self, index: Index) {
         if self.pending.iter().any(|it| it.log_before.is_some()) {
             return;
@@ -396,11 +400,11 @@ fn is_zero_from(content: &mut disk::Content, offset: usize) -> bool {
     })
 }
 
-/// Returns the offset of a CRC record after the invalid frame at offset `bad`. A CRC record counts
-/// only if the record that follows it has a matching checksum.
+/// Searches for a CRC record after the invalid frame at offset `bad`, and returns the record's
+/// offset. To count as found, the CRC record must be followed by a record with a matching checksum.
 ///
-/// The WAL writer emits a CRC record only after it has synced all earlier data. Finding one
-/// therefore proves that the invalid frame is corrupt, and is not a torn write.
+/// The WAL writer emits a CRC record only after it has synced all earlier data. So if this search
+/// succeeds, the invalid frame was synced and later corrupted. It cannot be a torn write.
 fn find_crc_record(bytes: &Bytes, bad: usize) -> Option<usize> {
     let end = frame::content_end(bytes);
     let mut offsets = (bad + frame::LENGTH_BYTES..end).step_by(frame::LENGTH_BYTES);

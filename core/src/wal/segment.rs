@@ -53,8 +53,8 @@ impl<F: DiskFile> Segment<F> {
         Ok(bytes)
     }
 
-    /// Releases the memory of the cached content. Existing slices stay valid, and are paged back in
-    /// on access.
+    /// Releases the memory that caches this segment's content. Slices of that content stay valid:
+    /// the kernel reads their pages from the file again when they are accessed.
     pub(super) fn release(&mut self) {
         if let Some((mut content, _)) = self.cached.take() {
             content.release();

@@ -32,12 +32,12 @@ const PATCH_BYTES: usize = 4;
 /// The CRC-32C polynomial in reflected bit order.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// Removes the payload from every WAL record that equals `entry`, and returns the number of records
+/// Removes the payload from every WAL record that holds `entry`, and returns the number of records
 /// changed. The WAL must not be open.
 ///
 /// # Errors
-/// Fails if a disk operation fails, or if the payload is shorter than four bytes, which etcd never
-/// writes.
+/// Fails if a disk operation fails, or if the payload is shorter than four bytes. etcd never
+/// writes such a short payload.
 pub fn skip_entry<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -115,9 +115,11 @@ fn is_same(data: &Bytes, entry: &Entry) -> bool {
     Entry::decode(data.clone()).is_ok_and(|read| read == *entry)
 }
 
-/// Turns the entry payload, which is the last `payload_len` bytes of `record`, into an unknown
-/// protobuf field. `before` and `after` are the WAL's running CRC before and after the original
-/// record. The new bytes are chosen so that the modified record produces the same `after`.
+/// Overwrites a Raft entry's payload with an unknown protobuf field, which decoders skip. The
+/// payload is the last `payload_len` bytes of `record`.
+///
+/// `before` and `after` are the WAL's running CRC at the start and the end of the original record.
+/// The new bytes are chosen so that the CRC at the end of the record is still `after`.
 fn blank_payload(
     record: &mut [u8],
     payload_len: usize,

@@ -53,9 +53,10 @@ pub struct Wal<D: Disk> {
     pub(super) snapshot_durable: Index,
     /// The Raft index of the last snapshot record that was appended, whether or not it is durable.
     pub(super) snapshot_appended: Index,
-    /// The position of each entry in the segments.
+    /// Maps each Raft entry to its position in the WAL segments.
     pub(super) log: EntryIndex,
-    /// The number of bytes flushed since the WAL was opened.
+    /// The number of bytes written to the segment files since the WAL was opened, whether or not
+    /// they have been synced.
     pub(super) bytes_written: u64,
     /// The size of the active segment's header in bytes, or 0 if unknown (after recovery).
     pub(super) header_bytes: u64,
@@ -74,16 +75,19 @@ pub struct Wal<D: Disk> {
 pub(super) enum Spare<F> {
     /// Preallocation has not been requested.
     None,
-    /// [`Wal::needs_segment`] has asked the caller for the file, which has not been supplied yet.
+    /// [`Wal::needs_segment`] has asked its caller to preallocate the file, and the caller has not
+    /// supplied the file yet.
     Requested,
-    /// Preallocation failed, and is not requested again until the next rollover.
+    /// Preallocation failed. The WAL does not request it again until it has switched to a new
+    /// segment.
     Failed,
     /// The preallocated file is ready to use.
     Ready(F),
 }
 
-/// A request to preallocate the next WAL segment. The caller creates the file with [`Disk::create`]
-/// and syncs it, off the writer's thread, then passes it to [`Wal::supply_segment`].
+/// A request to preallocate the next WAL segment. The caller must create the file with
+/// [`Disk::create`] and sync it, on a thread other than the WAL writer's. The caller then passes
+/// the file to [`Wal::supply_segment`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentRequest {
     /// The path of the file to create.
@@ -275,9 +279,11 @@ impl<D: Disk> Wal<D> {
         &self.options
     }
 
-    /// Deletes the oldest segments that contain only entries before `index`, retaining at least
-    /// `keep` segments, and returns the number deleted. `index` is capped at the last snapshot
-    /// record that recovery can start from.
+    /// Deletes segments, oldest first, whose entries all precede `index`. Leaves at least `keep`
+    /// segments, and returns the number of deleted segments.
+    ///
+    /// If `index` is above the index of the latest snapshot that recovery can start from, the
+    /// snapshot's index is used instead.
     pub fn purge_before(&mut self, index: Index, keep: usize) -> Result<usize, WalError> {
         let mut purge = self.detach_before(index, keep)?;
         let count = purge.remaining();
@@ -292,8 +298,8 @@ impl<D: Disk> Wal<D> {
     pub fn detach_before(&mut self, index: Index, keep: usize) -> Result<Purge<D::File>, WalError> {
         self.check_failed()?;
         let index = index.min(self.snapshot_durable);
-        // Recovery from a snapshot at `index` starts in the last segment whose first index is at
-        // most `index`.
+        // Find the last segment whose first index is at most `index`. Recovery from a snapshot at
+        // `index` starts reading in that segment, so only earlier segments can be removed.
         let begin = self
             .segments
             .iter()
@@ -344,12 +350,12 @@ impl<D: Disk> Wal<D> {
         self.segments.len()
     }
 
-    /// Appends a snapshot record.
+    /// Appends a snapshot record to the WAL.
     ///
-    /// A snapshot replaces the Raft log if it is ahead of the log or conflicts with it. In that
-    /// case, this function also appends a hard state that commits the snapshot, before any entry
-    /// can follow. After a crash, the record of such a snapshot is therefore either committed or
-    /// the last record in the WAL.
+    /// If the snapshot is ahead of the Raft log or conflicts with it, the snapshot replaces the
+    /// log. This function then also appends a hard state that commits the snapshot, so that no
+    /// entry comes between the two records. After a crash, such a snapshot is therefore either
+    /// committed, or its record is the last one in the WAL.
     fn append_snapshot(&mut self, snapshot: &SnapshotRecord, state: HardState) {
         self.encoder.snapshot(snapshot);
         self.snapshot_appended = snapshot.index;
@@ -523,6 +529,7 @@ fn encoded_bytes_max(write: &Write) -> u64 {
             + conf.voters_outgoing.len()
             + conf.learners_next.len()
     });
-    // Allow for a CRC record, a hard state, and a snapshot record with 11 bytes per member.
+    // Add space for three more records: a CRC, a hard state and a snapshot. The snapshot record
+    // needs another 11 bytes per member ID.
     (entries + 3 * STATE_BYTES_MAX + 11 * members) as u64
 }

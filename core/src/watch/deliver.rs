@@ -1,5 +1,5 @@
-//! Delivers watch events. This module dispatches new revisions to the watchers that have caught up
-//! ("synced" in etcd, "live" here). It builds a response when the server requests one with
+//! Delivers watch events. New revisions are dispatched to the "live" watchers, which are those that
+//! have caught up (etcd calls them "synced"). A watch response is built only when the server calls
 //! [`Hub::next`].
 
 use quorate_proto::{etcdserverpb as pb, mvccpb};
@@ -43,8 +43,9 @@ impl Hub {
             self.lagging = false;
             return;
         }
-        // Before reading, create a guard (`pin`) that keeps compaction from removing revisions
-        // written from now on. The next call to this function needs those revisions.
+        // Before reading events, create a guard (`pin`) that keeps compaction from removing any
+        // revision that is written after this point. The next call to this function will read those
+        // revisions.
         let pin = view.pin_current();
         let target = pin.revision.0;
         if self.index.is_empty() {
@@ -112,12 +113,12 @@ impl Hub {
         }
     }
 
-    /// Handles the replacement of the store by a snapshot whose compact revision is `compacted`.
-    /// Earlier revisions that were not yet dispatched to watchers are lost.
+    /// Updates the watchers after a snapshot has replaced the store. `compacted` is the snapshot's
+    /// compact revision. The events below that revision can no longer be read, even if they have
+    /// not been dispatched to watchers yet.
     ///
-    /// Live (synced) watchers that need those revisions move to the `Behind` state, and are
-    /// canceled when they try to catch up. Watches that start at or after `compacted` are
-    /// unaffected.
+    /// Live (synced) watchers that need those events move to the `Behind` state, and are canceled
+    /// when they try to catch up. Watchers that start at or after `compacted` are unaffected.
     fn on_history_lost(&mut self, compacted: i64) {
         let dispatched = self.revision;
         let next = |watcher: &Watcher| {
@@ -139,7 +140,8 @@ impl Hub {
         self.pin = None;
     }
 
-    /// Adds the event for `row` to the pending events of each watcher in `found` that wants it.
+    /// Converts `row`, a stored version of a key, into an event. Adds the event to the pending
+    /// events of each watcher in `found` whose start revision and filters accept it.
     fn dispatch_row(&mut self, view: &View, row: StoredRow, found: &[WatcherKey]) {
         let is_interested = |key: &&WatcherKey| {
             let watcher = &self.watchers[key];
@@ -221,8 +223,9 @@ impl Hub {
         Some(watch_response(watch_id, revision))
     }
 
-    /// Builds the next response, if any, for a watcher that was just taken from its stream's output
-    /// queue. Requeues the watcher if it has more to send.
+    /// Builds a watcher's next response, if it has one. Each stream keeps a queue of the watchers
+    /// that have something to send, and the caller has just taken this watcher from that queue.
+    /// Requeues the watcher if it has more to send.
     fn serve(
         &mut self,
         id: StreamId,
@@ -256,9 +259,9 @@ impl Hub {
         stream.fragments.pop_front()
     }
 
-    /// Builds a response from a live (synced) watcher's unsent events, up to revision `barrier`.
-    /// The events normally come from the cache that all watchers share. If they have been evicted,
-    /// they are read from the MVCC history.
+    /// Builds a response for a watcher that has caught up with the store. The response holds the
+    /// watcher's unsent events up to revision `barrier`. The events normally come from a cache that
+    /// all watchers share. Events that the cache has evicted are read from the MVCC history.
     fn take_pending(
         &mut self,
         key: WatcherKey,
@@ -354,9 +357,9 @@ impl Hub {
         if next > self.revision {
             self.sync_or_queue(key);
         }
-        // The header carries the last revision that this watch has fully delivered, so a client can
-        // safely resume after it. etcd puts the store's current revision in the header instead.
-        // With etcd, a client that resumes after the header's revision can therefore miss events.
+        // Put the last revision that this watch has fully delivered in the header, so that a client
+        // can safely resume from the next revision. etcd puts the store's current revision there
+        // instead, so a client that resumes in this way can miss events on etcd.
         let response = pb::WatchResponse {
             events: batch.events,
             ..watch_response(watch_id, next - 1)

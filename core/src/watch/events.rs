@@ -1,5 +1,5 @@
 //! Converts MVCC rows (versions of keys) to watch events. Each server thread has one cache of
-//! recent events, which all of its watchers share.
+//! recent events, and all watchers on that thread share the cache.
 
 use std::collections::VecDeque;
 
@@ -31,8 +31,8 @@ pub(super) fn to_event(row: StoredRow) -> mvccpb::Event {
     }
 }
 
-/// Returns the `prev_kv` for `event`, or `None` if the event created the key or the previous
-/// revision is compacted.
+/// Returns the `prev_kv` for `event`. Returns `None` if the event created the key, or if the
+/// revision just before the event has been compacted.
 pub(super) fn previous(view: &View, event: &mvccpb::Event) -> Option<mvccpb::KeyValue> {
     let kv = event.kv.as_ref().expect("an event has a key");
     let is_create = event.r#type == EventType::Put as i32 && kv.create_revision == kv.mod_revision;

@@ -51,7 +51,8 @@ use ranges::{KeyRange, WatcherIndex};
 use stream::{QueueItem, Stream};
 use watcher::{PendingEvent, WatchState, Watcher, WatcherKey};
 
-/// The watch ID of a response that applies to no watch, or to the whole stream.
+/// The watch ID of a response that does not belong to one particular watch. Examples are the
+/// rejection of a create request, and a progress notification for the whole stream.
 pub const NO_WATCH: i64 = -1;
 /// The maximum number of revisions in one response. A watch that catches up gets several responses.
 pub const RESPONSE_REVISIONS_MAX: usize = 1000;
@@ -66,14 +67,14 @@ const PENDING_MAX: usize = if cfg!(test) { 4 } else { 256 };
 /// The maximum size in bytes of the cache of decoded events. The cache is shared by all synced
 /// watchers, which are those that have caught up with the store.
 const CACHE_BYTES_MAX: usize = 16 << 20;
-/// Limits the cache of decoded events to this multiple of the maximum response size.
-/// `CACHE_BYTES_MAX` also applies, and the smaller limit wins.
+/// The size limit for the cache of decoded events, as a multiple of the maximum size of a watch
+/// response. The effective limit is the smaller of this limit and `CACHE_BYTES_MAX`.
 const CACHE_RESPONSES: usize = 8;
 /// The number of MVCC rows (versions of keys) that one [`Hub::advance`] call scans before it yields
 /// to other work.
 const ADVANCE_ROWS_MAX: usize = if cfg!(test) { 8 } else { 16_384 };
-/// The number of MVCC rows (versions of keys) that one [`Hub::next`] call scans before it yields to
-/// other work.
+/// The maximum number of MVCC rows (versions of keys) that are scanned to build the next response
+/// of a watch stream ([`Hub::next`]). At this limit, the call returns so that other work can run.
 const PULL_ROWS_MAX: usize = if cfg!(test) { 3 } else { 2048 };
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -120,10 +121,11 @@ pub struct Hub {
     /// up with the store. When this number is zero, no watcher refers to `cache`, so the cache can
     /// be cleared.
     pending: usize,
-    /// The number of watchers that a compaction has canceled, and that keep their watch IDs until
-    /// their clients send a cancel request.
+    /// The number of watchers that were canceled by a compaction but are not removed yet. Such a
+    /// watcher keeps its watch ID until its client sends a cancel request.
     compacted: usize,
-    /// The streams that have had new output since [`Hub::ready`] last returned them.
+    /// The watch streams that have new responses and have not yet been reported to the caller by
+    /// [`Hub::ready`].
     ready: Vec<StreamId>,
     /// The progress timers of streams that have `progress_notify` watches, ordered by deadline.
     ticks: BTreeSet<(Time, StreamId)>,
@@ -234,9 +236,9 @@ impl Hub {
         }
     }
 
-    /// Returns the streams that may have new responses. Each stream is reported only once for the
-    /// same responses. If a stream's client cannot accept the responses now, the caller must
-    /// remember the stream and call [`Hub::next`] for it later.
+    /// Returns the watch streams that may have new responses to send. A returned stream is not
+    /// returned again for the same responses. If a stream's client cannot accept the responses now,
+    /// the caller must therefore remember the stream and call [`Hub::next`] for it later.
     pub fn ready(&mut self) -> Vec<StreamId> {
         let mut ready = std::mem::take(&mut self.ready);
         ready.retain(|id| {
@@ -257,9 +259,12 @@ impl Hub {
         self.ticks.first().map_or(Time::NEVER, |(at, _)| *at)
     }
 
-    /// Whether the caller must call [`Hub::advance`] when the store changes. This is true while any
-    /// watch exists. Watches hold back compaction, so it also stays true after the last watch ends,
-    /// until `advance` has released that hold. A call to [`Hub::handle`] can change the result.
+    /// Returns whether the caller must call [`Hub::advance`] when the store changes. The result is
+    /// `true` while any watch exists.
+    ///
+    /// Watches keep compaction from removing events, and only `advance` lifts that restriction.
+    /// After the last watch ends, the result therefore stays `true` until `advance` has done so. A
+    /// call to [`Hub::handle`] can change the result.
     pub fn follows_store(&self) -> bool {
         !self.watchers.is_empty() || self.pin.is_some()
     }
@@ -289,8 +294,9 @@ impl Hub {
         behind.max().unwrap_or(0)
     }
 
-    /// Returns the lowest revision that the watch may still deliver. Returns `None` if the watch is
-    /// canceled or unknown, or while the stream is sending a fragmented response.
+    /// Returns the lowest revision for which the watch might still send events. Returns `None` if
+    /// the watch is canceled or unknown, or if its stream is in the middle of sending a fragmented
+    /// response.
     pub fn cursor(&self, id: StreamId, watch_id: i64) -> Option<i64> {
         let stream = self.streams.get(&id).filter(|it| it.fragments.is_empty())?;
         let watcher = &self.watchers[stream.watches.get(&watch_id)?];
@@ -355,8 +361,9 @@ impl Hub {
             return self.reject(id, DUPLICATE_ID, view);
         };
         if self.index.is_empty() {
-            // Skip the revisions that have not been dispatched yet. Only live (synced) watchers
-            // need them, and there are no such watchers.
+            // No existing watcher is synced (caught up with the store), and only synced watchers
+            // receive newly dispatched events. The revisions that still await dispatch can
+            // therefore be skipped.
             self.skip_to_current(view);
         }
         let current = view.revision().0;
@@ -449,8 +456,8 @@ impl Hub {
         self.schedule_tick(now, id);
     }
 
-    /// Removes a watcher from `watchers` and from the index by key range, updates the counters, and
-    /// returns the watcher.
+    /// Removes a watcher from `watchers` and from `index`, which looks up watchers by key range.
+    /// Updates the counters and returns the watcher.
     fn remove_watcher(&mut self, key: WatcherKey) -> Watcher {
         let watcher = self.watchers.remove(&key).expect("the watcher exists");
         if let WatchState::Live(pending) = &watcher.state {

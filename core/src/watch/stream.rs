@@ -10,8 +10,8 @@ use crate::types::Time;
 
 use super::watcher::WatcherKey;
 
-/// An upper bound on the encoded size of the response header fields that the server fills in just
-/// before sending: the cluster ID, member ID and term.
+/// The space to reserve for the response header's cluster ID, member ID and term, which the server
+/// fills in just before sending. This is an upper bound on the encoded size of those three fields.
 const HEADER_RESERVE_BYTES: usize = 33;
 
 /// A watch stream and its pending output.
@@ -31,12 +31,13 @@ pub(crate) struct Stream {
     next_id: i64,
     pub(crate) fragments: VecDeque<pb::WatchResponse>,
     queue: VecDeque<QueueItem>,
-    /// Watchers whose next event has a higher revision than the first queued progress notification.
-    /// They return to `queue` once that notification has been sent.
+    /// The watchers that are waiting for the first progress notification in `queue` to be sent,
+    /// because their next event has a higher revision than that notification. They move back to
+    /// `queue` afterward.
     deferred: Vec<WatcherKey>,
-    /// The revisions of the progress notifications in `queue`, in nondecreasing order. An event
-    /// with a higher revision than the first notification must wait until that notification has
-    /// been sent.
+    /// The revisions of the progress notifications in `queue`, in nondecreasing order. If an
+    /// event's revision is higher than the first revision in this list, the event must wait until
+    /// that first notification has been sent.
     barriers: VecDeque<i64>,
     /// The number of create and cancel responses (`Control` items) in `queue`.
     controls: usize,
@@ -57,8 +58,8 @@ pub(super) enum QueueItem {
     Control(Box<pb::WatchResponse>),
     /// A watcher that may have events to send.
     Events(WatcherKey),
-    /// A progress notification for one watcher, or for the whole stream if `watcher` is `None`. All
-    /// events up to `revision` are sent before it.
+    /// A progress notification for one watcher, or for the whole stream if `watcher` is `None`. The
+    /// notification is sent only after all events up to `revision`.
     Progress {
         watcher: Option<WatcherKey>,
         revision: i64,
@@ -145,9 +146,9 @@ impl Stream {
         Some(item)
     }
 
-    /// Returns the highest revision whose events can be sent now. This is the revision of the first
-    /// queued progress notification, which later events must not overtake. Returns `i64::MAX` if no
-    /// notification is queued.
+    /// Returns the highest revision whose events can be sent now. Events must not overtake a queued
+    /// progress notification for an earlier revision, so the result is the revision of the first
+    /// queued notification. Returns `i64::MAX` if no notification is queued.
     pub(super) fn barrier(&self) -> i64 {
         self.barriers.front().copied().unwrap_or(i64::MAX)
     }
@@ -158,9 +159,9 @@ impl Stream {
         self.controls + self.barriers.len()
     }
 
-    /// Returns whether `watcher` is waiting to send events, either in `queue` or in `deferred`
-    /// (held back until a progress notification is sent). Panics if the watcher is listed more than
-    /// once.
+    /// Returns whether `watcher` is waiting to send events. Such a watcher is listed in `queue`, or
+    /// in `deferred` if its events must wait until a progress notification has been sent. Panics if
+    /// the watcher is listed more than once.
     pub(super) fn has_queued(&self, watcher: WatcherKey) -> bool {
         let count = self
             .queue
@@ -176,8 +177,8 @@ impl Stream {
         self.fragments.is_empty() && self.queue.is_empty()
     }
 
-    /// Returns the first deadline of the progress timer after `now`. Deadlines are whole multiples
-    /// of `progress_interval` after the stream was opened.
+    /// Returns the progress timer's first deadline that is later than `now`. A deadline occurs
+    /// every `progress_interval`, counted from the time when the stream was opened.
     pub(super) fn next_tick(&self, now: Time) -> Time {
         let interval = self.progress_interval.as_nanos();
         let elapsed = now.since(self.opened).as_nanos();

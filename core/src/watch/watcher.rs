@@ -9,8 +9,8 @@ use super::StreamId;
 use super::ranges::KeyRange;
 use crate::museum::failpoint;
 
-/// An internal ID of a watcher, unique among all watch streams that one thread serves (one `Hub`).
-/// Unlike a client-visible watch ID, it is never reused.
+/// An internal ID of a watcher. The ID is unique within a `Hub`, which manages all watch streams of
+/// one thread. Unlike a client-visible watch ID, it is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct WatcherKey(pub(super) u64);
 
@@ -25,7 +25,8 @@ pub(crate) struct Watcher {
     pub(super) prev_kv: bool,
     pub(super) fragment: bool,
     pub(super) progress_notify: bool,
-    /// Whether this watcher has been sent no event since the stream's progress timer last fired.
+    /// True if no event has been sent to this watcher since its stream's timer for progress
+    /// notifications last fired.
     pub(super) idle: bool,
     /// Whether a progress notification for this watcher is already queued. At most one is queued at
     /// a time.
@@ -56,7 +57,7 @@ pub(super) enum WatchState {
     Compacted,
 }
 
-/// A reference to a cached event that has not been sent yet.
+/// An event that is waiting to be sent to a watcher. The event itself is stored in a shared cache.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingEvent {
     pub(super) main: i64,
@@ -102,8 +103,8 @@ impl Watcher {
     }
 
     /// Returns whether this watcher can be sent a progress notification for `revision`. The watcher
-    /// must have caught up with the store (etcd's "synced"), and `revision` must be at least
-    /// `progress_min`.
+    /// must have caught up with the store (etcd's "synced"). Also, `revision` must not be lower
+    /// than the watch's start revision, or than the store's revision when the watch was created.
     pub(super) fn can_report_progress(&self, revision: i64) -> bool {
         let is_reached = self.progress_min <= revision;
         failpoint!(ProgressBeforeStart if self.is_live() && !is_reached => return true);

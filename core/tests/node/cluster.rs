@@ -47,7 +47,7 @@ pub(crate) struct Cluster {
     pub(crate) log_bytes_in_memory_max: usize,
     pub(crate) checkpoint_bytes_min: u64,
     pub(crate) quota_bytes: i64,
-    /// The applied index of each checkpoint that any member has started.
+    /// The applied index of every checkpoint that was started, on any member.
     pub(crate) checkpoints: Vec<Index>,
     /// The number of upcoming checkpoints that will fail.
     pub(crate) failing_checkpoints: u64,
@@ -320,8 +320,8 @@ impl Cluster {
         self.nodes.keys().copied().collect()
     }
 
-    /// Stores a write on the disk of member `id`, and reports it to the member as durable. If the
-    /// disk is stalled, the report is delayed until `resume_disks`.
+    /// Stores `write` on the disk of member `id`, and tells the member that the write is durable.
+    /// If the disk is stalled, the member is not told until `resume_disks` is called.
     fn write(&mut self, id: u64, write: Write) {
         let number = write.number;
         self.persist(id, write);

@@ -12,9 +12,9 @@ fn unhex(text: &str) -> Bytes {
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
-/// `go_reads.txt` lists unusual encoded requests, including some that an etcd client may be unable
-/// to send. This test replays the requests that Go's protobuf library accepts, except those of an
-/// unknown request type. The member must keep running.
+/// `go_reads.txt` lists unusual encodings of requests. Some of them might be impossible for an etcd
+/// client to send. This test replays each request that Go's protobuf library accepts, unless the
+/// request's type is unknown. None of these requests may make the member exit.
 #[test]
 fn entries_that_go_decodes_stop_a_member_only_if_their_type_is_unknown() {
     let payloads: Vec<Bytes> = include_str!("../../../proto/tests/go_reads.txt")

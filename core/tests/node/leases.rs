@@ -177,7 +177,8 @@ fn stale_leader_does_not_renew_leases() {
     let renewal = cluster.call(old, Request::LeaseRenew(LeaseId(77)));
     assert_eq!(renewal, Ok(Response::LeaseRenewed { ttl: 60 }));
 
-    // Pause the leader until the others elect a new one, then resume it in isolation.
+    // Pause the leader until the other members elect a new one. Then resume the old leader, and
+    // keep it cut off from the other members.
     let paused = cluster.nodes.remove(&old).unwrap();
     cluster.wait_for_leader();
     let others = std::mem::replace(&mut cluster.nodes, BTreeMap::from([(old, paused)]));

@@ -121,9 +121,9 @@ fn idle_member_checkpoints_once_after_a_delay_that_grows_with_store_size() {
         "an unchanged store needs no checkpoint"
     );
 
-    // The larger the store, the longer an idle member waits before it writes a checkpoint. The wait
-    // limits such checkpoints to an average of 256 KiB/s of disk writes. For the 20 MiB written
-    // here, the wait is 80 seconds.
+    // The larger the store, the longer an idle member waits before it writes a checkpoint. The
+    // delay is chosen so that these checkpoints write at most 256 KiB/s on average. The puts below
+    // add 20 MiB, so the delay is 80 seconds.
     cluster.put_keys(40, &"x".repeat(512 << 10));
     assert_eq!(checkpoints_after(&mut cluster, 70), 1);
     assert_eq!(checkpoints_after(&mut cluster, 15), 2);
@@ -158,8 +158,9 @@ fn leadership_is_transferred_on_request() {
 
 #[test]
 fn pending_read_index_is_retried_immediately_with_a_new_leader() {
-    // A pending ReadIndex request is also retried by a timer. Start the read at several points in
-    // that timer's interval, so that a timed retry cannot pass the test by chance.
+    // The follower also retries a pending ReadIndex request periodically. That retry could happen
+    // right after the election and make the test pass by chance. To rule this out, repeat the test
+    // with the read starting at different points in the retry interval.
     for steps in (0..50).step_by(5) {
         let (mut cluster, leader) = Cluster::with_leader(3);
         let follower = leader % 3 + 1;

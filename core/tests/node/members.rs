@@ -141,7 +141,8 @@ fn changes_that_endanger_quorum_are_rejected_with_etcds_errors() {
     // three members have started, so it is rejected.
     cluster.assert_rejected(leader, add(6, false), TOO_FEW_STARTED);
     cluster.change_members(leader, remove(5)).unwrap();
-    // Removing member 4, which never started, leaves three started members, so it is allowed.
+    // Member 4 never started. Removing it leaves three members that have all started, so the
+    // removal is allowed.
     cluster.change_members(leader, remove(4)).unwrap();
     // Member 4 has been removed, so both removing it again and reusing its ID fail with "member not
     // found".
@@ -280,9 +281,9 @@ fn leader_removal_waits_until_the_successor_accepts_conf_changes() {
     let (mut cluster, leader) = Cluster::with_leader(5);
     cluster.connect_all();
     let successor = if leader == 5 { 4 } else { 5 };
-    // Stall the disks of the other three members, so that the put is durable on only two of five.
-    // The next leader, `successor`, is then elected before the put commits. raft-rs drops conf
-    // changes until `successor` has applied the put.
+    // Stall the disks of all members except `leader` and `successor`. The put below then becomes
+    // durable on only two of the five members, so `successor` is elected before the put commits.
+    // raft-rs on the new leader drops conf changes until that leader has applied the put.
     let others = (1..=5).filter(|id| ![leader, successor].contains(id));
     cluster.stalled_disks = others.collect();
     let put = cluster.start_put(leader, "key", "value");

@@ -267,8 +267,9 @@ fn the_snapshot_record_of_etcd_3_5_replaces_a_lost_snap_file() {
     }
 }
 
-/// Returns the error from opening `disk`, and asserts that no file changed. First adds the
-/// temporary files that a killed etcd leaves behind, which a successful recovery would delete.
+/// Tries to open `disk`, asserts that the attempt fails without changing any file, and returns the
+/// error. Before the attempt, this function adds the temporary files that a killed etcd leaves
+/// behind. A successful recovery would delete those files.
 fn open_error(disk: TestDisk) -> String {
     disk.put("member/wal/0.tmp", &[0; 64]);
     disk.put("member/snap/tmp123", b"part of a snapshot");
@@ -390,8 +391,9 @@ fn a_snapshot_from_an_etcd_leader_is_reconciled_and_survives_a_restart() {
         assert_eq!(cluster.nodes[&to.0].conf_state(), conf_state);
         let members = cluster.status(to.0).members;
 
-        // A restart from `disk` needs a WAL file, but the test cluster keeps its WAL in memory. Use
-        // the WAL of another fixture, and append the member's snapshot record to it.
+        // Restarting from `disk` needs a WAL file, but the test cluster keeps its WALs in memory.
+        // So copy a WAL file from another fixture, and append the snapshot record that member `to`
+        // wrote.
         disk.put(SEGMENT, &gunzip(RESTORED_3_4.wal));
         let mut log = wal::recover(disk.clone(), options()).unwrap().wal;
         let written = &cluster.disks[&to.0];

@@ -9,8 +9,8 @@ use quorate_proto::raftpb;
 use crate::cluster::Cluster;
 
 impl Cluster {
-    /// Tells a member that a write to its stalled disk has become durable. Of all writes that are
-    /// still pending, this completes the oldest.
+    /// Completes the oldest WAL write that is waiting on a stalled disk, by telling its member that
+    /// the write is durable.
     fn report_one_write(&mut self) {
         let (id, number) = self.pending_writes.remove(0);
         self.handle(id, Input::Written(number));

@@ -1,4 +1,5 @@
-//! Tests snapshot transfer to followers that need entries which the leader has purged.
+//! Tests that the leader sends a snapshot to a follower if the entries that the follower needs have
+//! been purged.
 
 use quorate_core::auth::Identity;
 use quorate_core::boundary::{Input, Request};

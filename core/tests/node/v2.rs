@@ -1,5 +1,6 @@
-//! Tests the replay of v2 API entries from an old etcd WAL. Entries that have no effect are
-//! skipped. Any other v2 entry stops the member with an error that gives its index and a remedy.
+//! Tests how a member replays v2 API entries from an old etcd WAL. The member skips a v2 entry that
+//! has no effect. On any other v2 entry, it stops with an error that gives the entry's index and a
+//! remedy.
 
 use bytes::Bytes;
 use quorate_core::Index;

@@ -88,8 +88,8 @@ async fn enable(client: &Client) -> Result<(), ClientError> {
         }
         let name = ROOT.to_string();
         match client.role_add(pb::AuthRoleAddRequest { name }).await {
-            // "Role name already exists" is not a failure: an interrupted earlier run may have
-            // created the role without granting it.
+            // Ignore the error that the role already exists. An earlier `auth enable` command might
+            // have been interrupted after it created the role, but before it granted the role.
             Err(error) if error.to_string() != "etcdserver: role name already exists" => {
                 return Err(error);
             }

@@ -76,8 +76,8 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
     }
 }
 
-/// Prints each new leader of the election. Reconnects if the connection is lost, without printing a
-/// leader twice.
+/// Prints each new leader of the election. Reconnects if the connection is lost, and does not print
+/// the current leader again after reconnecting.
 async fn observe_forever(session: &Session, name: &OsStr) -> Result<(), Failure> {
     let mut last_printed = KeyValue::default();
     loop {
@@ -111,9 +111,8 @@ async fn observe_forever(session: &Session, name: &OsStr) -> Result<(), Failure>
 
 /// Returns whether the error is a connection failure rather than a rejection by the server.
 ///
-/// The gRPC code `Unknown` does not distinguish the two, because the election service uses it for
-/// every rejection. A transport error is recognized by its underlying cause (`Error::source`),
-/// which a status sent by the server lacks.
+/// Both can have the gRPC code `Unknown`, because the election service uses that code for every
+/// rejection. However, only a transport error has an underlying cause (`Error::source`).
 fn is_connection_lost(error: &ClientError) -> bool {
     match error {
         ClientError::Status(status) => {

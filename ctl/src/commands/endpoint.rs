@@ -110,7 +110,8 @@ async fn check_health(client: &Client) -> Health {
     }
 }
 
-/// Returns an error message that lists the active alarms, or an empty string if there are none.
+/// Returns an error message that lists the active alarms, or an empty string if there are none. If
+/// the alarms cannot be fetched, the message says so instead.
 async fn describe_alarms(client: &Client) -> String {
     let Ok(response) = alarm::list(client).await else {
         return "Unable to fetch the alarm list".to_string();

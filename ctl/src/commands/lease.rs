@@ -192,9 +192,9 @@ async fn keep_alive_once(session: &Session, id: i64) -> Result<(), Failure> {
     }
 }
 
-/// Renews the lease every third of its TTL, and passes each response to `on_renewal`. Returns when
-/// the server reports that the lease is gone, or when no renewal has succeeded for a whole TTL, in
-/// which case the lease must have expired.
+/// Renews the lease at intervals of one third of its TTL, and passes each response to `on_renewal`.
+/// Returns when the server reports that the lease no longer exists. Also returns if no renewal has
+/// succeeded for a whole TTL, because the lease must then have expired.
 pub(super) async fn renew_until_expired(
     session: &Session,
     id: i64,

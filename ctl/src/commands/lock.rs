@@ -21,7 +21,8 @@ pub(crate) struct Lock {
 }
 
 impl Lock {
-    /// Acquires the lock, runs the child process or waits for a signal, then releases the lock.
+    /// Acquires the lock and holds it while the given command runs. If no command is given, holds
+    /// the lock until a signal arrives. Then releases the lock.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Some((name, exec)) = self.args.split_first() else {
             let message = "lock takes a lock name argument and an optional command to execute";

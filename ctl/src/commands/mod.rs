@@ -117,8 +117,8 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Runs the command. The `definition` function returns clap's description of the whole CLI.
-    /// Only the `completion` and `options` subcommands call it.
+    /// Runs the command. `definition` returns clap's description of the whole CLI, which only the
+    /// `completion` and `options` subcommands need.
     pub(crate) async fn run(
         self,
         context: &Context,

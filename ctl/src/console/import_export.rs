@@ -27,8 +27,8 @@ use crate::range::{continue_after, key_request, prefix_request, read_batch};
 
 /// Number of keys per range request during an export.
 const EXPORT_PAGE_KEYS: i64 = 500;
-/// Limits on the operations and bytes in one import transaction. They fit within etcd's default
-/// limits, and the byte limit leaves headroom for the rest of the request.
+/// The maximum number of operations, and of bytes, in one import transaction. Both values fit
+/// within etcd's default limits. The byte limit also leaves headroom for the rest of the request.
 const TXN_OPERATIONS_MAX: usize = 128;
 const TXN_BYTES_MAX: usize = 1 << 20;
 
@@ -39,7 +39,8 @@ pub(crate) enum FileFormat {
     Yaml,
 }
 
-/// Streams all keys under `prefix` as a file, reading them at a single revision.
+/// Exports all keys under `prefix` as a file download, and returns the streaming HTTP body. All
+/// keys are read at the same revision.
 pub(crate) fn export(
     client: Arc<Client>,
     prefix: Vec<u8>,
@@ -133,8 +134,8 @@ fn quoted(text: &str) -> String {
     quoted + "\""
 }
 
-/// Returns whether a character can be written unescaped. Every character that needs escaping is
-/// below U+10000, so it fits in a single `\uXXXX` escape.
+/// Returns whether a character can be written unescaped. All characters for which this returns
+/// `false` are below U+10000, so the caller can write each of them as a single `\uXXXX` escape.
 fn is_printable(character: char) -> bool {
     !(character.is_control()
         || matches!(character, '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}'

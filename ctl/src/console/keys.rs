@@ -19,9 +19,9 @@ use super::response::ApiError;
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// Page size of a key's version history, in versions.
 const VERSIONS_MAX: usize = 50;
-/// Maximum number of revisions to scan when searching for a key's versions from before the key was
-/// deleted. The scan is expensive, because the server must read every revision in the scanned
-/// range. A request can lift this limit with [`HistoryRequest::deep`].
+/// Limits the search for the versions that a key had before it was deleted. That search is
+/// expensive, because the server must read every past revision. The search is skipped if it would
+/// cover more revisions than this limit, unless the request sets [`HistoryRequest::deep`].
 const SCAN_REVISIONS_MAX: i64 = 20_000;
 /// Interval between progress requests on a watch that replays past events. The revision in a
 /// progress notification shows whether the replay is complete.
@@ -182,7 +182,8 @@ pub(crate) async fn apply_changes(
 #[derive(Debug, Deserialize)]
 pub(crate) struct HistoryRequest {
     key: Octets,
-    /// Return only versions older than this revision; 0 starts at the latest version.
+    /// An exclusive upper bound on the revisions of the returned versions. With 0, the result
+    /// starts at the latest version.
     before: i64,
     /// Whether to lift the `SCAN_REVISIONS_MAX` limit. That limit applies to the scan for old
     /// versions of a key that has since been deleted.
@@ -197,15 +198,16 @@ pub(crate) struct History {
     /// Whether older versions may exist. To fetch them, set [`HistoryRequest::before`] to the
     /// `modified` revision of the last version in this page.
     has_more: bool,
-    /// The number of revisions that were not searched, or 0 if no search was skipped. Finding the
-    /// versions from before a deletion of the key requires a scan of past revisions. By default,
-    /// that scan is skipped if it would cover more than `SCAN_REVISIONS_MAX` revisions.
+    /// The number of past revisions that were not scanned, or 0 if none were skipped. If the key
+    /// was ever deleted, its earlier versions can be found only by scanning past revisions. By
+    /// default, that scan is skipped if it would cover more than `SCAN_REVISIONS_MAX` revisions.
     unsearched: i64,
     /// The oldest revision that has not been compacted.
     oldest: i64,
 }
 
-/// Returns a page of the key's versions that have not been compacted.
+/// Returns one page of the key's version history. The history excludes versions that compaction has
+/// removed.
 pub(crate) async fn history(client: &Client, request: HistoryRequest) -> Result<History, ApiError> {
     let key = &request.key.0;
     let mut history = History {

@@ -1,9 +1,10 @@
-//! The console's API for leases, their keys, and the wait queues of locks and elections.
+//! The web console's API for leases, the keys attached to them, and the wait queues of locks and
+//! elections.
 //!
 //! In etcd's lock and election recipes, each candidate creates the key `<name>/<lease ID>` and
-//! attaches it to that lease. The candidate with the oldest key holds the lock or is the leader. So
-//! if a key ends with the ID of the lease that it is attached to, this module treats the key as a
-//! candidate in the queue `<name>`.
+//! attaches it to that lease. The candidate with the oldest key holds the lock or is the leader.
+//! This module recognizes candidates by that pattern: a key that ends with the ID of its own lease
+//! counts as a candidate in the queue `<name>`.
 
 use std::collections::BTreeMap;
 

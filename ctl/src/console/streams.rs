@@ -1,5 +1,5 @@
-//! The console's streaming APIs, which respond with newline-delimited JSON: a watch on a prefix,
-//! and a key search.
+//! The web console's two streaming APIs: watching a prefix, and searching keys. Both respond with
+//! newline-delimited JSON.
 
 use std::sync::Arc;
 
@@ -124,7 +124,7 @@ fn truncate_value(mut version: KeyVersion) -> KeyVersion {
     version
 }
 
-/// A request to find the keys in a range that contain `text`, ignoring ASCII case.
+/// A request to search a key range. A key matches if it contains `text`, ignoring ASCII case.
 #[derive(Debug, Deserialize)]
 pub(crate) struct SearchRequest {
     from: Octets,

@@ -153,8 +153,8 @@ fn event(event: &Event) -> Json {
         .end()
 }
 
-/// Encodes a watch response like the Go client's `WatchResponse`, which has no JSON tags: every
-/// field is present and capitalized.
+/// Encodes a watch response as Go would encode the etcd client's `WatchResponse` struct. That
+/// struct has no JSON tags, so no field is omitted and the field names are capitalized.
 fn watch(response: &pb::WatchResponse) -> Json {
     let events = Json::list_or_null(response.events.iter().map(event));
     Json::object()

@@ -124,8 +124,8 @@ fn format_size(bytes: i64) -> String {
     size(bytes.cast_unsigned())
 }
 
-/// Returns the percentage of the database that is unused. Returns 0 if `size` is 0, where etcdctl
-/// would divide by zero.
+/// Returns the percentage of the database that is unused. Returns 0 if `size` is 0. (etcdctl
+/// divides by zero in that case.)
 fn unused_percent(size: i64, used: i64) -> i64 {
     if size == 0 {
         return 0;

@@ -9,9 +9,9 @@ use super::{check, run_at, server, spawn_ctl, wait_for_transcript};
 
 const PUT: &str = "PutRequest";
 
-/// Runs quoratectl with `arguments`, and sends it SIGINT once the mock server has received its
-/// first put. Returns its output and exit code as text, and all requests that the server recorded
-/// except puts.
+/// Runs quoratectl with `arguments`, and sends it SIGINT once the mock server has received the
+/// first put. Returns two things: quoratectl's output and exit code as text, and every request
+/// other than a put that the server recorded.
 fn run_and_interrupt(arguments: &[&str]) -> (String, Vec<String>) {
     let (address, requests) = server::start();
     let child = spawn_ctl(&address.to_string(), arguments, &[]);

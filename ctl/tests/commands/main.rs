@@ -81,9 +81,9 @@ fn run(command_line: &str) -> (String, Vec<String>) {
     run_with(&arguments, b"", &[])
 }
 
-/// Checks a golden transcript. For each line that starts with `$`, runs quoratectl with the
-/// arguments on that line against a new mock server. Its output and exit code must match the lines
-/// that follow.
+/// Checks a transcript of commands and their expected results. Each line that starts with `$` holds
+/// arguments for quoratectl, which is run against a new mock server. The command's output and exit
+/// code must match the lines that follow.
 fn check(transcript: Expect) {
     let lines = transcript.data().lines();
     let commands = lines.filter_map(|line| line.trim_start().strip_prefix("$ "));
@@ -240,7 +240,7 @@ fn environment_variables_set_flags_and_conflict_with_explicit_ones() {
         exit 0
     "#]]
     .assert_eq(&run(&["get", "zz"], "ETCDCTL_DIAL_TIMEOUT", "foo"));
-    // The expected log line differs from etcdctl's, which also has the caller and a stack trace.
+    // etcdctl's log line also has a `caller` field and a stack trace. quoratectl omits both.
     expect![[r#"
         2> {"level":"fatal","ts":"T","msg":"conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))","environment-variable":"ETCDCTL_WRITE_OUT"}
         exit 1

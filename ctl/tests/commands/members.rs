@@ -1,5 +1,5 @@
-//! Tests of `member` and `endpoint`. The expected outputs are etcdctl 3.7.4's for the same
-//! responses.
+//! Tests of the `member` and `endpoint` commands. Each expected output is what etcdctl 3.7.4 prints
+//! for the same server responses.
 
 use expect_test::expect;
 

@@ -11,7 +11,8 @@ use super::{run_at, server};
 
 const LOCAL_NAMES: &[&str] = &["localhost", "127.0.0.1"];
 
-/// Starts a mock server behind a TLS proxy, which requires client certificates if `is_mutual`.
+/// Starts a mock server behind a TLS proxy. If `is_mutual` is true, the proxy requires client
+/// certificates.
 pub(crate) fn serve(test_ca: &CertificateAuthority, is_mutual: bool) -> SocketAddr {
     let (inner, _) = server::start();
     let mut info = test_ca.identity("server");

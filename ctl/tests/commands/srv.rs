@@ -44,9 +44,10 @@ fn dns_lists_the_endpoints() {
     assert!(rejected.starts_with(&message), "{rejected}");
     assert!(rejected.ends_with("exit 1\n"), "{rejected}");
 
-    // With `--insecure-discovery=false`, the certificate must match the SRV domain, `secure.test`,
-    // which it does. Without that flag it must match the host in the SRV record, `m1.plain.test`,
-    // so the second put fails.
+    // The first put has `--insecure-discovery=false`, so the client checks the server's certificate
+    // against the SRV domain, `secure.test`. That check passes. The second put lacks the flag, so
+    // the client checks the certificate against the host in the SRV record, `m1.plain.test`. That
+    // check fails.
     let ca = test_ca.ca_file();
     let verified =
         format!("--discovery-srv secure.test --insecure-discovery=false --cacert {ca} put a b");

@@ -1,6 +1,6 @@
 //! Parses the list of objects in a backup target (a directory or an S3 bucket). Groups the
-//! snapshots and log segments by cluster and then by *timeline*, which is one gapless Raft log
-//! together with its snapshots.
+//! snapshots and log segments by cluster, and then by timeline. A *timeline* is the backup of one
+//! Raft log: its snapshots and its log segments.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,8 +37,8 @@ pub struct Timeline {
 }
 
 impl Catalog {
-    /// Builds a catalog from `(path, size in bytes)` pairs, ignoring paths that are not snapshots
-    /// or segments.
+    /// Builds a catalog from a listing of the backup storage, given as `(path, size in bytes)`
+    /// pairs. Ignores files that are neither snapshots nor segments of the Raft log.
     pub fn new(listing: impl IntoIterator<Item = (String, u64)>) -> Self {
         let mut clusters: BTreeMap<u64, BTreeMap<String, Timeline>> = BTreeMap::new();
         for (path, bytes) in listing {
@@ -107,16 +107,18 @@ impl Cluster {
     }
 }
 
-/// Returns the snapshots and log segments that can be deleted. Among the snapshots that are older
-/// than `retention`, the newest one is kept, and everything before it is returned. A timeline is a
-/// backup of a Raft log. All `timelines` must come from the same Raft log, and be sorted oldest
-/// first.
+/// Returns the snapshots and log segments that can be deleted. The function finds the newest
+/// snapshot that is older than `retention`, and returns everything before that snapshot.
 ///
-/// When a snapshot's age is computed, each gap between two snapshots counts as at most `interval`.
-/// A clock that jumps forward therefore cannot expire the whole history at once.
+/// Each element of `timelines` is a backup of a Raft log. All elements must come from the same Raft
+/// log, and must be sorted oldest first.
 ///
-/// The result lists snapshots before their segments, so an interrupted deletion never leaves a
-/// snapshot that is followed by a gap.
+/// A snapshot's age is the sum of the intervals between it, the later snapshots and `now`. Each of
+/// those intervals counts as at most `interval`. A clock that jumps forward therefore cannot expire
+/// the whole history at once.
+///
+/// The result lists each snapshot before the segments that follow it. An interrupted deletion
+/// therefore never leaves a snapshot whose following segments are missing.
 pub(crate) fn expired<'a>(
     timelines: &[&'a Timeline],
     now: Moment,
@@ -167,24 +169,25 @@ impl Timeline {
         }
     }
 
-    /// Parses the creation time of a timeline (a gapless Raft log in the backup) from the
-    /// timeline's path.
+    /// Parses the creation time from the `path` of a timeline. A timeline is a directory that holds
+    /// the backup of one Raft log.
     pub(crate) fn start_time(path: &str) -> Option<Moment> {
         let (_, name) = path.rsplit_once('/')?;
         Moment::from_name(name.split_once('-')?.0)
     }
 
-    /// Returns the first Raft index after `index` that no log segment contains, or `None` if
-    /// nothing is missing. `end` is the last index that is known to have been uploaded. If the
-    /// segments stop before `end`, the last segments are missing.
+    /// Returns the first Raft index after `index` that is in no log segment, or `None` if no entry
+    /// is missing. `end` is the last index that is known to have been uploaded, so entries between
+    /// the last segment and `end` also count as missing.
     pub(crate) fn missing_after(&self, index: u64, end: u64) -> Option<u64> {
         let (segments, missing) = self.segments_after(index);
         let reached = segments.last().map_or(index, |segment| segment.last());
         missing.or((reached < end).then_some(reached + 1))
     }
 
-    /// Returns the contiguous segments that follow Raft index `index`. If they end at a gap with
-    /// further segments beyond it, also returns the first missing index.
+    /// Returns the contiguous log segments that follow Raft index `index`. If there is a gap after
+    /// these segments, and more segments exist beyond the gap, also returns the first missing
+    /// index.
     pub fn segments_after(&self, index: u64) -> (Vec<&Object>, Option<u64>) {
         let mut next = index + 1;
         let mut following = Vec::new();
@@ -204,7 +207,7 @@ impl Timeline {
         (following, None)
     }
 
-    /// Returns the snapshot or segment that reaches furthest into the Raft log.
+    /// Returns the snapshot or segment whose last Raft index is the highest.
     pub fn newest(&self) -> Option<&Object> {
         // The last segment in sort order does not always end last: segments overlap if two leaders
         // uploaded the same entries.
@@ -300,13 +303,14 @@ pub(crate) mod tests {
             [],
             "restoring hour 1 needs the first snapshot"
         );
-        // At hour 10, a retention of 7 hours must keep hour 3 restorable. The catalog has two
-        // timelines (Raft log backups), "a" and "b". "b" has a snapshot from hour 3, so the
-        // snapshot and the segment of the older "a" both expire. Each expired object is shown as
-        // `(size, last index)`.
+        // At hour 10, a retention of 7 hours must keep hour 3 restorable. "a" and "b" are the
+        // backups of two different Raft logs. "b" has a snapshot from hour 3, so the older "a" is
+        // not needed, and both its snapshot and its segment expire. Each tuple is an expired
+        // object's `(size, last index)`.
         assert_eq!(expired_at(10, 7), [(100, 10), (10, 15)]);
-        // A retention of 3 hours reaches back to hour 7. Restoring that hour needs only the
-        // snapshot from hour 6 and the entries after it, so everything older expires.
+        // The current time is hour 10, so a retention of 3 hours must keep hour 7 restorable. That
+        // needs only the snapshot from hour 6 and the entries after it, so all older objects
+        // expire.
         assert_eq!(
             expired_at(10, 3),
             [(100, 20), (10, 30), (100, 10), (10, 15)]

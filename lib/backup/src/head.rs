@@ -1,17 +1,16 @@
-//! Progress records of the backup, called *heads*. Each leader writes one small head object that
-//! shows how far its backup has progressed.
+//! Backup progress records, called *heads*. Each leader uploads one small head object, which shows
+//! how far that leader's backup has progressed.
 //!
-//! Backup writers read the heads to detect and fence each other. A *timeline* is the backup of one
-//! Raft log, and a restore reads the heads to put the timelines in order.
-//!
+//! A *writer* is a leader's process that uploads the backup. Writers read the heads to detect and
+//! fence each other. A *timeline* is a directory that holds the backup of one Raft log. A restore
+//! reads the heads to put the timelines in order.
 //! ```text
 //!   path:     <cluster>/heads/<timeline>.<term>-<writer>
 //!   content:  a protobuf message, followed by its SHA-256
 //! ```
 //!
-//! Heads are the only objects that are ever overwritten. Only the writer named in a head's path
-//! writes that head, so a delayed write from a deposed leader never replaces the head of its
-//! successor.
+//! Heads are the only objects that are ever overwritten. Each writer overwrites only its own head,
+//! so a delayed write from a deposed leader never replaces the new leader's head.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -20,9 +19,9 @@ use sha2::{Digest as _, Sha256};
 
 use crate::segment::{Damaged, checked_content};
 
-/// The name of the directory in which each leader of a cluster stores a record of its backup
-/// progress (a `Head`). It is a sibling of the directories that hold the cluster's snapshots and
-/// log segments.
+/// The name of the directory that holds a cluster's backup progress records (`Head`), which the
+/// cluster's leaders write. This directory is next to the directories that hold the cluster's
+/// snapshots and log segments.
 pub(crate) const DIRECTORY: &str = "heads";
 
 /// One leader's progress record, which is stored in the backup target. It says how much of the Raft
@@ -30,45 +29,47 @@ pub(crate) const DIRECTORY: &str = "heads";
 /// segments.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Head {
-    /// The path of the timeline, which is the directory that this leader writes its snapshots and
-    /// log segments to.
+    /// The path of the backup directory (called a timeline) to which the leader writes its
+    /// snapshots and log segments.
     #[prost(string, tag = "1")]
     pub(crate) timeline: String,
-    /// The Raft term of the leader that wrote this progress record.
+    /// The Raft term of the leader that wrote this record of its backup progress.
     #[prost(uint64, tag = "2")]
     pub(crate) term: u64,
-    /// The random ID of the writing process. The member ID and term would not identify the writer,
-    /// because a clone (a cluster started from a copy of the data) can have the same member ID and
-    /// term.
+    /// A random ID that identifies the process that wrote this record. The member ID and term are
+    /// not enough for that, because a cluster started from a copy of the data can have the same
+    /// ones.
     #[prost(uint64, tag = "3")]
     pub(crate) writer: u64,
-    /// The ID of this timeline's lineage. A lineage is a set of timelines (backup directories) that
-    /// are known to come from the same Raft log. Its ID is the path of its first timeline.
+    /// The ID of the lineage that this backup belongs to. A lineage is a set of backup directories
+    /// (timelines) that are known to come from the same Raft log. The ID is the path of the first
+    /// directory in that set.
     #[prost(string, tag = "4")]
     pub(crate) lineage: String,
-    /// The time at which the backup of this Raft log (the `lineage`) began, in milliseconds on the
-    /// hybrid logical clock.
+    /// The time at which the first backup of this Raft log began, which is the start of `lineage`.
+    /// The time is in milliseconds on the hybrid logical clock.
     #[prost(int64, tag = "5")]
     pub(crate) lineage_start: i64,
-    /// The last time that a quorum confirmed that the writer of this record was leader. The time is
-    /// in milliseconds on the hybrid logical clock.
+    /// The last time at which a quorum confirmed the leadership of the member that wrote this
+    /// record. The time is in milliseconds on a hybrid logical clock, which follows the wall clock
+    /// but never goes backward.
     #[prost(int64, tag = "6")]
     pub(crate) heartbeat: i64,
-    /// The last Raft log position that the writer (the leader that writes this backup) is allowed
-    /// to upload. The writer publishes this position before it uploads, so that other writers can
-    /// compare the position with their own Raft logs.
+    /// The last Raft log position that this leader is allowed to upload. The leader publishes the
+    /// position before it uploads. Other leaders that write to the same backup can then compare the
+    /// position with their own Raft logs.
     #[prost(message, required, tag = "7")]
     pub(crate) announced: Position,
     /// The index of the last uploaded Raft entry.
     #[prost(uint64, tag = "8")]
     pub(crate) end: u64,
-    /// The wall-clock time, in Unix milliseconds, up to which the backup is complete: every write
-    /// acknowledged earlier has an index of at most `end`.
+    /// The backup is complete up to this wall-clock time, in Unix milliseconds. Every write that
+    /// was acknowledged before this time has a Raft index of at most `end`.
     #[prost(int64, tag = "9")]
     pub(crate) complete_until: i64,
-    /// The point at which this cluster and a clone (another cluster with the same ID) diverged. It
-    /// is set if this cluster started the current timeline (a directory with the backup of one Raft
-    /// log) because the clone took over the previous timeline.
+    /// The point at which this cluster diverged from a clone (another cluster with the same ID). It
+    /// is set only if the clone took over this cluster's previous backup directory, which forced
+    /// this cluster to start the current one.
     #[prost(message, optional, tag = "10")]
     pub(crate) fork: Option<Fork>,
 }
@@ -86,17 +87,18 @@ pub(crate) struct Fork {
     /// same entries.
     #[prost(uint64, tag = "2")]
     pub(crate) last_shared: u64,
-    /// The index of the last Raft entry that the original cluster uploaded to `timeline`, the
-    /// backup directory that its clone later took over.
+    /// The index of the last Raft entry that the original cluster uploaded to the backup directory
+    /// `timeline`. After that, a clone (another cluster with the same ID) took over the directory.
     #[prost(uint64, tag = "3")]
     pub(crate) end: u64,
-    /// The time, in Unix milliseconds, up to which the original cluster had backed up every
-    /// acknowledged write when a clone (another cluster with the same ID) took over its backup. See
-    /// [`Head::complete_until`].
+    /// The original cluster's [`Head::complete_until`] at the moment when a clone (another cluster
+    /// with the same ID) took over the backup. Every write that the original cluster acknowledged
+    /// before this time is in the backup. The unit is Unix milliseconds.
     #[prost(int64, tag = "4")]
     pub(crate) complete_until: i64,
-    /// The last time that a quorum confirmed the original cluster's leader before the clone took
-    /// over the backup. Copied from that leader's [`Head::heartbeat`].
+    /// The last time at which a quorum confirmed that the original cluster's leader was still the
+    /// leader. It is copied from that leader's [`Head::heartbeat`] when a clone (another cluster
+    /// with the same ID) takes over the backup.
     #[prost(int64, tag = "5")]
     pub(crate) heartbeat: i64,
 }
@@ -163,8 +165,9 @@ pub(crate) fn is_head(path: &str) -> bool {
     })
 }
 
-/// Returns a hash of `entry`'s index, term and payload, or `None` if the entry has no payload. The
-/// hash identifies a Raft log that ends with `entry`; see [`Position::fingerprint`].
+/// Returns a hash of `entry`'s index, term and payload, or `None` if the entry has no payload. A
+/// payload contains a unique request ID, so the hash tells diverged Raft logs apart. See
+/// [`Position::fingerprint`].
 pub(crate) fn fingerprint(entry: &Entry) -> Option<u64> {
     let payload = Some(entry.payload()).filter(|payload| !payload.is_empty())?;
     let mut hash = Sha256::new();
@@ -196,15 +199,15 @@ impl Heads {
         heads.filter(move |head| head.timeline == timeline)
     }
 
-    /// Returns the progress record of the most recent leader that wrote to `timeline`. A timeline
-    /// is a directory with the backup of one Raft log.
+    /// Returns the record in which the most recent leader stored its upload progress for
+    /// `timeline`. A timeline is a directory that holds the backup of one Raft log.
     pub(crate) fn latest<'a>(&'a self, timeline: &'a str) -> Option<&'a Head> {
         let heads = self.for_timeline(timeline);
         heads.max_by_key(|head| (head.term, head.heartbeat, head.writer))
     }
 
-    /// Returns the earliest point at which a clone (another cluster with the same ID) took over
-    /// writing to the backup at the path `timeline`. Returns `None` if no clone did.
+    /// Returns the earliest `Fork` of the backup at the path `timeline`, or `None` if there is
+    /// none. A fork records that another cluster with the same ID took over writing to that backup.
     pub(crate) fn fork_of(&self, timeline: &str) -> Option<&Fork> {
         let forks = self.valid.iter().filter_map(|head| head.fork.as_ref());
         forks

@@ -24,22 +24,24 @@ use crate::recipe::{NoRecipe, Recipe, RestorePoint};
 use crate::segment::Damaged;
 use crate::timestamps::PRECISION;
 
-/// Two leaders count as running concurrently if the heartbeats that they wrote to the backup target
-/// are at most this far apart. The value is two heartbeat intervals.
+/// A leader periodically writes a timestamp, called a heartbeat, to the backup target. Two leaders
+/// count as running concurrently if their heartbeats are at most this many milliseconds apart. The
+/// value is twice the interval between those heartbeats.
 pub(crate) const CONCURRENT_MS: i64 = 10_000;
 
-/// The tolerance for deciding whether a cluster ran concurrently with its successor. The two do not
-/// count as concurrent if the old cluster's last heartbeat (a timestamp written to the backup
-/// target) is at most this long after the successor's start time.
+/// The tolerance for deciding whether two clusters wrote to one backup concurrently: an old
+/// cluster, and a new cluster that took over the backup. A cluster shows that it is running by
+/// writing heartbeats (timestamps) to the backup target. The clusters do not count as concurrent if
+/// the old cluster's last heartbeat is at most this long after the new cluster's start time.
 ///
-/// The successor picks a start time after every heartbeat that it has read. However, it cannot have
-/// read a heartbeat that was still being uploaded, and clock skew can put that heartbeat's
-/// timestamp after the start time.
+/// The new cluster picks a start time that is later than every heartbeat that it has read. It can
+/// still miss a heartbeat that was being uploaded, and clock skew can make that heartbeat appear
+/// later than the start time.
 const LATE_HEARTBEAT_MS: i64 = 2_000;
 
-/// An overview of one cluster's backups. It lists the cluster's timelines, each of which is the
-/// backup of one Raft log. It also holds the upload progress and heartbeats that the cluster's
-/// leaders stored with those backups.
+/// An overview of one cluster's backups. The backup of one Raft log is called a timeline. The
+/// overview lists the cluster's timelines, along with the upload progress and the heartbeat times
+/// that the cluster's leaders recorded for them.
 #[derive(Clone, Debug)]
 pub struct Inventory {
     cluster: u64,
@@ -47,37 +49,39 @@ pub struct Inventory {
     damaged: Vec<Damaged>,
 }
 
-/// A summary of one timeline (the backup of one Raft log) in an [`Inventory`]. It includes metadata
-/// from the progress records of the leaders that wrote the timeline.
+/// A summary of one timeline in an [`Inventory`]. A timeline is the backup of one Raft log. Each
+/// leader that uploads to a timeline also stores a record of its progress, and the summary includes
+/// metadata from those records.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Summary {
-    /// The snapshots and log segments that make up the timeline, which is the backup of one Raft
-    /// log.
+    /// The timeline that this summary describes. A timeline is the backup of one Raft log, and
+    /// consists of snapshots and log segments.
     pub timeline: Timeline,
-    /// Every write that was acknowledged up to this time is in the timeline (this backup of the
-    /// Raft log). `None` if the backup target has no record of a leader's upload progress for the
-    /// timeline.
+    /// The time up to which this backup is complete: it contains every write that was acknowledged
+    /// by then. `None` if no leader has recorded its upload progress for this backup.
     pub complete: Option<Moment>,
-    /// Whether a clone wrote this timeline (the backup of one Raft log). A cluster counts as a
-    /// clone if an older cluster with the same ID was running during its whole lifetime.
+    /// Whether a clone cluster wrote this backup. A cluster is a clone if an older cluster with the
+    /// same ID kept running for as long as the newer cluster existed.
     pub is_clone: bool,
     pub(crate) lineage: String,
     pub(crate) lineage_start: i64,
     pub(crate) heartbeat: i64,
-    /// The index of the last uploaded entry, even if its segment has since been deleted.
+    /// The index of the last Raft entry that was uploaded. It stays the same if the backup file
+    /// that held the entry is deleted.
     pub(crate) end: u64,
-    /// Set if another cluster with the same ID took over this timeline (a backed-up Raft log and
-    /// its snapshots). Summarizes only the part that the original cluster wrote.
+    /// A summary of only the part of this backup that the original cluster wrote. It is set only if
+    /// another cluster with the same ID later took over the backup.
     before_fork: Option<Box<Summary>>,
 }
 
 impl Inventory {
-    /// Builds the inventory from the list of a cluster's backup objects and from `heads`, the
-    /// records in which the cluster's leaders note their upload progress.
+    /// Builds the inventory of a cluster's backups. `cluster` lists the backup objects. `heads`
+    /// holds the records in which the cluster's leaders store their upload progress.
     ///
-    /// The caller must read `heads` before listing the objects. Otherwise, a segment uploaded
-    /// between the two reads would appear in `heads` but not in the list, and would look deleted.
+    /// The caller must read `heads` before listing the objects. In the opposite order, a segment
+    /// could be uploaded after the listing but before `heads` is read. The segment would then be
+    /// missing from the list, and would look deleted.
     pub fn new(cluster: Cluster, heads: &Heads) -> Self {
         let mut timelines = cluster.timelines;
         let named: BTreeSet<_> = heads.valid.iter().map(|head| &head.timeline).collect();
@@ -116,22 +120,25 @@ impl Inventory {
         self.cluster
     }
 
-    /// Returns all timelines, oldest first. A timeline is the backup of one Raft log. The list
-    /// includes a timeline whose snapshots and log segments are gone, as long as a leader's record
-    /// of its backup progress still refers to that timeline.
+    /// Returns all timelines, oldest first. A timeline is the backup of one Raft log. A timeline
+    /// stays in this list even after its snapshots and log segments have been deleted, as long as
+    /// some leader's record of its upload progress still names the timeline.
     pub fn timelines(&self) -> &[Summary] {
         &self.timelines
     }
 
-    /// Returns an error for each of the leaders' progress records that could not be decoded. These
-    /// records determine the order of the timelines (Raft log backups), so the affected timelines
-    /// might be in the wrong order.
+    /// Returns an error for each progress record that could not be decoded. Each leader writes such
+    /// a record to state how far it has backed up its Raft log. The records determine the order of
+    /// the timelines (each the backup of one Raft log), so a damaged record can put the timelines
+    /// in the wrong order.
     pub fn damaged(&self) -> &[Damaged] {
         &self.damaged
     }
 
-    /// Selects the backup objects that are needed to restore `point`. If `timeline` is given, only
-    /// the timeline (the backup of one Raft log) with that name or path is used.
+    /// Selects the backup objects that are needed to restore `point`.
+    ///
+    /// A backup can hold several timelines, each of which is the backup of one Raft log. If
+    /// `timeline` is given, only the timeline with that name or path is used.
     ///
     /// # Errors
     /// Fails if the backup does not contain the requested state, or if the choice of timeline is
@@ -147,9 +154,11 @@ impl Inventory {
         self.plan_among(&[found], point)
     }
 
-    /// Returns the timelines (gapless Raft logs in the backup) that a restore considers if
-    /// `--timeline` is not set, oldest first. Data written by clones is excluded. A cluster counts
-    /// as a clone if an older cluster with the same ID was running during its entire lifetime.
+    /// Returns the timelines that a restore chooses from if `--timeline` is not set, oldest first.
+    /// A timeline is the backup of one Raft log.
+    ///
+    /// Data written by clones is excluded. A cluster counts as a clone if an older cluster with the
+    /// same ID was running for as long as the newer cluster existed.
     pub(crate) fn eligible(&self) -> Vec<&Summary> {
         let timelines = self.timelines.iter().filter(|summary| !summary.is_clone);
         timelines.map(Summary::original).collect()
@@ -180,9 +189,9 @@ impl Inventory {
         Ok(plan)
     }
 
-    /// Fails if two clusters with the same ID wrote backups concurrently. `subject` describes one
-    /// timeline, which is a gapless series of backup objects. The cluster that wrote `subject` is
-    /// compared with the clusters that wrote the other timelines in [`Self::eligible`].
+    /// Fails if the cluster that wrote `subject` was running at the same time as another cluster
+    /// with the same ID. `subject` describes one timeline, which is a gapless series of backup
+    /// objects. Only the timelines in [`Self::eligible`] are searched for such a cluster.
     pub(crate) fn check_no_concurrent_cluster(
         &self,
         subject: &Summary,
@@ -198,9 +207,9 @@ impl Inventory {
             } else {
                 overlap(a.min(b), a.max(b))
             };
-            // A timeline (one directory of snapshots and log segments) causes no conflict if it is
-            // empty. An operator can therefore resolve a conflict by deleting the timeline's
-            // directory, even though the timeline's progress records remain in `heads/`.
+            // A timeline (a directory of snapshots and log segments) causes no conflict if it is
+            // empty. An operator can therefore resolve a conflict by deleting that directory. It
+            // does not matter that the leaders' records of their uploads to it remain in `heads/`.
             is_concurrent && !other.is_empty()
         };
         match self.eligible().into_iter().rfind(is_conflicting) {
@@ -261,10 +270,10 @@ impl Inventory {
                 newest: newest.name().to_owned(),
                 older: chosen.name().to_owned(),
             };
-            // The newest backup history (timeline) has no snapshot, so the plan uses an older one.
-            // This is an error if a leader has recorded its progress for the newest timeline
-            // (`complete`). Otherwise that timeline might be left over from a deposed leader, so
-            // only warn.
+            // The newest timeline (the backup of one Raft log) has no snapshot, so the plan falls
+            // back to an older timeline. Reject the plan if a leader has recorded upload progress
+            // for the newest timeline. If no leader has, the newest timeline might be left over
+            // from a deposed leader, so only warn.
             if newest.complete.is_some() {
                 return Err(refusal);
             }
@@ -278,10 +287,10 @@ impl Summary {
     fn new(timeline: Timeline, heads: &Heads) -> Self {
         let path = timeline.path.clone();
         let head = heads.latest(&path);
-        // A leader announces each Raft index in its head (progress record) before it uploads that
-        // index. Objects beyond the highest announced index therefore come from Quorate 0.1.0,
-        // which writes no heads. Only the timestamps of those objects show when that writer was
-        // running.
+        // Each leader keeps a progress record, called a head. Before it uploads a Raft entry, the
+        // leader announces the entry's index in its head. A backup object beyond the highest
+        // announced index must therefore come from Quorate 0.1.0, which writes no heads. The
+        // timestamps of such objects are the only evidence of when that version was running.
         let announced = heads
             .for_timeline(&path)
             .map(|head| head.announced.index)
@@ -337,9 +346,9 @@ impl Summary {
         self.before_fork.as_deref().unwrap_or(self)
     }
 
-    /// Returns whether two timelines (gapless Raft logs in the backup) must have been written by
-    /// different clusters, although both continue the same Raft log. This happens if the original
-    /// cluster stops writing to a timeline, and a copy of the cluster continues that timeline.
+    /// Returns whether two different clusters must have written `self` and `other`, although both
+    /// are backups that continue the same Raft log. This happens if the original cluster stops
+    /// writing to a backup, and a copy of the cluster then continues that backup.
     fn has_diverged_from(&self, other: &Self) -> bool {
         let lifetime = |summary: &Self| {
             let started = Timeline::start_time(&summary.timeline.path);
@@ -367,15 +376,17 @@ impl Summary {
     }
 }
 
-/// The period in which a cluster was writing backups, in milliseconds. It ends at the last
-/// heartbeat that one of the cluster's leaders wrote to the backup target, and starts at the first.
+/// The period in which a cluster was writing backups. The cluster's leaders periodically write
+/// heartbeats to the backup target. `first` and `last` are the times of the first and last
+/// heartbeat, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Lifetime {
     first: i64,
     last: i64,
-    /// Whether `first` and `last` both come from the hybrid logical clock that leaders store in
-    /// their backup progress records. If `false`, some of the backup was written by version 0.1.0,
-    /// and the times for that part are wall-clock times taken from object names.
+    /// Whether `first` and `last` both come from a hybrid logical clock. Leaders store such
+    /// timestamps when they record the progress of their backup. If `false`, Quorate 0.1.0 wrote
+    /// part of the backup. The times for that part are wall-clock times, which are taken from the
+    /// names of the backup objects.
     is_logical: bool,
 }
 
@@ -412,8 +423,9 @@ fn is_clone_of(subject: Lifetime, older: Lifetime) -> bool {
 /// Returns the index in `timelines` of the newest timeline that contains `revision`. A timeline is
 /// the backup of one Raft log.
 ///
-/// Fails if `revision` falls in a gap in one cluster's backup. The search does not fall back to an
-/// older cluster's backup, because the same revision has different data there.
+/// Fails if a cluster's backup has a gap at `revision`. The backup of an older cluster might
+/// contain the same revision number, but with different data, so the search does not fall back to
+/// it.
 fn find_revision(timelines: &[&Summary], revision: i64) -> Result<Option<usize>, RestoreError> {
     for (at, summary) in timelines.iter().enumerate().rev() {
         if !summary.has_snapshot(|snapshot| snapshot.revision <= revision) {
@@ -438,7 +450,8 @@ fn find_revision(timelines: &[&Summary], revision: i64) -> Result<Option<usize>,
     Ok(None)
 }
 
-/// Fails if `time` is ambiguous because a leader's clock went backward and so reached `time` twice.
+/// Fails if `time` is ambiguous. That happens if a leader's clock was set back, so that the clock
+/// passed `time` twice.
 fn check_clock(timelines: &[&Summary], time: Moment) -> Result<(), RestoreError> {
     let mut objects: Vec<_> = timelines
         .iter()

@@ -25,9 +25,9 @@ pub enum Kind {
 pub struct Object {
     /// Whether the object is a snapshot or a log segment, and the Raft indexes that it covers.
     pub kind: Kind,
-    /// The store revision after the object's last Raft entry. For a log segment, this is only an
-    /// upper bound if the member was busy, because the member samples its revision periodically,
-    /// not after every entry.
+    /// The store revision after the last Raft entry that this object covers. For a log segment from
+    /// a busy member, the value can be higher than the true revision. The reason is that the member
+    /// samples its revision periodically, not after every entry.
     pub revision: i64,
     /// The time by which every write in the object had been applied.
     pub time: Moment,

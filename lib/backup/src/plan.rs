@@ -15,9 +15,12 @@ use crate::recipe::{NoRecipe, Recipe, RestorePoint};
 use crate::segment::{Damaged, Segment, UncertaintyWindow};
 use crate::timestamps::PRECISION;
 
-/// The maximum time by which a healthy backup lags behind the cluster. A restore to a time after
-/// the end of the backup causes a warning if the gap is at most this long. A larger gap is an
-/// error, unless the backup has no leader heartbeats and the cluster might just have been idle.
+/// The maximum time by which a healthy backup lags behind the cluster. This limit applies when a
+/// restore requests a time after the end of the backup. If the gap is within the limit, the restore
+/// only warns. If the gap is larger, the restore fails.
+///
+/// There is one exception. If no leader has recorded a heartbeat in the backup, the cluster might
+/// just have been idle, so a larger gap also causes only a warning.
 const BACKUP_LAG_MAX: Duration = Duration::from_secs(10);
 
 /// The state of one restore. To run the restore:
@@ -38,15 +41,15 @@ pub struct Plan {
     pub warnings: Vec<String>,
     cluster: u64,
     point: RestorePoint,
-    /// The index of the last Raft entry that is known to have been uploaded to the timeline (the
-    /// backup of one Raft log) that is being restored.
+    /// The index of the last Raft entry that is known to have been uploaded. It refers to the
+    /// backup that is being restored.
     end: u64,
     complete: Option<Moment>,
-    /// The first snapshot in the next timeline. A timeline is the backup of one Raft log. `None` if
-    /// the timeline being restored is the last one, and `Some(None)` if the next timeline has no
-    /// snapshot.
+    /// The first snapshot of the timeline that follows the one being restored. A timeline is the
+    /// backup of one Raft log. The value is `None` if no timeline follows, and `Some(None)` if the
+    /// following timeline has no snapshot.
     next: Option<Option<Object>>,
-    /// The index of the last entry selected so far.
+    /// The index of the last Raft entry that has been selected for replay so far.
     index: u64,
     /// Whether the restore has already seen an entry that is newer than the requested restore time.
     is_past_point: bool,
@@ -111,7 +114,8 @@ pub enum RestoreError {
     Incomplete { complete: Moment, revision: i64 },
 }
 
-/// The timeline (the backup of one Raft log) that a [`Plan`] restores from.
+/// The backup that a [`Plan`] restores from. It is one timeline: the snapshots and entries that
+/// were saved from one Raft log.
 pub(crate) struct Source<'a> {
     pub(crate) name: &'a str,
     /// The index of the last Raft entry that is known to have been uploaded to this backup.
@@ -166,8 +170,8 @@ impl Plan {
         Ok(segment)
     }
 
-    /// Counts the segment's entries in order, stopping at the first entry that had not been
-    /// acknowledged by `time`.
+    /// Returns how many of the segment's leading entries had been acknowledged by `time`. The count
+    /// stops at the first entry with a later timestamp.
     fn count_until(
         &mut self,
         time: Moment,
@@ -214,11 +218,12 @@ impl Plan {
         self.is_done
     }
 
-    /// Verifies that the restored state, described by `revision` and `time`, is the requested
-    /// state. Returns the warnings.
+    /// Verifies that the restore has reached the requested revision or time. `revision` and `time`
+    /// describe the state that was actually restored. Returns the warnings that were collected
+    /// during the restore.
     ///
     /// # Errors
-    /// Fails if acknowledged writes are, or may be, missing from the restored state.
+    /// Fails if the restored state lacks acknowledged writes, or if that cannot be ruled out.
     pub fn finish(mut self, revision: i64, time: Moment) -> Result<Vec<String>, RestoreError> {
         if self.is_done
             || matches!(self.point, RestorePoint::Revision(wanted) if revision >= wanted)
@@ -252,9 +257,10 @@ impl Plan {
         complete: Moment,
         revision: i64,
     ) -> Result<(), RestoreError> {
-        // `self.complete` is the time up to which the backup holds every acknowledged write,
-        // according to a leader's heartbeats. If it is `None`, an idle cluster cannot be
-        // distinguished from a backup that has stopped.
+        // The `wanted` time is later than the last write in the backup. Either the cluster was idle
+        // in between, or the backup stopped early. A leader's heartbeats in the backup target tell
+        // the two apart: they give `self.complete`, the time up to which the backup holds every
+        // acknowledged write. If that field is `None`, the cluster might just have been idle.
         let may_be_idle = self.complete.is_none();
         let is_plausible = match &self.next {
             Some(Some(snapshot)) if may_be_idle && snapshot.revision == revision => true,
@@ -280,8 +286,9 @@ impl Plan {
     }
 }
 
-/// Returns whether `entry` is a client's write. Elections and restarts also append entries, but
-/// those do not affect a restored cluster.
+/// Returns whether `entry` holds a write from a client. The Raft log also has entries that the
+/// cluster appends on its own, for example after an election or a restart. Those entries make no
+/// difference to a cluster that is restored from the backup.
 fn is_client_write(entry: &Entry) -> bool {
     if entry.kind() != Ok(EntryType::EntryNormal) || entry.payload().is_empty() {
         return false;

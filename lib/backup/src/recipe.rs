@@ -75,9 +75,11 @@ pub enum NoRecipe {
 }
 
 impl Recipe {
-    /// Finds the snapshot and log segments that restore `point`. They come from the newest timeline
-    /// (the backup of one Raft log) that contains `point`. Several timelines can contain the same
-    /// revision, because a restored cluster reuses revisions.
+    /// Finds the snapshot and log segments that are needed to restore `point`.
+    ///
+    /// The backup has one timeline for each Raft log that it covers. A restored cluster reuses
+    /// revisions, so several timelines can contain the same revision. This function uses the newest
+    /// timeline that contains `point`.
     ///
     /// # Errors
     /// Fails if no timeline contains the requested state.
@@ -175,11 +177,11 @@ mod tests {
                 &[(1, 10), (3, 30)],
                 &[(2, 11, 20), (3, 21, 30), (4, 31, 50)],
             ),
-            // Timeline "b" comes from a cluster that was restored at revision 25 and then accepted
-            // more writes.
+            // The backup history (timeline) "b" comes from a cluster that was restored to revision
+            // 25 and then accepted more writes.
             TimelineSpec("b", &[(6, 25)], &[(7, 26, 35)]),
-            // The backup history "c" has a log segment but no snapshot, because its first snapshot
-            // is still being uploaded. It cannot be restored yet.
+            // Backup directory "c" cannot be restored from yet. It has a log segment, but its first
+            // snapshot is still being uploaded.
             TimelineSpec("c", &[], &[(9, 90, 95)]),
         ]);
         let recipe = Recipe::find(&catalog.clusters[0], point).map_err(|it| it.to_string())?;

@@ -49,8 +49,9 @@ pub struct Mark {
     pub index: u64,
 }
 
-/// A range of entries whose timestamps are imprecise. For each entry, the client received its
-/// response after the time `since`, and no later than the entry's timestamp in the segment.
+/// A range of Raft entries for which the backup does not know exactly when their clients received a
+/// response. Each response came after the time `since`, and no later than the timestamp that the
+/// segment stores for the entry.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct UncertaintyWindow {
     #[prost(uint64, tag = "1")]
@@ -67,8 +68,9 @@ impl UncertaintyWindow {
     }
 }
 
-/// Additional fields of a backup log segment, which Quorate 0.1.0 neither writes nor reads. They
-/// are encoded in the same protobuf message as the fields of [`Segment`].
+/// Fields that were added to the backup's log segments after Quorate 0.1.0. That version neither
+/// writes nor reads these fields. They are encoded in the same protobuf message as the fields of
+/// [`Segment`].
 #[derive(Clone, PartialEq, prost::Message)]
 struct Extension {
     #[prost(message, repeated, tag = "5")]
@@ -124,16 +126,17 @@ impl Segment {
         Ok((segment, extension.windows))
     }
 
-    /// Returns a time by which the entry at `index` had been applied. The time comes from `marks`,
-    /// the segment's (index, time) samples. Returns `None` if every sample has a lower index than
-    /// `index`.
+    /// Returns an upper bound on the time at which the entry at `index` was applied. The bound is
+    /// taken from `marks`, which holds the apply times of some entries as (index, time) pairs.
+    /// Returns `None` if `index` is beyond the last pair.
     pub fn time_of(&self, index: u64) -> Option<Moment> {
         let at = self.marks.partition_point(|mark| mark.index < index);
         self.marks.get(at).map(|mark| Moment(mark.time))
     }
 }
 
-/// Verifies the SHA-256 checksum at the end of an object, and returns the content without it.
+/// Verifies the SHA-256 checksum at the end of a backup object. Returns the bytes that precede the
+/// checksum.
 pub(crate) fn checked_content(path: &str, bytes: &Bytes) -> Result<Bytes, Damaged> {
     let length = bytes.len().checked_sub(DIGEST_BYTES);
     let length = length.ok_or_else(|| Damaged::new(path, "it is truncated"))?;
@@ -182,9 +185,9 @@ impl Builder {
         prost::encoding::message::encode(ENTRIES_TAG, entry, &mut self.entries);
     }
 
-    /// Appends an entry that was applied no later than `time`. If `time` is only a rough upper
-    /// bound, pass a lower bound as `since`: the entry was acknowledged to its client after that
-    /// moment.
+    /// Appends a Raft entry. `time` is an upper bound on when the entry was applied. If that bound
+    /// is imprecise, also pass `since`, which is a lower bound on when the entry was acknowledged
+    /// to its client.
     pub(crate) fn add_with_time(&mut self, entry: &Entry, time: Moment, since: Option<Moment>) {
         self.add(entry);
         let index = entry.index;

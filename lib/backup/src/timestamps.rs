@@ -1,8 +1,8 @@
 //! Estimates when each Raft entry was acknowledged to its client, for point-in-time restore.
 //!
-//! Entries carry no timestamp, so every member records when it applies them. This includes
-//! followers, because a follower that becomes leader uploads the entries that the previous leader
-//! did not upload.
+//! Entries carry no timestamp, so every member records the time at which it applies them. Followers
+//! record it too, although only the leader uploads backups. A follower that becomes leader must
+//! upload the entries that the previous leader did not upload.
 //!
 //! The estimate is an interval. The upper bound is the time at which the entry was applied. The
 //! lower bound is the start time of the last linearizable read that did not see the entry.
@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use crate::moment::Moment;
 
-/// The precision of the timestamps of backed-up Raft entries. The time at which an entry was
-/// acknowledged is known only as an interval. If the interval is longer than this, the backup's log
-/// segment records both ends of the interval, and a restore to a time within the interval is
-/// rejected.
+/// The precision of the timestamps of backed-up Raft entries. The exact time at which an entry was
+/// acknowledged to its client is unknown, so the time is tracked as an interval. If an interval is
+/// longer than `PRECISION`, the backup records both of its ends. A restore to a time inside such an
+/// interval is rejected.
 pub(crate) const PRECISION: Duration = Duration::from_secs(1);
 
 /// The maximum number of [`Sample`]s kept in memory, about 2 MiB in total. Samples accumulate while
@@ -44,9 +44,10 @@ pub struct Observation {
     /// The time at which this observation began. It precedes both the optional linearizable read
     /// and the reading of the member's Raft status.
     pub before: ClockReading,
-    /// The time after the status was read.
+    /// The time at which this observation ended, after the member's Raft status was read.
     pub after: ClockReading,
-    /// Whether a linearizable read (ReadIndex) succeeded between `before` and reading the status.
+    /// Whether a linearizable read (ReadIndex) succeeded after the time `before`, and before the
+    /// status was read.
     pub is_confirmed: bool,
     /// The current term, if this member is the leader.
     pub leader_term: Option<u64>,
@@ -60,24 +61,25 @@ pub struct Observation {
 /// group consists of all entries that the member applied between two readings of its Raft status.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
-    /// The index of the last entry in the sample.
+    /// The Raft index of the last entry in the group.
     index: u64,
     pub(crate) revision: i64,
     /// The lower bound: no entry in the sample had been acknowledged at this time.
     since: Option<ClockReading>,
-    /// The upper bound: every entry in the sample had been applied by this time.
+    /// The upper bound: the member had applied all of this sample's Raft entries by this time.
     pub(crate) until: ClockReading,
 }
 
-/// Tracks the earliest and latest time at which each Raft entry can have been acknowledged to its
-/// client. Covers the entries that this process has applied.
+/// Tracks when each Raft entry was acknowledged to its client. The exact time is unknown, so this
+/// type keeps a lower and an upper bound. It covers only the entries that this process has applied.
 #[derive(Debug, Default)]
 pub(crate) struct Timestamps {
     samples: Vec<Sample>,
     /// The start time of the last successful linearizable read.
     confirmed: Option<ClockReading>,
-    /// A lower bound on the time at which this member was elected. It is the time of the last
-    /// observation in which the member was not yet the leader of `term`.
+    /// A lower bound on the time at which this member was elected leader of `term`. It is the last
+    /// time that the member was seen not to lead that term. If the member was never seen in that
+    /// state, it is the time of the first status reading.
     elected: Option<ClockReading>,
     term: Option<u64>,
     previous: Option<ClockReading>,
@@ -110,18 +112,20 @@ impl Timestamps {
         self.samples.last().map_or(0, |sample| sample.index)
     }
 
-    /// Returns the sample whose range of Raft entries includes `index`, or `None` if that entry has
-    /// not been applied. A sample holds the earliest and latest possible acknowledgment time of its
-    /// entries.
+    /// Returns the `Sample` that covers the Raft entry at `index`, or `None` if that entry has not
+    /// been applied. A `Sample` covers a range of entries, and holds the earliest and latest time
+    /// at which they can have been acknowledged to clients.
     pub(crate) fn sample(&self, index: u64) -> Option<&Sample> {
         let at = self.samples.partition_point(|sample| sample.index < index);
         self.samples.get(at)
     }
 
-    /// Returns (upper bound, lower bound) for the time at which the Raft entry at `index` was
-    /// acknowledged. The upper bound is a time by which the entry had been applied. The lower bound
-    /// is `None` if the upper bound alone is precise enough. For entries from before this process
-    /// started, `floor` serves as the lower bound.
+    /// Returns bounds on the time at which the Raft entry at `index` was acknowledged to its
+    /// client, as (upper bound, lower bound).
+    ///
+    /// The upper bound is a time by which this member had applied the entry. The lower bound is
+    /// `None` if the upper bound alone is precise enough. If the entry predates this process, the
+    /// lower bound is the caller's `floor` argument.
     pub(crate) fn time_bounds(
         &self,
         index: u64,
@@ -130,7 +134,8 @@ impl Timestamps {
     ) -> (Moment, Option<Moment>) {
         let sample = self.sample(index).expect("only applied entries are copied");
         // If this member was elected leader in the entry's term, the entry was proposed after that
-        // election. The election time is then a second lower bound on the entry's time.
+        // election. The election time is then another lower bound on when the entry was
+        // acknowledged.
         let elected = self.elected.filter(|_| Some(term) == self.term);
         let since = sample.since.into_iter().chain(elected);
         let since = match since.max_by_key(|since| since.monotonic) {
@@ -141,17 +146,17 @@ impl Timestamps {
         (sample.until.wall, since)
     }
 
-    /// Returns the latest time at which every acknowledged entry is known to have had an index of
-    /// at most `index`. A backup that ends at `index` is complete up to this time.
+    /// Returns the time up to which a backup that ends at `index` is known to be complete. No entry
+    /// after `index` was acknowledged to a client before this time.
     pub(crate) fn complete_until(&self, index: u64) -> Option<Moment> {
         let next = self.sample(index + 1);
         let since = next.map_or(self.confirmed, |sample| sample.since);
         since.map(|since| since.wall)
     }
 
-    /// Reduces the number of samples by at least a quarter, by merging old samples. A merged sample
-    /// normally spans at most [`PRECISION`]. If those merges do not remove enough samples, the
-    /// oldest samples are merged into one that spans a longer time.
+    /// Merges old timestamp samples, so that the number of samples falls by at least a quarter.
+    /// First merges adjacent samples that together span at most [`PRECISION`]. If too many samples
+    /// remain, also merges the oldest samples into one, regardless of the time that they span.
     fn shrink(&mut self) {
         let recent = self.samples.split_off(SAMPLES_MAX * 3 / 4);
         self.samples.dedup_by(|next, kept| {

@@ -3,7 +3,8 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// Raises the soft limit to the hard limit, as Go's runtime does. Returns the limit in effect.
+/// Raises the soft limit on open files to the hard limit, as Go's runtime does. Returns the
+/// resulting soft limit.
 pub fn raise_limit() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = Rlimit {

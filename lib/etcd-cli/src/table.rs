@@ -29,7 +29,8 @@ pub fn draw(columns: &[&str], rows: &[Vec<String>]) -> String {
     text + &border("└", "┴", "┘")
 }
 
-/// Formats a byte count in SI units, with one decimal place for values below 10: `2.1 GB`, `25 kB`.
+/// Formats a byte count in SI units, such as `2.1 GB` or `25 kB`. A number below 10 gets one
+/// decimal place, unless the unit is bytes.
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {

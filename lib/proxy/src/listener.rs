@@ -5,7 +5,8 @@ use std::io;
 use quorate_daemon::open_files;
 use quorate_net::rt::{self, Bound, ListenOptions, Listener};
 
-/// The number of file descriptors reserved for member connections, DNS and certificate files.
+/// The number of file descriptors that the proxy reserves for its own use: connections to members,
+/// DNS lookups and reading certificate files.
 const RESERVED_DESCRIPTORS: usize = 64;
 
 /// Listens on `host:port`.

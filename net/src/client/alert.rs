@@ -1,9 +1,9 @@
-//! Records the TLS alert with which a server rejects a client after the handshake.
+//! Records the TLS alert that a server sends when it rejects a client's certificate.
 //!
-//! In TLS 1.3, the client considers the handshake complete and sends its first call before the
-//! server has verified the client certificate. The HTTP/2 library reports a rejection only as a
-//! closed connection, so this module saves the reason. The server did not execute a call that
-//! failed this way, so the call can be retried.
+//! In TLS 1.3, the client considers the handshake complete before the server has verified the
+//! client certificate. The client can therefore send its first call and only then be rejected. The
+//! HTTP/2 library reports the rejection only as a closed connection, so this module saves the real
+//! reason. The server has not executed the call in this case, so the client can safely retry it.
 
 use std::io;
 use std::task::{Context, Poll};
@@ -12,8 +12,9 @@ use super::security::TlsRejection;
 use crate::intercept::Interceptor;
 use crate::tls;
 
-/// Records the TLS alert, if the first read from a TLS stream fails with one. The first read sets
-/// the inner `Option` to `None`, so later errors are not recorded.
+/// An interceptor that records a TLS alert from the server, if the alert makes the stream's first
+/// read fail. The field becomes `None` after the first read, so errors from later reads are not
+/// recorded.
 #[derive(Debug)]
 pub(super) struct AlertRecorder(pub(super) Option<TlsRejection>);
 

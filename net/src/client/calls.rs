@@ -66,7 +66,8 @@ impl Client {
         self.call(AtMostOnce, request, send).await
     }
 
-    /// Executes a transaction. A read-only transaction is retried like a read.
+    /// Executes a transaction. If the transaction contains only range reads, it is idempotent and
+    /// can be retried after a failure. Any other transaction is executed at most once.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, ClientError> {
         use request_op::Request::RequestRange;
         let is_range = |operation: &RequestOp| matches!(operation.request, Some(RequestRange(_)));
@@ -205,7 +206,8 @@ calls! { LockClient:
 }
 
 calls! { ElectionClient:
-    /// Waits until `lease` wins the election `name`. Observers see `value` as the leader's value.
+    /// Waits until the candidate that holds `lease` wins the election `name`. Observers of the
+    /// election then see `value` as the leader's value.
     Idempotent campaign(CampaignRequest { name: Bytes, lease: i64, value: Bytes })
         -> CampaignResponse;
 }

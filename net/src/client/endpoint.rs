@@ -103,9 +103,9 @@ impl Endpoint {
     ) -> Result<Connection, EndpointError> {
         let authority = self.target.authority();
         let unreachable = |reason| self.unreachable(reason);
-        // `scheme` is only the `:scheme` header of requests, which `origin` sets below. The
-        // channel's own URI always uses `http`, because `https` would make tonic perform its own
-        // TLS handshake.
+        // `scheme` is used only for the `:scheme` header of requests, through the call to `origin`
+        // below. The channel's own URI always uses `http`, because with `https` tonic would perform
+        // its own TLS handshake.
         let scheme = if security.is_tls(self.tls_policy) {
             "https"
         } else {
@@ -131,11 +131,12 @@ impl Endpoint {
         let (target, tls_policy, security) =
             (self.target.clone(), self.tls_policy, security.clone());
         let rejection = TlsRejection::default();
-        // `rejection` records that the server rejected this client with a TLS alert. The caller
-        // then knows that a failed call was not executed. That conclusion holds only for the first
-        // connection: after tonic has reconnected, the call may have reached the server over an
-        // earlier connection. Later connections therefore get a separate value that the caller does
-        // not see.
+        // `rejection` is set if the server rejects this client with a TLS alert. It tells the
+        // caller that a failed call was not executed.
+        //
+        // Only the first connection is allowed to set `rejection`. If the server rejects a
+        // reconnect, the call might already have been executed over an earlier connection. Later
+        // connections therefore get a dummy `TlsRejection` that the caller never sees.
         let mut first = Some(rejection.clone());
         let connector = tower::service_fn(move |_| {
             let (target, security) = (target.clone(), security.clone());

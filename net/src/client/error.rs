@@ -32,8 +32,8 @@ impl From<Status> for ClientError {
     }
 }
 
-/// Maps every transport error to `Unavailable`, as Go's gRPC client does. tonic reports some as
-/// `Unknown`, for example when a TLS server restarts between two calls.
+/// Maps every transport error to `Unavailable`, as Go's gRPC client does. tonic reports some
+/// transport errors as `Unknown`, for example when a TLS server restarts between two calls.
 pub(super) fn normalize_status(status: Status) -> Status {
     let source = status.source();
     let is_broken = source.is_some_and(|source| source.is::<tonic::transport::Error>());

@@ -79,7 +79,8 @@ impl Client {
 
     /// Returns whether a call that failed with this error message may succeed after logging in.
     pub(super) fn needs_login(&self, error: &str) -> bool {
-        // Match the suffix, because a watch's cancel reason starts with the gRPC code.
+        // Compare only the end of the message. When the server cancels a watch, it prefixes the
+        // error message with the gRPC status code.
         let is_token_error = |message: &&str| error.ends_with(*message);
         self.config.user.is_some() && TOKEN_ERRORS.iter().any(is_token_error)
     }

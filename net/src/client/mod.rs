@@ -44,8 +44,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// Client configuration: endpoints, timeouts, size limits and credentials.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// `host:port`, `http://host:port`, `https://host:port`, `unix:///path` or `unixs:///path`;
-    /// tried in order.
+    /// The servers to connect to, tried in order. Each endpoint has the form `host:port`,
+    /// `http://host:port`, `https://host:port`, `unix:///path` or `unixs:///path`.
     pub endpoints: Vec<Endpoint>,
     /// Timeout for establishing one connection.
     pub dial_timeout: Duration,
@@ -56,7 +56,7 @@ pub struct Config {
     pub keep_alive: Option<(Duration, Duration)>,
     /// Maximum size of a request, in bytes.
     pub request_bytes_max: usize,
-    /// Maximum size of a response, in bytes. etcd's clients accept any size.
+    /// Maximum size of a response, in bytes. For comparison, etcd's own clients have no such limit.
     pub response_bytes_max: usize,
     /// Credentials, for clusters with authentication enabled.
     pub user: Option<User>,
@@ -97,7 +97,8 @@ pub struct Client {
     config: Config,
     token: RwLock<Option<MetadataValue<Ascii>>>,
     connections: Vec<tokio::sync::Mutex<Option<Connection>>>,
-    /// Index of the current endpoint, modulo the number of endpoints.
+    /// Selects the endpoint that requests currently go to. The endpoint's index is this value
+    /// modulo the number of endpoints.
     current: AtomicUsize,
 }
 
@@ -132,8 +133,8 @@ impl Client {
         self.with_endpoints(vec![endpoint])
     }
 
-    /// Returns a new client with the same settings and token that uses `endpoints`. Connections are
-    /// not shared.
+    /// Returns a new client for `endpoints`, with the same settings and auth token as this client.
+    /// The two clients share no connections.
     pub fn with_endpoints(&self, endpoints: Vec<Endpoint>) -> Result<Self, ClientError> {
         let client = Self::new(Config {
             endpoints,

@@ -33,9 +33,9 @@ pub(super) enum TlsPolicy {
     IfSupported,
 }
 
-/// The reason why the server rejected this client, if it did so with a TLS alert. The code that
-/// reads from the connection stores the reason (see `alert.rs`), and the client looks it up after a
-/// failed call. Clones share the value.
+/// A shared slot for the reason in a TLS alert with which the server rejected this client. The slot
+/// is filled when a read from the connection fails with an alert (see `alert.rs`). The client
+/// checks the slot after a call fails. Clones refer to the same slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TlsRejection(Arc<OnceLock<String>>);
 

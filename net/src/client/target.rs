@@ -35,7 +35,8 @@ pub(super) fn parse(text: &str) -> Result<(Target, TlsPolicy), &'static str> {
     }
 }
 
-/// Parses a Unix socket path. URL syntax (query, fragment, escapes) applies only to absolute paths.
+/// Parses a Unix socket path. An absolute path is treated as part of a URL: its query and fragment
+/// are dropped, and its percent escapes are decoded. Any other path is used unchanged.
 fn socket(path: &str) -> Target {
     Target::Unix(match path.starts_with('/') {
         true => unescape(path.split(['?', '#']).next().unwrap_or_default()),

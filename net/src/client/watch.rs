@@ -139,8 +139,8 @@ impl Watches<'_> {
         }
     }
 
-    /// Opens a stream and sends a create request for each active watcher. No watcher's state
-    /// changes, so this is cancel safe.
+    /// Opens a stream and sends a create request for each active watcher. This method is cancel
+    /// safe, because it does not modify any watcher.
     async fn open(&mut self) -> Result<Stream, ClientError> {
         if self.needs_login {
             self.client.log_in().await?;

@@ -8,9 +8,9 @@ use super::metadata::find;
 pub use crate::compat::grpc_compression::*;
 
 const ENCODING: &str = "grpc-encoding";
-/// Name of the request header that lists the encodings that the client accepts. [`negotiate`] sets
-/// it to the encoding that the response must use, or removes it if the response must be
-/// uncompressed.
+/// Name of the request header in which the client lists the encodings that it accepts.
+/// [`negotiate`] overwrites this header with the encoding that the response must use. If the
+/// response must be uncompressed, `negotiate` removes the header.
 pub const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 
 /// Validates the request's encoding, and rewrites the headers so that the response uses the same
@@ -21,8 +21,8 @@ pub const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 pub fn negotiate(headers: &mut HeaderMap) -> Result<(), Status> {
     match find(headers, ENCODING).map(HeaderValue::as_bytes) {
         // The request is uncompressed, so leave the response uncompressed too, which saves CPU
-        // time. Clients list the encodings that they accept on every call, so remove that header to
-        // keep the response from being compressed.
+        // time. Clients send `grpc-accept-encoding` with every call, and that header would enable
+        // response compression, so remove it.
         None | Some(b"" | b"identity") => {
             for name in [ENCODING, ACCEPT_ENCODING] {
                 if find(headers, name).is_some() {

@@ -1,7 +1,8 @@
 //! Server-side call deadlines, from the `grpc-timeout` request header.
 //!
-//! Most clients also cancel a call at its deadline, but a server cannot rely on that: a lock call
-//! whose client hangs would keep its position in the queue, and later acquire the lock.
+//! Most clients cancel a call at its deadline, but the server cannot rely on that. For example, if
+//! a client hangs during a `Lock` call, the call would stay in the lock's wait queue and eventually
+//! acquire the lock.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -31,7 +32,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 #[derive(Debug, Default)]
 pub struct Deadline {
     at: Option<Instant>,
-    /// Created by the first poll, so that a call that never waits pays for no timer.
+    /// The timer that fires at the deadline. It is created when the deadline is first polled, so a
+    /// call that completes without waiting never allocates a timer.
     timer: Option<Pin<Box<Sleep>>>,
 }
 

@@ -41,7 +41,7 @@ pub enum CallError {
     /// The peer returned 408 Request Timeout.
     #[error("the peer timed out: {0}")]
     Timeout(String),
-    /// The peer returned another unexpected HTTP status.
+    /// The peer returned an unexpected HTTP status that no other variant covers.
     #[error("the peer returned status {status}: {text}")]
     Refused {
         /// The HTTP status.
@@ -71,9 +71,9 @@ impl CallError {
         Self::Unreachable(text)
     }
 
-    /// Returns whether the peer reports that this member was removed from the cluster. The response
-    /// text is checked too, because a proxy, or a peer that receives a misaddressed message, can
-    /// return the same HTTP status.
+    /// Returns whether the peer reports that this member was removed from the cluster. The HTTP
+    /// status alone does not prove a removal, so the response text is checked too. A proxy can
+    /// return the same status, and so can a peer that receives a misaddressed message.
     pub(crate) fn is_removal(&self) -> bool {
         matches!(
             self,

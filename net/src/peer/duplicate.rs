@@ -12,27 +12,30 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Number of earlier process IDs to remember per member. It is meant to exceed the number of
-/// processes that would ever use the same member ID at once.
+/// The number of earlier process IDs to remember per member. Two or more processes can use the same
+/// member ID by mistake, for example after a data directory is copied. This limit should exceed the
+/// number of such processes that ever run at once.
 const HISTORY_MAX: usize = 8;
 /// Minimum time between reports, because duplicate processes reconnect continuously.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Tracks the random process IDs of the processes that have connected with one member ID.
+/// Detects two processes that use the same member ID. Each process identifies itself with a random
+/// process ID (not its OS PID), and the detector remembers the IDs that it has seen.
 #[derive(Debug, Default)]
 pub(super) struct DuplicateDetector {
     current: Option<String>,
-    /// Earlier process IDs, oldest first.
+    /// The IDs of the processes that connected with this member ID before `current` did, oldest
+    /// first. A process ID is chosen at random, and is not an OS PID.
     history: VecDeque<String>,
     last_report: Option<Instant>,
 }
 
 impl DuplicateDetector {
-    /// Records that the process `process_id` connected with the member ID that this detector
-    /// tracks. Returns `true` if a duplicate member should be reported, which requires two
-    /// conditions:
+    /// Records that the process `process_id` has connected with the member ID that this detector
+    /// tracks. Returns `true` if the caller should report that two processes use this member ID.
+    /// That is the case if both conditions hold:
     ///
-    /// - The process has connected again after another process replaced it.
+    /// - `process_id` had connected before, and a different process connected in between.
     /// - No duplicate was reported recently.
     pub(super) fn observe(&mut self, process_id: &str, now: Instant) -> bool {
         if self.current.as_deref() == Some(process_id) {

@@ -18,7 +18,8 @@ pub const SERVER_VERSION: &str = quorate_proto::ETCD_VERSION;
 /// The oldest cluster version that this member supports.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 
-/// Version assumed when the header is missing. etcd before 2.1 sent no version.
+/// The version that is assumed for a peer that sends no version header. etcd versions before 2.1
+/// did not send that header.
 const VERSION_WHEN_ABSENT: &str = "2.0.0";
 
 pub(crate) static X_SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
@@ -46,11 +47,12 @@ pub struct Identity {
     pub process: u64,
 }
 
-/// Reason for rejecting a peer request based on its headers. The messages must match etcd's,
-/// because peers compare them.
+/// The reason why a peer's request was rejected when its headers were checked. The error messages
+/// must be identical to etcd's, because peers recognize these errors by their text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The version of one member is below the other's minimum cluster version.
+    /// One of the two members runs a version that is older than the minimum cluster version that
+    /// the other member supports.
     #[error("incompatible version")]
     IncompatibleVersion,
     /// The peer belongs to another cluster.

@@ -18,8 +18,8 @@ pub const PIPELINE_MESSAGES_MAX: usize = 64;
 /// Maximum number of concurrent POST requests to one peer.
 pub const PIPELINE_WORKERS: usize = 4;
 
-/// Maximum number of unknown senders whose URLs this member keeps, so that it can reply to them. A
-/// sender is unknown if it is not in the local member list. etcd has no such limit, but Quorate
+/// A member can receive messages from senders that are not in its member list, and keeps their URLs
+/// so that it can reply. This is the maximum number of such senders. etcd has no limit, but Quorate
 /// sets one because these senders are untrusted.
 pub const REMOTES_MAX: usize = 32;
 
@@ -46,11 +46,12 @@ pub const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a lease response, which may list all of the lease's keys. Same as in etcd.
 pub const LEASE_RESPONSE_BYTES_MAX: usize = 100 << 20;
 
-/// The maximum number of bytes that a read buffer reserves at once, even if the incoming frame
-/// declares a greater length.
+/// The maximum number of bytes that a read buffer allocates ahead of the received data. If a frame
+/// declares a greater length, the buffer grows in steps as the data arrives.
 pub const BUFFER_STEP_BYTES: usize = 1 << 20;
 
-/// A stream encodes queued messages into one write until the batch reaches this many bytes.
+/// The writer of a peer stream combines queued messages into a single socket write. It stops adding
+/// messages once the write has this many bytes.
 pub const WRITE_BATCH_BYTES: usize = 256 << 10;
 
 /// Number of bytes that a stream reader buffers before it decodes and delivers the messages.
@@ -67,12 +68,12 @@ pub const STREAM_HEARTBEAT: Duration = Duration::from_nanos(5_000_000_000 / 3);
 /// Interval between attempts to open a stream, once the exponential backoff has reached its cap.
 pub const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Initial interval of the exponential backoff for opening a stream. It is short because members
-/// that start together become ready moments apart.
+/// The first delay of the exponential backoff between attempts to open a stream. The delay is short
+/// because members that are started together become ready at almost the same time.
 pub const FIRST_REDIAL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Interval between health probes of a peer. It is below [`IO_TIMEOUT`], so the peer does not close
-/// the probing connection as idle.
+/// The interval between health probes of a peer. The interval is shorter than [`IO_TIMEOUT`].
+/// Otherwise, the peer would consider the connection that carries the probes idle, and close it.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Timeout for a TLS handshake, on either side. Same as in Go.
@@ -86,11 +87,11 @@ pub const CONNECTIONS_MAX: usize = 1024;
 pub const RENEWALS_MAX: usize = 64;
 
 /// Maximum number of lease TTL queries and learner promotions that a follower has in flight to the
-/// leader. Each request takes a file descriptor on both members, and a single client connection
-/// could otherwise cause thousands of them.
+/// leader. Each request takes a file descriptor on both members. Without this limit, a single
+/// client connection could cause thousands of such requests.
 pub(crate) const FORWARDED_MAX: usize = 16;
 
-/// Timeout for serving a lease request that a follower has forwarded. Before serving the request,
-/// the leader waits at most this long for its committed entries to be applied. The value is the
-/// same as in etcd.
+/// The leader's timeout for serving a lease request that a follower has forwarded. The timeout
+/// includes the time that the leader waits for its committed entries to be applied. The value is
+/// the same as in etcd.
 pub const LEASE_APPLY_TIMEOUT: Duration = Duration::from_secs(1);

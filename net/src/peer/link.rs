@@ -1,6 +1,8 @@
-//! The link to one peer. It consists of a send queue for each stream, a fallback that sends
-//! messages by HTTP POST (etcd's "pipeline"), and background tasks. The tasks read the peer's
-//! streams and probe the peer's health.
+//! The link to one peer. A link has three parts:
+//!
+//! - A send queue for each Raft message stream.
+//! - A fallback that sends messages by HTTP POST (etcd's "pipeline").
+//! - Background tasks that read the streams from the peer and probe the peer's health.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,7 +23,8 @@ use super::status::{PeerStatus, Status};
 use super::transport::Shared;
 use super::{probe, reader};
 
-/// All transport state for one peer. Dropping it aborts its tasks and ends its streams.
+/// All transport state for one peer. Dropping a `Link` aborts its tasks and closes the streams to
+/// and from the peer.
 #[derive(Debug)]
 pub(super) struct Link {
     urls: Vec<String>,
@@ -30,7 +33,7 @@ pub(super) struct Link {
     msgapp: Arc<SendQueue>,
     message: Arc<SendQueue>,
     pub(super) pipeline: Arc<Pipeline>,
-    /// Detects two processes that open streams with this peer's member ID.
+    /// Detects that two different processes are connecting with this peer's member ID.
     duplicates: Mutex<DuplicateDetector>,
     _tasks: AbortOnDrop,
 }
@@ -47,8 +50,9 @@ pub(super) struct Remote {
 #[derive(Debug)]
 struct AbortOnDrop(Vec<AbortHandle>);
 
-/// Where a message was queued: in a stream's send queue, or in the pipeline, which sends it by
-/// POST. This determines the task to wake.
+/// The queue that a message was added to. The queue determines which task must be woken to send the
+/// message. `Stream` is the send queue of a stream, and `Pipeline` is the queue of messages to be
+/// sent by HTTP POST.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Route {
     Stream(Stream),
@@ -56,8 +60,9 @@ pub(super) enum Route {
 }
 
 impl Link {
-    /// Creates the link to `member` and spawns its tasks: the workers that send messages by POST, a
-    /// reader for each stream, and the health probe.
+    /// Creates the link to `member` and spawns its tasks. The tasks send Raft messages in HTTP POST
+    /// requests, read the long-lived message streams from `member`, and periodically check the
+    /// health of `member`.
     pub(super) fn start(shared: &Arc<Shared>, member: MemberId, urls: Vec<String>) -> Self {
         info!(peer = %format_args!("{:x}", member.0), ?urls, "added remote peer");
         let picker = Arc::new(EndpointPicker::default());
@@ -128,8 +133,13 @@ impl Link {
         }
     }
 
-    /// Queues a message on the first available route: the msgapp stream (appends only), the message
-    /// stream, or the pipeline, which sends it by POST. Returns `None` if the message was dropped.
+    /// Queues a message on the first available route, in this order:
+    ///
+    /// - The msgapp stream, which carries only `MsgApp` messages.
+    /// - The general message stream.
+    /// - The pipeline, which sends each message in an HTTP POST.
+    ///
+    /// Returns the chosen route, or `None` if the message was dropped.
     pub(super) fn offer(&self, mut message: Message) -> Option<Route> {
         if message.r#type == i32::from(MessageType::MsgSnap) {
             // A snapshot message must travel with its data, through `Transport::send_snapshot`.

@@ -38,7 +38,8 @@ impl Pipeline {
         has_capacity
     }
 
-    /// Wakes one worker, which wakes another if more messages are queued.
+    /// Wakes one of the tasks that send the queued messages. That task wakes another one if more
+    /// messages remain.
     pub(crate) fn wake(&self) {
         self.not_empty.notify_one();
     }

@@ -1,13 +1,17 @@
-//! Bounded send queue for one stream to one peer, and the HTTP response body that drains it.
+//! A bounded queue of Raft messages for one stream to one peer, and the HTTP response body that
+//! drains the queue.
 //!
-//! When the peer opens a stream, its response body attaches to the queue. The body encodes the
-//! queued messages in batches, so that many messages share one write. If the queue is full, a new
-//! message is dropped and the caller reports the peer unreachable. If no stream is attached, the
-//! message is returned, and the caller tries the other stream or a POST request.
+//! A peer opens a stream with an HTTP request. The body of this member's response then attaches to
+//! the queue. The body encodes the queued messages in batches, so that many messages share one
+//! write.
 //!
-//! Only the most recently attached stream drains a queue; an older stream ends at its next poll.
-//! When a stream breaks, its unsent messages are discarded and the loss is reported once. Raft
-//! retransmits whatever is still needed.
+//! If the queue is full, a new message is dropped, and the caller reports the peer as unreachable.
+//! If no stream is attached, the caller gets the message back, and tries the second stream to that
+//! peer or a POST request.
+//!
+//! Only the most recently attached stream drains a queue. An older stream ends when it is next
+//! polled. When a stream breaks, its unsent messages are discarded and the loss is reported once.
+//! Raft retransmits whatever is still needed.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -29,8 +33,8 @@ use super::limits::{
 };
 use super::status::Status;
 
-/// A bounded queue of Raft messages for one peer. The stream that the peer opened most recently
-/// attaches to the queue and drains it.
+/// A bounded queue of outgoing Raft messages for one peer. To receive the messages, the peer opens
+/// an HTTP stream to this member. Only the most recently opened stream drains the queue.
 #[derive(Debug)]
 pub(crate) struct SendQueue {
     stream: Stream,
@@ -112,7 +116,8 @@ impl SendQueue {
         self.lock().attached != 0
     }
 
-    /// Ends the attached stream and discards the queued messages.
+    /// Ends the peer stream that is sending this queue's messages, and discards the queued
+    /// messages.
     pub(crate) fn close(&self) {
         {
             let mut state = self.lock();
@@ -122,8 +127,9 @@ impl SendQueue {
         self.wake();
     }
 
-    /// Makes a newly opened stream the one that drains this queue, and returns its HTTP response
-    /// body. Messages that the previous stream had not sent are discarded.
+    /// Attaches a newly opened stream to this queue, in place of any previous stream. Returns the
+    /// HTTP response body that sends the queued messages. Discards any messages that the previous
+    /// stream had not sent.
     pub(crate) fn attach(self: &Arc<Self>, status: Arc<Status>, on_lost: OnLost) -> SendQueueBody {
         let attachment = {
             let mut state = self.lock();
@@ -156,11 +162,11 @@ impl State {
     }
 }
 
-/// Callback that runs once when a stream breaks with unsent messages.
+/// A callback that runs once if a stream breaks while it still has unsent messages.
 pub(crate) type OnLost = Box<dyn Fn() + Send + Sync>;
 
-/// The response body of a peer's stream request. It yields queued Raft messages and heartbeats
-/// until the stream ends.
+/// The body of the HTTP response with which this member streams Raft messages to a peer. The body
+/// yields the queued messages and heartbeats until the stream ends.
 pub struct SendQueueBody {
     send_queue: Arc<SendQueue>,
     attachment: u64,
@@ -172,9 +178,11 @@ pub struct SendQueueBody {
 }
 
 impl SendQueueBody {
-    /// If `pending` is empty, moves the queued messages into it. Also registers the task's waker.
-    /// Returns `false` if this stream must end, because the queue was closed or a newer stream has
-    /// replaced this one.
+    /// If `pending` is empty, refills it with all messages from the send queue. Also registers the
+    /// task's waker with the queue.
+    ///
+    /// Returns `false` if this stream must end, which happens when the queue is closed or a newer
+    /// stream replaces this one.
     fn refill(&mut self, cx: &Context<'_>) -> bool {
         let mut state = self.send_queue.lock();
         if state.attached != self.attachment {

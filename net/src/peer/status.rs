@@ -8,7 +8,8 @@ use quorate_core::MemberId;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-/// Live health and counters of one link, shared by all of its tasks.
+/// The current health and traffic counters of the link to one peer. All tasks that serve the link
+/// share this value.
 #[derive(Debug)]
 pub(crate) struct Status {
     member: MemberId,
@@ -28,13 +29,14 @@ struct LinkHealth {
     healthy: bool,
 }
 
-/// A point-in-time copy of one link's status, used for metrics and for the safety checks before a
-/// membership change.
+/// A point-in-time copy of the connection status and traffic counters for one peer. Used for
+/// metrics and for the safety checks before a membership change.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerStatus {
     /// The peer's member ID.
     pub member: MemberId,
-    /// The time at which the link became active, or `None` if it is inactive.
+    /// The time at which the link to the peer became active, or `None` if the link is inactive. A
+    /// successful send or a new stream activates the link, and a failure deactivates it.
     pub active_since: Option<Instant>,
     /// Whether each of the two rafthttp streams to the peer is open, in the order
     /// `[msgapp, message]`. The peer opens these streams, and this member sends messages on them.
@@ -75,7 +77,8 @@ impl Status {
         self.member
     }
 
-    /// Marks the link active, after a successful send or a new stream.
+    /// Marks the link to the peer as active. Called after a message is sent successfully, or when a
+    /// new stream opens.
     pub(crate) fn activate(&self) {
         let mut link = self.lock();
         if link.active_since.is_none() {
@@ -84,8 +87,9 @@ impl Status {
         }
     }
 
-    /// Marks the link inactive after a failure. `source` names what failed: a stream, a POST of a
-    /// message (`pipeline`) or a snapshot transfer.
+    /// Marks the connection to the peer as inactive after a failure. `source` names the part that
+    /// failed: a stream, a snapshot transfer, or the `pipeline`, which sends messages as HTTP POST
+    /// requests.
     pub(crate) fn deactivate(&self, source: &str, reason: &str) {
         let peer = format_args!("{:x}", self.member.0);
         let error = format_args!("{source}: {reason}");

@@ -1,12 +1,12 @@
 //! Best-effort delivery of Raft messages, over one link per peer.
 //!
-//! An outgoing message waits in a send queue, which is drained by a stream that the peer has opened
-//! (see `service`). While the peer has no stream open, each message is sent in its own `POST /raft`
-//! request. Incoming messages arrive the same two ways, on the streams that this member has opened
-//! or by POST, and are reported as [`PeerEvent`]s.
+//! An outgoing message waits in a send queue. It is then written to an HTTP stream that the
+//! receiving peer has opened (see `service`). While the peer has no stream open, each message is
+//! sent in its own `POST /raft` request instead. Likewise, incoming messages arrive either on a
+//! stream that this member has opened, or by POST. They are reported as [`PeerEvent`]s.
 //!
-//! An undeliverable message is dropped and the peer is reported unreachable, so that Raft
-//! retransmits. Messages stay in order within one stream, but not across streams.
+//! If a message cannot be delivered, the transport drops it and reports the peer as unreachable, so
+//! that Raft retransmits. Messages stay in order within one stream, but not across streams.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -91,16 +91,17 @@ pub(crate) struct Shared {
 #[derive(Debug, Default)]
 struct Peers {
     members: BTreeMap<MemberId, Link>,
-    /// Links to senders that are not in this member's member list yet. Replies to them are sent
-    /// only by POST.
+    /// Links to peers that have sent messages to this member, but are not in its member list yet.
+    /// Each reply to such a peer is sent as an HTTP POST request, never on a long-lived stream.
     remotes: BTreeMap<MemberId, Remote>,
 }
 
 impl Transport {
-    /// Creates a transport without peers, whose tasks run on `runtime`.
+    /// Creates a transport that has no peers yet. The transport's tasks run on `runtime`.
     ///
-    /// `events` receives batches of events from those tasks, from connection handlers and from
-    /// [`Self::send`]. It must not block, and it may drop events when overloaded.
+    /// The `events` callback receives batches of events from those tasks, from connection handlers
+    /// and from [`Self::send`]. The callback must not block, but is allowed to drop events under
+    /// overload.
     pub fn new(
         identity: Identity,
         config: TransportConfig,
@@ -325,9 +326,9 @@ impl Transport {
         .await
     }
 
-    /// Acquires one of the permits that limit concurrent requests forwarded to the leader. The wait
-    /// times out, so that requests queued for an unresponsive leader can be retried at the next
-    /// leader.
+    /// Acquires a permit to forward a request to the leader. The permits limit how many requests
+    /// are forwarded concurrently. The wait for a permit has a timeout, so that a request does not
+    /// stay queued for an unresponsive leader and can be retried with the next leader.
     async fn forwarding_permit(&self) -> Result<SemaphorePermit<'_>, CallError> {
         let permit = tokio::time::timeout(IO_TIMEOUT, self.forwarded.acquire()).await;
         Ok(permit
@@ -371,9 +372,9 @@ impl Transport {
         self.lock().members.contains_key(&member)
     }
 
-    /// Connects a stream that the peer `from` has opened to the send queue for that peer, and
-    /// returns the HTTP response body that drains the queue. Returns `None` if `from` is not a
-    /// known member.
+    /// Handles a stream that the peer `from` has opened in order to receive messages. Returns an
+    /// HTTP response body that drains this member's send queue for that peer. Returns `None` if
+    /// `from` is not a known member.
     pub(crate) fn attach(&self, from: MemberId, stream: Stream) -> Option<SendQueueBody> {
         let peers = self.lock();
         let link = peers.members.get(&from)?;

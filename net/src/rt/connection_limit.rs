@@ -28,16 +28,17 @@ pub struct ConnectionLimit {
     last_warning: Arc<Mutex<Option<Instant>>>,
 }
 
-/// Counts one connection against its limit. Keep it until the socket is closed.
+/// A permit for one connection, which counts against a `ConnectionLimit`. Keep the permit until the
+/// socket is closed.
 #[derive(Debug)]
 pub struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
 }
 
 impl ConnectionLimit {
-    /// Creates a limit. `kind` names the connections in log lines, such as "peer". Each listener
-    /// reserves one connection while it waits to accept, so `connections_max` must be at least the
-    /// number of listeners.
+    /// Creates a connection limit. `kind` is the word for these connections in log lines, such as
+    /// "peer". Each listener counts as one connection while it waits to accept, so
+    /// `connections_max` must be at least the number of listeners.
     pub fn new(kind: &'static str, connections_max: usize) -> Self {
         let connections_max = connections_max.clamp(1, Semaphore::MAX_PERMITS);
         Self {

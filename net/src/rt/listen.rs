@@ -21,7 +21,8 @@ const BACKLOG: i32 = 4096;
 pub struct ListenOptions {
     /// Sets `SO_REUSEPORT`.
     pub reuse_port: bool,
-    /// Restricts `0.0.0.0` to IPv4, so that another listener can bind the port for IPv6.
+    /// Whether a listener on `0.0.0.0` accepts only IPv4, so that another listener can bind the
+    /// same port for IPv6. If this is false, the listener also accepts IPv6 where possible.
     pub ipv4_only: bool,
 }
 
@@ -113,8 +114,8 @@ mod tests {
         }
     }
 
-    /// Returns the address that is bound for `address` on a simulated host where every IPv6 bind
-    /// fails with `error`, or `None` if listening fails.
+    /// Listens on `address` on a simulated host where every IPv6 bind fails with `error`. Returns
+    /// the address that was actually bound, or `None` if listening fails.
     fn bound_if_ipv6_fails(address: &str, error: io::ErrorKind) -> Option<String> {
         let bind = |address: SocketAddr| match address {
             SocketAddr::V4(_) => Ok(address.to_string()),

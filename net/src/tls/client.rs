@@ -30,7 +30,8 @@ pub struct ClientTls {
     server_name: String,
 }
 
-/// The rustls configuration and its verifier, which is `None` if servers are not verified.
+/// The rustls client configuration and the verifier for server certificates. `verifier` is `None`
+/// if server certificates are not verified.
 struct LoadedConfig {
     config: ClientConfig,
     verifier: Option<ServerVerifier>,

@@ -110,7 +110,7 @@ pub(super) fn read_pair(
     pem::pair(chain, key, provider).map_err(|message| invalid_content(key_file, message))
 }
 
-/// Loads the CAs in `ca_file`, or the system's CAs if it is empty.
+/// Loads the CAs from the file `ca_file`. If `ca_file` is an empty string, loads the system's CAs.
 pub(super) fn trusted_roots(ca_file: &str) -> Result<Roots, TlsError> {
     if ca_file.is_empty() {
         return Ok(system_roots());
@@ -157,8 +157,8 @@ pub(super) struct RevocationList {
 }
 
 impl RevocationList {
-    /// Reads a CRL in DER, which is the format that etcd reads, or in PEM. Like etcd, this uses
-    /// only the serial numbers and does not verify the CRL's signature.
+    /// Reads a certificate revocation list (CRL) in DER or PEM format. etcd reads DER. Like etcd,
+    /// this function uses only the revoked serial numbers, and does not verify the CRL's signature.
     pub(super) fn read(files: &[PathBuf]) -> Result<Self, TlsError> {
         let [path] = files else {
             panic!("expected exactly one CRL file");

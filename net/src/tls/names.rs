@@ -32,9 +32,9 @@ fn is_host_name(name: &str) -> bool {
         .all(|label| !label.is_empty() && !label.starts_with('-') && label.bytes().all(is_allowed))
 }
 
-/// Checks that a client's certificate covers the client's IP address. DNS names in the certificate
-/// are matched by reverse and forward lookup. A certificate without subject alternative names
-/// passes.
+/// Checks that a client's certificate is valid for the client's IP address. The certificate must
+/// either list the address, or list a DNS name that matches the address in a reverse or forward
+/// lookup. A certificate without subject alternative names passes.
 pub(super) async fn check_address(
     certificate: &PeerCertificate,
     address: IpAddr,
@@ -79,9 +79,9 @@ async fn matches_reverse_lookup(address: IpAddr, dns_names: &[String]) -> bool {
     if is_listed(&first, dns_names) {
         return true;
     }
-    // The C library's reverse lookup above returns only one name, but etcd tries every name of the
-    // address: its aliases in `/etc/hosts`, or else all its PTR records. A Kubernetes pod has a PTR
-    // record for each service that selects it.
+    // An address can have several names. For example, a Kubernetes pod has a PTR record for each
+    // service that selects it. The lookup above returns only one name, but etcd tries them all. So
+    // also try the address's names in `/etc/hosts` or, if there are none, all of its PTR records.
     let hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     let mut names = names_in_hosts_file(&hosts, address);
     if names.is_empty() {

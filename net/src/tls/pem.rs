@@ -1,5 +1,5 @@
-//! PEM parser for certificates and keys. It is as lenient as Go's, and returns Go's error messages
-//! because users search for them.
+//! PEM parser for certificates and keys. It is as lenient as Go's parser. It also returns the same
+//! error messages, because users search for those messages.
 
 use base64::alphabet::STANDARD;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
@@ -106,8 +106,8 @@ struct Block {
     contents: Vec<u8>,
 }
 
-/// Returns all well-formed PEM blocks. Text between blocks is ignored, as are headers and blank
-/// lines inside them.
+/// Returns all well-formed PEM blocks. Ignores any text between blocks. Inside a block, ignores
+/// headers and blank lines.
 fn blocks(text: &[u8]) -> Vec<Block> {
     let mut blocks = Vec::new();
     let mut open = None;

@@ -6,8 +6,8 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::pem;
 
-/// A certificate never counts as due for renewal while it has more than this many seconds left
-/// until it expires.
+/// The maximum length of the renewal period, in seconds. The renewal period is the time before
+/// expiry during which a certificate counts as due for renewal.
 const RENEWAL_SECONDS_MAX: i64 = 30 * 24 * 3600;
 
 /// The validity period of a certificate. For a chain, this is the period of the certificate that
@@ -37,9 +37,10 @@ impl Validity {
         valid.min_by_key(|validity| validity.ends)
     }
 
-    /// Returns whether the certificate should have been renewed by `now`, in Unix seconds. That is
-    /// the case once it is both within 30 days of expiration and in the last quarter of its
-    /// lifetime. Automatic renewal tools act earlier, after two thirds of the lifetime.
+    /// Returns whether the certificate is overdue for renewal at the time `now`, given in Unix
+    /// seconds. A certificate is overdue once it is both within 30 days of expiration and in the
+    /// last quarter of its lifetime. Automatic renewal tools act earlier, after two thirds of the
+    /// lifetime.
     pub fn is_renewal_due(self, now: i64) -> bool {
         let quarter = self.ends.saturating_sub(self.begins) / 4;
         now >= self.ends.saturating_sub(quarter.min(RENEWAL_SECONDS_MAX))

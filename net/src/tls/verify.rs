@@ -55,9 +55,9 @@ impl AccessRules {
             hosts.any(|host| peer.is_for_host(host))
         };
         if !is_allowed {
-            // `NotValidForName` makes rustls send the "bad certificate" alert, as etcd does. This
-            // error is reserved for a peer that is not on the allowlist. For an ordinary host name
-            // mismatch, `check_host` returns a different error, which includes the host name.
+            // Return `NotValidForName` so that rustls sends the "bad certificate" alert, the same
+            // alert that etcd sends. This error always means that the peer is not on the allowlist,
+            // because `check_host` uses other errors for an ordinary host name mismatch.
             return Err(CertificateError::NotValidForName.into());
         }
         let Some(revoked) = &self.revoked else {
@@ -159,7 +159,8 @@ pub(super) struct ServerVerifier {
     roots: Arc<Roots>,
     rules: Arc<AccessRules>,
     algorithms: WebPkiSupportedAlgorithms,
-    /// If set, overrides the server name that rustls passes in.
+    /// If set, the certificate is verified against this host, instead of the server name that
+    /// rustls passes to the verifier.
     host: Option<String>,
 }
 

@@ -58,8 +58,9 @@ async fn large_message_arrives_intact() {
 async fn message_is_posted_while_no_stream_is_open() {
     let one = Member::start(1).await;
     let mut two = Member::start(2).await;
-    // Only member 1 is told about the other member. Member 2 therefore opens no streams, and member
-    // 1 has to send its message by POST.
+    // Member 1 knows about member 2, but member 2 does not know about member 1. A stream must be
+    // opened by the receiver of its messages, and member 2 opens none. Member 1 therefore has to
+    // send its message by POST.
     one.transport.update_peers(vec![two.peer()]);
     one.send(two.id, [heartbeat(4)]);
     assert_eq!(two.message().await.commit, 4);

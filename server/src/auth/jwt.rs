@@ -33,8 +33,8 @@ struct Header {
     typ: String,
 }
 
-/// The claims of a new JWT, in the order in which Go serializes them. etcd parses `exp` and
-/// `revision` as floating point, because Go does so for all JSON numbers.
+/// The claims of a new JWT, in the order in which Go serializes them. `exp` and `revision` are
+/// written as integers, but etcd reads them as floating point, as Go does with all JSON numbers.
 #[derive(Serialize)]
 struct Claims<'a> {
     exp: u64,

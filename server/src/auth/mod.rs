@@ -1,8 +1,9 @@
 //! Authentication: verifies passwords with bcrypt, and issues and validates simple tokens and JWTs.
 //!
-//! A login first has its password verified. It is then proposed through Raft, and the client gets a
-//! token once the entry is applied. A simple token is valid from then until it has gone unused for
-//! its TTL. A JWT is signed with the configured key and carries the auth revision of its login.
+//! For a login, the member first verifies the password, and then proposes the login through Raft.
+//! The client gets a token once that entry is applied. A simple token expires when it has not been
+//! used for its TTL. A JWT is signed with the configured key, and carries the auth revision at the
+//! time of the login.
 //!
 //! Authorization is in `quorate_core::auth`. The state in this module is not replicated. The module
 //! must never block an IO thread, so passwords are hashed on the blocking thread pool.
@@ -43,9 +44,9 @@ pub struct Authenticator {
 pub(crate) enum TokenLookup {
     /// The token is valid and belongs to this user.
     User(Identity),
-    /// The token is unknown, but it may come from a login that this member has not applied yet. The
-    /// field is the Raft index embedded in the token. The login's own Raft entry comes after that
-    /// index.
+    /// The token is unknown here, but it might come from a login that this member has not applied
+    /// yet. Holds the Raft index that is embedded in the token. That login's Raft entry would have
+    /// a higher index.
     PendingLogin(Index),
     /// The token is invalid.
     Invalid,
@@ -75,9 +76,9 @@ impl Authenticator {
     pub(crate) fn look_up(&self, token: &str) -> TokenLookup {
         match &self.kind {
             TokenKind::Simple => {
-                // Read the auth revision before looking up the token. If users or roles change in
-                // between, the identity then carries the older revision and is later rejected as
-                // stale.
+                // Read the auth revision first, and look up the token second. If users or roles
+                // change between the two steps, the returned `Identity` has the old revision, so a
+                // later check rejects it as stale.
                 let revision = self.rules.rules().revision();
                 match self.tokens.use_token(self.clock.now(), token) {
                     Some(user) => TokenLookup::User(Identity { user, revision }),

@@ -44,8 +44,8 @@ impl PasswordHasher {
         }
     }
 
-    /// Returns the number of hashes that may run at once: one per CPU, leaving one CPU for other
-    /// work if there are several.
+    /// Returns the number of password hashes that may be computed at once. The limit is the number
+    /// of CPUs minus one, which leaves a CPU for other work. It is always at least 1.
     fn max_concurrency() -> usize {
         std::thread::available_parallelism().map_or(1, |cpus| cpus.get().saturating_sub(1).max(1))
     }

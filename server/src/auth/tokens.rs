@@ -1,5 +1,7 @@
-//! The in-memory table of simple tokens, with sliding expiration. A token consists of random
-//! letters and the Raft index of the `Authenticate` request that created it.
+//! The in-memory table of etcd's simple auth tokens. A token expires if it is not used for its TTL.
+//!
+//! A token has the form `<random letters>.<index>`. The index is that of the Raft entry just before
+//! the `Authenticate` request that created the token.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -20,7 +20,7 @@ use super::snapshots::{CapturedSnapshot, SnapshotSource, upload_snapshot};
 use super::wal::WalReader;
 use crate::state::ServerState;
 
-/// The interval at which the driver passes new samples of the member's Raft status to `Writer`, the
+/// How often the backup task samples the member's Raft status and passes it to `Writer`, the
 /// backup's state machine.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -33,7 +33,7 @@ pub(super) struct Driver {
     pub(super) executor: Arc<Executor>,
 }
 
-/// The resources that backup actions operate on.
+/// The resources that are needed to execute the backup writer's `Action`s.
 #[derive(Debug)]
 pub(super) struct Executor {
     pub(super) target: BackupTarget,
@@ -104,12 +104,13 @@ impl Driver {
     }
 }
 
-/// Executes a backup action in its own task, and returns `lane` with the result. A lane is one of
-/// the backup writer's independent sequences of actions.
+/// Executes a backup action in its own task. Returns the result together with `lane`, which
+/// identifies the action's sequence. The backup writer runs several sequences of actions
+/// independently.
 ///
 /// If the backup target is a directory, the action runs on the blocking thread pool, so that a hung
-/// mount cannot stall metrics updates or other lanes. The exception is `CopyLog`, which only reads
-/// the local WAL.
+/// mount cannot stall metrics updates or the other sequences. `CopyLog` never uses that pool,
+/// because it only reads the local WAL.
 async fn run_action(
     executor: Arc<Executor>,
     lane: Lane,

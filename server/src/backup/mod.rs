@@ -39,15 +39,16 @@ use crate::queue::Queue;
 /// The total time that shutdown waits for the last writes to be backed up.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The part of [`SHUTDOWN_TIMEOUT`] that a leader may spend uploading applied entries before it
-/// transfers leadership at shutdown.
+/// The time that a leader may spend backing up its applied entries at shutdown, before it transfers
+/// leadership. This time counts against [`SHUTDOWN_TIMEOUT`].
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle to the backup thread.
 #[derive(Debug)]
 pub(crate) struct Backup {
     flush: mpsc::Sender<oneshot::Sender<()>>,
-    /// The time already spent in [`Backup::flush`], which counts against [`SHUTDOWN_TIMEOUT`].
+    /// The time that shutdown has already spent in [`Backup::flush`]. This time is part of the
+    /// total that [`SHUTDOWN_TIMEOUT`] allows.
     flush_time: Duration,
     stop: oneshot::Sender<()>,
     exited: oneshot::Receiver<()>,
@@ -105,9 +106,9 @@ impl Backup {
         })
     }
 
-    /// Uploads all applied entries to the backup target. A leader that is shutting down calls this
-    /// before it transfers leadership. It cannot leave the upload to the next leader, which may be
-    /// shutting down too.
+    /// Uploads all applied Raft entries to the backup target. A leader that is shutting down calls
+    /// this method before it transfers leadership. The leader cannot rely on its successor to
+    /// upload the entries, because the successor might be shutting down too.
     pub(crate) async fn flush(&mut self) {
         let start = Instant::now();
         let (flushed, done) = oneshot::channel();
@@ -119,8 +120,8 @@ impl Backup {
         self.flush_time += start.elapsed();
     }
 
-    /// Stops the backup thread and waits for its final upload, for at most the remainder of
-    /// [`SHUTDOWN_TIMEOUT`].
+    /// Stops the backup thread and waits for its final upload. This wait and the earlier calls to
+    /// `flush` share one time limit, [`SHUTDOWN_TIMEOUT`].
     pub(crate) async fn close(self) {
         let _ = self.stop.send(());
         let remaining = SHUTDOWN_TIMEOUT.saturating_sub(self.flush_time);

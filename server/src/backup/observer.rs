@@ -20,8 +20,9 @@ use crate::state::ServerState;
 /// accurate to within this interval.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How often the observer performs a linearizable read to confirm that this member's status is up
-/// to date. Each read costs one round of Raft heartbeats.
+/// How often the observer performs a linearizable read. The read confirms that this member's Raft
+/// status, which the observer samples for the backup, is up to date. Each read costs one round of
+/// Raft heartbeats.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug)]
@@ -38,8 +39,8 @@ impl Observer {
             state: Arc::clone(event_loop.state()),
             origin: Instant::now(),
         };
-        // An unbounded channel is safe here, because the backup thread never blocks and drains the
-        // channel every 100 ms.
+        // This unbounded channel stays small, because the backup thread drains it every 100 ms and
+        // never blocks.
         let (sender, receiver) = mpsc::unbounded_channel();
         // Take the first sample of the Raft status before any client is served, so that no client
         // write precedes the sample.
@@ -61,9 +62,9 @@ impl Observer {
 
     async fn confirm(self, event_loop: EventLoop, sender: mpsc::UnboundedSender<Observation>) {
         while !sender.is_closed() {
-            // Skip the read until a leader is known and this member has published its name and
-            // client URLs through Raft. Before the member has published them, the Raft log might
-            // not contain any request that identifies this member.
+            // Skip the ReadIndex request until a leader is known and this member has published its
+            // name and client URLs through Raft. Until they are published, the Raft log might not
+            // contain any entry that identifies this member.
             let is_ready = self.state.leader().is_some() && self.state.status().is_published;
             let before = self.now();
             if is_ready && event_loop.request(Request::ReadIndex).await.is_ok() {

@@ -41,8 +41,8 @@ impl WalReader {
             .await
             .ok_or("the member is shutting down")?;
         assert_eq!(copied.first, first, "only one copy request is outstanding");
-        // Return no entries on a read error, just as if they had been purged from the WAL. In both
-        // cases they are unavailable to the backup.
+        // Treat a read error like entries that were purged from the WAL, and return an empty list.
+        // In both cases, the backup cannot get the entries.
         Ok(copied.entries.unwrap_or_else(|error| {
             warn!(entry = first.0, %error, "cannot read the WAL for the backup");
             Vec::new()

@@ -43,7 +43,7 @@ pub enum DiscoveryError {
     /// A discovery endpoint cannot be parsed.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
-    /// Creating the discovery client or authenticating failed.
+    /// The discovery client could not be created, or could not authenticate.
     #[error(transparent)]
     Refused(#[from] ClientError),
     /// The TLS files for the discovery service cannot be loaded.
@@ -186,8 +186,9 @@ impl Registry {
         );
     }
 
-    /// Waits until a member's registration changes at or after `revision`. Also returns if the
-    /// watch fails, so the caller must read the registrations again.
+    /// Waits until a member's registration changes at or after `revision`, or until the watch
+    /// fails. The two cases are not distinguished, so the caller must read the registrations again
+    /// to see whether anything changed.
     async fn wait_for_change(&self, revision: i64) {
         let (prefix, end) = self.members_range();
         let mut watches = self.client.watches();

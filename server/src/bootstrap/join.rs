@@ -20,8 +20,8 @@ use crate::config::{Config, ETCD_VERSION, Url, resolve, texts};
 /// The oldest cluster version that this member can join. The newest is `ETCD_VERSION`.
 const CLUSTER_VERSION_MIN: (u64, u64) = (3, 0);
 
-/// Fetches this member's IDs from the running cluster, checks version compatibility, and creates an
-/// empty WAL.
+/// Fetches the cluster ID and this member's ID from the running cluster, checks version
+/// compatibility, and creates an empty WAL.
 pub(super) async fn join<D: Disk + Clone>(
     config: &Config,
     transport: &TransportConfig,
@@ -67,8 +67,9 @@ async fn running_members(
     Err(BootstrapError::NoMemberList)
 }
 
-/// Returns the ID of the member named `local`. Fails unless the members `listed` in
-/// `--initial-cluster` match the `running` members one to one, by peer URLs.
+/// Returns the ID of the member named `local`. `listed` holds the members in `--initial-cluster`,
+/// and `running` holds the members of the running cluster. Fails unless the two lists match one to
+/// one by peer URLs.
 fn find_local_id(
     listed: &[(&str, &[Url])],
     local: &str,

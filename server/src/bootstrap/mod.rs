@@ -51,8 +51,9 @@ use crate::vitals::{Phase, StartupProgress};
 /// Timeout for fetching the member list from a peer, the same as in etcd.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum number of top-level keys to log when a migration from etcd drops v2 API data. It is
-/// enough to identify the application that wrote them, without flooding the log.
+/// The maximum number of top-level keys to log when a migration from etcd drops the data of the v2
+/// API. This many keys are enough to identify the application that wrote the data, and do not flood
+/// the log.
 const V2_KEYS_LOGGED: usize = 20;
 
 /// The result of bootstrap: everything needed to start the node.
@@ -204,7 +205,8 @@ fn log_recovery<D: Disk>(config: &Config, existing: &ExistingData<D>) {
     }
 }
 
-/// Resumes an interrupted bootstrap or join, whose WAL exists but has no entries.
+/// Resumes an interrupted attempt to bootstrap or join a cluster. That attempt created a WAL but
+/// wrote no entries to it.
 async fn resume_bootstrap<D: Disk>(
     config: &Config,
     existing: ExistingData<D>,
@@ -309,7 +311,8 @@ async fn create_cluster<D: Disk + Clone>(
     Ok(BootstrapState::new(recovered, replica))
 }
 
-/// Returns the initial members and this member's IDs, from the flags, DNS or the discovery service.
+/// Returns the cluster's initial members, along with this member's ID and the cluster ID. The
+/// member list comes from the flags, from DNS or from the discovery service.
 async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata), BootstrapError> {
     #[cfg(not(madsim))]
     let from_dns = discover_by_srv(config).await?;
@@ -334,9 +337,9 @@ async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata
     Ok(discovered.initial_members()?)
 }
 
-/// Returns whether a peer reports that the member `local` has run before. A member that has run has
-/// client URLs in the peer's member list. Such a member might have voted, so it must not start with
-/// an empty WAL.
+/// Returns whether a peer reports that the member `local` has run before. A member publishes its
+/// client URLs when it starts, so a peer that lists client URLs for `local` proves an earlier run.
+/// The member might have voted during that run, so it must not start with an empty WAL.
 async fn is_already_bootstrapped(
     transport: &TransportConfig,
     members: &[MemberRecord],
@@ -348,8 +351,8 @@ async fn is_already_bootstrapped(
         .flat_map(|member| &member.peer_urls)
         .filter_map(|url| Endpoint::parse(url).ok())
         .collect();
-    // Query all peers concurrently. A peer that is starting at the same time has bound its port but
-    // does not respond yet, so a timeout is not an error and the peer is ignored.
+    // Query all peers concurrently, and ignore any peer that times out. A timeout is not an error,
+    // because a peer that is also still starting has bound its port but does not respond yet.
     let requests = endpoints
         .iter()
         .map(|endpoint| timeout(MEMBER_LIST_TIMEOUT, client.members(endpoint)));

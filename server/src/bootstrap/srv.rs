@@ -17,8 +17,9 @@ use tracing::{info, warn};
 use super::BootstrapError;
 use crate::config::{Config, SrvDiscovery, Url, parse_cluster, texts};
 
-/// Returns a copy of `config` with the initial cluster from DNS. Returns `None` if SRV discovery is
-/// disabled or has already run.
+/// Looks up the initial members in DNS SRV records, and returns a copy of `config` with
+/// `initial_cluster` filled in. Returns `None` if SRV discovery is disabled, or if
+/// `initial_cluster` is already set.
 pub(crate) async fn discover_by_srv(config: &Config) -> Result<Option<Config>, BootstrapError> {
     match &config.by_dns {
         Some(by_dns) if config.initial_cluster.is_empty() => {
@@ -59,8 +60,9 @@ async fn resolve_initial_cluster(
     let mut resolved = config.clone();
     let info = &mut resolved.peer_security.info;
     if initial_cluster.contains("https://") && info.trusted_ca_file.is_empty() {
-        // Require peer certificates to be valid for the discovery domain. Otherwise a certificate
-        // for any host named in an SRV record would be accepted.
+        // Require peer certificates to be valid for the `--discovery-srv` domain. Without this
+        // requirement, any host that an SRV record names would be accepted with a certificate for
+        // just its own host name.
         info.server_name.clone_from(&by_dns.domain);
     }
     resolved.initial_cluster = initial_cluster;

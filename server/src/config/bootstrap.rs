@@ -12,8 +12,8 @@ use super::url::{has_duplicate_url, parse_cluster, sort, texts};
 use super::{Config, ConfigError, Notice, Scheme, Url};
 
 /// The default values of `--initial-advertise-peer-urls`, `--advertise-client-urls` and
-/// `--initial-cluster`. `advertise_default_host` adapts these flags to the member's address and
-/// name, but only if they still have these values.
+/// `--initial-cluster`. If one of these flags still has its default value, `advertise_default_host`
+/// can replace the value with one that uses the member's address or name.
 const PEER_URL_DEFAULT: &str = "http://localhost:2380";
 const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
 const CLUSTER_DEFAULT: &str = "default=http://localhost:2380";
@@ -31,8 +31,9 @@ pub fn default_host() -> Option<String> {
 }
 
 impl Config {
-    /// Returns the source address for outgoing peer connections if the `SetMemberLocalAddr` gate is
-    /// enabled: the first advertised peer IP that is neither loopback nor unspecified.
+    /// Returns the source address for outgoing peer connections: the first IP address in the
+    /// advertised peer URLs that is neither loopback nor unspecified. Returns `None` unless the
+    /// feature gate `SetMemberLocalAddr` is enabled.
     pub fn member_local_address(&self) -> Option<IpAddr> {
         let urls = self.initial_advertise_peer_urls.iter();
         let mut addresses = urls.filter_map(Url::ip);

@@ -24,7 +24,7 @@ pub(super) enum Origin {
 
 /// Maximum value of `--election-timeout`.
 const ELECTION_MS_MAX: u64 = 50_000;
-/// A larger `--max-request-bytes` is accepted with a warning.
+/// The largest recommended `--max-request-bytes`. A larger value is accepted with a warning.
 const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
 /// A larger `--quota-backend-bytes` is accepted with a warning.
 const QUOTA_BYTES_RECOMMENDED: i64 = 8 << 30;
@@ -182,8 +182,9 @@ fn check_advertised(settings: &Settings, origin: Origin) -> Result<(), ConfigErr
     Ok(())
 }
 
-/// Parses the auto-compaction flags. A plain number means hours or revisions, depending on the
-/// mode. Any other value is parsed as a Go duration.
+/// Parses the auto-compaction flags. If the retention is a plain number, it counts hours in
+/// `periodic` mode and revisions in `revision` mode. Any other retention is parsed as a Go
+/// duration.
 pub(super) fn retention(settings: &Settings) -> Result<Retention, ConfigError> {
     let text = settings.text("auto-compaction-retention");
     let by_revisions = match settings.text("auto-compaction-mode").as_str() {

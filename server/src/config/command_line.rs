@@ -78,8 +78,8 @@ fn take_value<'a>(
     value.ok_or_else(|| format!("flag needs an argument: -{name}"))
 }
 
-/// Formats Go's error for an invalid flag value. For `--v2-deprecation`, etcd repeats the rejected
-/// value at the end.
+/// Formats the error for an invalid flag value, in the wording of Go's `flag` package. For
+/// `--v2-deprecation`, the message repeats the rejected value at the end, as etcd's message does.
 fn invalid_value_message(name: &str, value: &str, reason: &str) -> String {
     let text = format!("invalid value {value:?} for flag -{name}: {reason}");
     if name == "v2-deprecation" {

@@ -18,7 +18,7 @@ fn difference(support: Support) -> Option<&'static str> {
     }
 }
 
-/// The maximum line width of the documentation.
+/// The maximum length of a table row, which is the line width limit of the Markdown documentation.
 const ROW_WIDTH_MAX: usize = 120;
 
 /// Renders a Markdown table of the flags or gates that differ from etcd. Names that differ for the
@@ -120,7 +120,8 @@ fn example_config_is_valid_and_matches_the_systemd_unit() {
 /// Flags that etcd's help lists but its parser rejects.
 const ONLY_IN_ETCD_HELP: [&str; 2] = ["discovery", "discovery-proxy"];
 
-/// Flags that Quorate's help lists in a group, but etcd's help mentions only in the usage lines.
+/// Flags that appear in the flag list of Quorate's help, but only in the usage lines of etcd's
+/// help.
 const ONLY_IN_ETCD_USAGE: [&str; 2] = ["config-file", "version"];
 
 /// Defaults that etcd's help misstates, as (flag, stated default, actual default).

@@ -1,6 +1,6 @@
-//! Reads flags from environment variables by etcd's rules. A variable's name starts with `ETCD_` or
-//! `QUORATE_`, but Quorate-only flags accept only `QUORATE_`. Setting both a flag and its variable
-//! is an error.
+//! Reads flags from environment variables, following etcd's rules. A variable's name starts with
+//! `ETCD_` or `QUORATE_`. A flag that etcd does not have requires the `QUORATE_` prefix. It is an
+//! error to set the same flag both on the command line and in the environment.
 
 use super::flags::{FLAGS, Flag, Section, find};
 use super::legacy::find_variable;
@@ -11,8 +11,8 @@ use super::settings::Settings;
 pub(super) const PREFIXES: [&str; 2] = ["ETCD_", "QUORATE_"];
 
 /// Whether the environment variable `name` sets `flag`. A flag that exists only in Quorate requires
-/// the `QUORATE_` prefix. Otherwise, an `ETCD_` variable that was meant for a script could set such
-/// a flag by accident.
+/// the `QUORATE_` prefix. etcd has no `ETCD_` variable for such a flag, so a deployment script
+/// might already use that name for its own purposes.
 fn is_variable_for(name: &str, flag: &Flag) -> bool {
     let prefixes = match flag.section {
         Section::Backup | Section::Policies => &PREFIXES[1..],
@@ -28,8 +28,9 @@ pub(super) fn variable_name(flag_name: &str) -> String {
     flag_name.to_ascii_uppercase().replace('-', "_")
 }
 
-/// Returns the name and value of the non-empty environment variable that sets a flag, if any. Fails
-/// if the flag's `ETCD_` and `QUORATE_` variables have different values.
+/// Returns the name and value of the environment variable that sets `flag_name`, if there is one.
+/// Empty variables are ignored. A flag can be set with either the `ETCD_` or the `QUORATE_` prefix.
+/// Fails if both variables are set, but to different values.
 pub(super) fn value_of<'a>(
     environment: &'a [(String, String)],
     flag_name: &str,
@@ -95,7 +96,8 @@ pub(super) fn apply(
             continue;
         };
         let flag = FLAGS.iter().find(|flag| is_variable_for(name, flag));
-        // As in etcd, even an empty variable conflicts with its flag.
+        // Setting both a flag and its environment variable is an error. As in etcd, this holds even
+        // if the variable is empty.
         if flag.is_some_and(|flag| from_flags.is_set(flag.name)) {
             return Err(EnvironmentError::Shadowed(name.clone()));
         }
@@ -122,8 +124,8 @@ pub(super) fn apply(
 }
 
 /// Returns the value to log for an environment variable. The value is hidden if the name contains
-/// `PASSWORD`, because container images pass passwords to their scripts in such variables, and the
-/// server sees those variables too.
+/// `PASSWORD`. Container images use such variables to pass passwords to their scripts, and the
+/// server process inherits the variables.
 fn redact<'a>(name: &str, value: &'a str) -> &'a str {
     if name.contains("PASSWORD") && !value.is_empty() {
         return "***";

@@ -16,7 +16,8 @@ pub(crate) enum Section {
     Features,
     /// Quorate-only flags for continuous backup.
     Backup,
-    /// Quorate-only flags for automatic cluster management by the leader.
+    /// Quorate-only flags that make the leader promote learners, replace unreachable voters or
+    /// transfer leadership automatically.
     Policies,
     Unsafe,
     Meta,

@@ -10,7 +10,8 @@ use quorate_etcd_cli::go::number::parse_bool;
 
 use super::flags::Support;
 
-/// The maturity of a feature gate. `AllAlpha` and `AllBeta` set all gates of one stage.
+/// The maturity of a feature gate. The special gate names `AllAlpha` and `AllBeta` enable or
+/// disable all gates of the corresponding stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Disabled by default.
@@ -125,9 +126,9 @@ impl FeatureGates {
         self.set.extend(pairs.iter());
         for (group, stage) in [("AllAlpha", Stage::Alpha), ("AllBeta", Stage::Beta)] {
             let Some(on) = pairs.get(group) else { continue };
-            // Apply `AllAlpha` or `AllBeta` to every gate of that stage that has not been set yet.
-            // `GATES` also lists `AllAlpha` and `AllBeta` themselves. Like any other gate, they
-            // keep their values if they are already set.
+            // Apply the value of `AllAlpha` to every alpha gate that is not set yet, and likewise
+            // for `AllBeta`. A gate that is already set keeps its value. This includes `AllAlpha`
+            // and `AllBeta`, which are themselves listed in `GATES`.
             for gate in GATES.iter().filter(|gate| gate.stage == stage) {
                 self.set.entry(gate.name).or_insert(*on);
             }

@@ -1,8 +1,9 @@
 //! Backward compatibility for flags of etcd 3.4 to 3.6 that etcd 3.7 has removed.
 //!
-//! Deployment templates outlive the version that they were written for, so a legacy flag is mapped
-//! to its replacement, with a warning. If both are given, the replacement wins. A flag without a
-//! replacement is accepted only if its value does not request a removed feature.
+//! Deployment templates often still use these flags. A removed flag is therefore mapped to its
+//! replacement, with a warning. If the user sets both the removed flag and its replacement, the
+//! replacement takes precedence. A flag without a replacement is accepted, unless its value would
+//! enable a feature that no longer exists.
 
 use quorate_etcd_cli::go::number::parse_bool;
 
@@ -91,12 +92,12 @@ pub(super) fn find_legacy(name: &str) -> Option<&'static LegacyFlag> {
     LEGACY_FLAGS.iter().find(|entry| entry.name == name)
 }
 
-/// Looks up a legacy flag by its environment variable name, without the `ETCD_` or `QUORATE_`
-/// prefix.
+/// Looks up a legacy flag by the name of its environment variable. `suffix` is that name without
+/// the `ETCD_` or `QUORATE_` prefix.
 ///
-/// Only flags whose name starts with `experimental-` match, because the other flags can have
-/// generic variable names such as `ETCD_DEBUG`. etcd ignores unknown variables, so a deployment
-/// might use such a name for something else.
+/// Only flags that start with `experimental-` are found. The other legacy flags can have generic
+/// variable names, such as `ETCD_DEBUG`. A deployment might use such a variable for its own
+/// purposes, because etcd ignores unknown variables.
 pub(super) fn find_variable(suffix: &str) -> Option<&'static LegacyFlag> {
     let mut experimental = LEGACY_FLAGS
         .iter()
@@ -143,8 +144,9 @@ impl LegacyFlag {
         }
     }
 
-    /// Sets the flag or feature gate that replaces this legacy flag to `value`, unless the user set
-    /// the replacement explicitly. Adds a warning to `notices` in either case.
+    /// Applies this legacy flag's `value` to its replacement, which is a flag or a feature gate. If
+    /// the user set the replacement explicitly, that setting takes precedence. Always adds a
+    /// warning to `notices`.
     pub(super) fn apply(&self, value: Value, settings: &mut Settings, notices: &mut Vec<Notice>) {
         let (replacement, was_applied) = match (&self.successor, value) {
             (Successor::Flag(name), value) => (

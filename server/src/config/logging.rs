@@ -97,8 +97,8 @@ fn parse_outputs(outputs: Vec<String>) -> Vec<LogOutput> {
     parsed
 }
 
-/// Checks that `--log-outputs` is compatible with log rotation. At most one output may be a file,
-/// and if there is only one output, it must be a file.
+/// Checks that `--log-outputs` is compatible with log rotation. A single output must be a file. If
+/// there are several outputs, at most one of them can be a file.
 fn check_rotation_outputs(outputs: &[String]) -> Result<(), ConfigError> {
     let files = outputs
         .iter()

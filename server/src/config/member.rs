@@ -170,8 +170,8 @@ const WATCH_PROGRESS_DEFAULT: Duration = Duration::from_secs(600);
 const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
 
 impl Config {
-    /// Validates `settings` and builds the configuration. `default_host` is called if the host's IP
-    /// address is needed.
+    /// Validates `settings` and builds the configuration. `default_host` looks up this machine's IP
+    /// address, and is called only if the advertised URLs need it.
     pub(super) fn new(
         settings: &Settings,
         origin: Origin,
@@ -329,9 +329,9 @@ fn saturating_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// Reads a timeout for peer connections. As in etcd, a value below the default of 5 s is raised to
-/// 5 s. Peers derive their heartbeat interval from the default, so a shorter timeout could expire
-/// on a connection that is merely idle.
+/// Reads the flag that sets a timeout for peer connections. As in etcd, a value below the default
+/// of 5 s is raised to 5 s. Peers send keepalive heartbeats at an interval that assumes the default
+/// timeout, so a shorter timeout could expire on a healthy but idle connection.
 fn peer_timeout(settings: &Settings, flag: &str) -> Duration {
     settings.duration_or_zero(flag).max(limits::IO_TIMEOUT)
 }

@@ -13,9 +13,9 @@ use super::mappings::Mapping;
 use super::truncation;
 use crate::sys;
 
-/// The size above which a mapped file keeps its descriptor open, so that the file can be truncated
-/// in steps after it is unlinked. WAL segments are below this size. There may be hundreds of them,
-/// and each would otherwise hold a descriptor.
+/// A mapped file that is larger than this keeps its descriptor open, so that the file can be
+/// truncated in steps after it is unlinked. The threshold is above the size of a WAL segment, so
+/// that hundreds of mapped segments do not each hold a descriptor.
 const SMALL_BYTES: u64 = if cfg!(test) { 8192 } else { 128 << 20 };
 
 /// A read-only memory map of a file at any path, such as a backup or a stopped member's checkpoint.
@@ -24,8 +24,8 @@ pub struct Mapped {
     /// `None` for an empty file, which cannot be mapped.
     map: Option<Arc<Mapping>>,
     /// A shared handle to the file. If the file has been unlinked, dropping the last clone of the
-    /// handle truncates the file. A file that is still mapped is never truncated, so this field is
-    /// declared after `map`, which is then dropped first.
+    /// handle truncates the file. Truncation is skipped while the file is still mapped, so `map`
+    /// must be dropped first. This field must therefore be declared after `map`.
     _file: Option<Arc<GradualClose>>,
 }
 
@@ -56,9 +56,9 @@ impl Mapped {
         Ok(Self { map, _file: None })
     }
 
-    /// Maps a file that might be unlinked while it is mapped. If the file has been unlinked,
-    /// dropping the last clone of the returned `Mapped` frees its disk space. A large file is freed
-    /// in steps.
+    /// Maps a file that might be deleted (unlinked) while it is mapped. The disk space of a deleted
+    /// file is freed when the last clone of the returned `Mapped` is dropped. If the file is large,
+    /// it is truncated in small steps instead of being freed all at once.
     pub(super) fn with_gradual_close(file: File) -> io::Result<Self> {
         let mapped = Self::new(&file)?;
         let is_large = mapped.as_ref().len() as u64 > SMALL_BYTES;
@@ -78,8 +78,8 @@ impl Mapped {
         }
     }
 
-    /// Converts the map to the core's [`Content`]. `on_release` is called whenever the core
-    /// releases the resident pages of the map.
+    /// Converts this memory mapping to a [`Content`], the type through which `quorate_core` reads
+    /// files. `on_release` is called whenever `quorate_core` releases the mapping's resident pages.
     pub(super) fn into_content(self, on_release: impl Fn() + Send + Sync + 'static) -> Content {
         let released = self.clone();
         let release = move || {
@@ -145,8 +145,8 @@ mod tests {
         let length = 10 * SMALL_BYTES;
         let (file, bytes) = random_file(length as usize);
         let (file, path) = file.into_parts();
-        // Observe the file's length through an `O_PATH` descriptor. The file is not truncated while
-        // any other kind of descriptor is open, because the file then counts as in use.
+        // Observe the file's length through an `O_PATH` descriptor. Any other kind of descriptor
+        // would make the file count as in use, which would prevent the truncation.
         let mut options = File::options();
         let probe = options.read(true).custom_flags(libc::O_PATH).open(&path);
         let probe = probe.unwrap();

@@ -31,8 +31,8 @@ enum Use {
 #[derive(Debug)]
 pub(super) struct Mapping {
     map: Mmap,
-    /// Prevents truncation of the file. Declared last, so that it is dropped after the file is
-    /// unmapped.
+    /// A claim on the file that prevents it from being truncated while it is mapped. This field is
+    /// declared after `map`, so that the claim is released only after the file is unmapped.
     _claim: Claim,
 }
 

@@ -50,7 +50,8 @@ struct DirectoryLocks {
     root: PathBuf,
     /// The lock on the data directory, held until the last clone of the disk is dropped.
     directory: File,
-    /// The lock on the WAL directory, if that is a separate one.
+    /// The lock on the WAL directory. Set only if `--wal-dir` names a directory other than the data
+    /// directory.
     wal_directory: OnceLock<File>,
     /// The lock on the database file (`member/snap/db`), if that file exists.
     database: Mutex<Option<File>>,
@@ -94,7 +95,8 @@ impl MmapDisk {
         }
     }
 
-    /// Reports disk progress to `activity`, so that a slow startup can be told from a stuck one.
+    /// Makes this disk increment the counter `activity` whenever it makes progress. The counter
+    /// shows whether a slow startup is still advancing or is stuck.
     pub fn with_activity(self, activity: Activity) -> Self {
         Self { activity, ..self }
     }
@@ -132,8 +134,9 @@ impl MmapDisk {
         }
     }
 
-    /// Locks the file `from`, which is about to replace the database file, with the same `flock`
-    /// that etcd uses. The caller releases the lock on the old database file after the rename.
+    /// Takes an exclusive `flock` on the file at path `from`, which is about to be renamed over the
+    /// database file. etcd locks its database file in the same way. After the rename, the caller
+    /// releases the lock on the old database file.
     fn lock_new_database(&self, from: &str) -> Result<File, DiskError> {
         let file =
             open_to_lock(&self.full_path(from)).map_err(|error| failed("open", from, &error))?;
@@ -193,7 +196,8 @@ impl Disk for MmapDisk {
             .lock()
             .and_then(|()| file.extend(length).map_err(failed))
         {
-            // Remove the partial file on a best-effort basis, because it may be filling the disk.
+            // Try to remove the new file. If the disk ran out of space, the partly allocated file
+            // would otherwise keep the disk full.
             let _ = std::fs::remove_file(&full_path);
             return Err(error);
         }
@@ -223,8 +227,8 @@ impl Disk for MmapDisk {
     }
 
     fn map(&mut self, path: &str) -> Result<Content, DiskError> {
-        // Bypass `Self::open`. For a WAL segment, it would try to take the file lock that the WAL
-        // already holds.
+        // Do not call `Self::open` here. If `path` is a WAL segment, `Self::open` would try to lock
+        // the file, and the WAL already holds that lock.
         let mapped = open_to_lock(&self.full_path(path)).and_then(Mapped::with_gradual_close);
         let mapped = mapped.map_err(|error| failed("map", path, &error))?;
         Ok(mapped.into_content(|| {}))
@@ -278,8 +282,8 @@ pub struct MmapFile {
     path: String,
     /// The file's length in bytes, cached to avoid system calls.
     length: u64,
-    /// The file contains only zeros from this offset to its end. The offset cannot become stale,
-    /// because no file is written through two handles.
+    /// The offset from which the file contains only zeros, up to its end. This field stays accurate
+    /// because each file is written through only one handle.
     zeros_from: u64,
     write_mode: WriteMode,
     /// Whether `sync` calls fsync. Copied from the [`MmapDisk`].
@@ -348,8 +352,8 @@ impl MmapFile {
     }
 
     /// Fails if growing a checkpoint or snapshot file to `end` bytes would use the free space that
-    /// is reserved for the WAL. Small files are exempt, because they take little space and a new
-    /// checkpoint may allow whole WAL segments to be deleted.
+    /// is reserved for the WAL. A small file is allowed to use that space. It needs little, and
+    /// finishing a checkpoint can free space, because old WAL segments can then be deleted.
     fn check_reserve(&self, end: u64) -> io::Result<()> {
         let reserve = space::CHECKPOINT_RESERVE_BYTES;
         if end > self.length.max(reserve / 8) && self.path.starts_with(checkpoint::DIRECTORY) {

@@ -11,17 +11,17 @@ use tracing::warn;
 /// The disk space that must remain free when a checkpoint or a received snapshot is written. This
 /// reserve is for directory entries, and for WAL appends on copy-on-write file systems.
 ///
-/// The reserve is smaller than a WAL segment. A larger reserve could block a checkpoint that barely
-/// fits on the disk, and without that checkpoint no old segments can be purged. If the WAL lacks
-/// space for a new segment, it calls [`wait`] and retries.
+/// The reserve is deliberately too small for a new WAL segment. A larger reserve could reject a
+/// checkpoint that barely fits, and old segments can be purged only after a checkpoint. If the WAL
+/// has no space for a new segment, it calls [`wait`] and retries.
 pub(super) const CHECKPOINT_RESERVE_BYTES: u64 = 8 << 20;
 
 /// The number of times that the WAL retries allocating a segment on a full disk. The retries take
 /// ten seconds in total.
 ///
-/// That is long enough if the space is taken by a checkpoint in progress. Less than one segment's
-/// worth of space is free, so the checkpoint can write at most that much more before it completes
-/// or fails.
+/// The disk might be full only because a checkpoint is being written. Ten seconds is enough to wait
+/// for that checkpoint to complete or fail: the free space is smaller than one WAL segment, so the
+/// checkpoint cannot write much more.
 const RETRIES_MAX: u32 = 100;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -39,8 +39,8 @@ pub(crate) fn check(file: &File, bytes: u64, reserve: u64) -> io::Result<()> {
     }
 }
 
-/// Sleeps before the WAL retries allocating a segment on a full disk. Returns `false` if `retries`
-/// has reached the limit.
+/// Called when the disk is too full for a new WAL segment. Sleeps and returns `true` if the WAL
+/// should retry the allocation. Returns `false` immediately if `retries` has reached the limit.
 pub(super) fn wait(retries: u32) -> bool {
     if retries == 0 {
         warn!("no space for the next WAL segment; writes wait up to 10 seconds for free space");
@@ -58,7 +58,7 @@ fn available(file: &File) -> Option<u64> {
     let stats = rustix::fs::fstatvfs(file)
         .ok()
         .filter(|it| it.f_blocks > 0)?;
-    // Root may use the blocks that the file system reserves.
+    // The root user can also use the file system's reserved blocks, which only `f_bfree` counts.
     let is_root = rustix::process::geteuid().is_root();
     let blocks = if is_root {
         stats.f_bfree

@@ -150,7 +150,8 @@ fn etcds_lock_on_the_database_is_respected_and_taken() {
     );
 }
 
-/// NFSv4 refuses an exclusive lock of a file that was opened for reading only.
+/// NFSv4 grants an exclusive lock only on a file that is open for writing, so such a file must not
+/// be opened read-only.
 #[cfg(target_os = "linux")]
 #[test]
 fn every_file_that_is_locked_for_writing_is_open_for_writing() {
@@ -173,7 +174,8 @@ fn writable_locks(root: &Path) -> Vec<String> {
     let mut locked = Vec::new();
     for descriptor in std::fs::read_dir("/proc/self/fd").unwrap() {
         let descriptor = descriptor.unwrap();
-        // Concurrent tests may close their descriptors at any time.
+        // Skip a descriptor that no longer exists. Other tests run concurrently in this process,
+        // and can close their descriptors at any time.
         let Ok(path) = std::fs::read_link(descriptor.path()) else {
             continue;
         };
@@ -320,8 +322,8 @@ fn resident_bytes(path: &Path) -> u64 {
     bytes
 }
 
-/// A restore observer with a fixed decision. `true` lets the restore finish, and `false` aborts the
-/// restore at its last step.
+/// A `RestoreObserver` that always makes the same decision at the last step of a restore: `true`
+/// lets the restore finish, and `false` aborts it.
 struct FixedVerdict(bool);
 
 impl RestoreObserver for FixedVerdict {
@@ -464,7 +466,8 @@ fn corrupt_file_backed_value_panics() {
     view.get(b"key");
 }
 
-/// The test re-executes itself in a child process, which plays the member that receives SIGBUS.
+/// The test runs itself again in a child process. The child acts as the member, and receives the
+/// SIGBUS.
 #[test]
 #[cfg(target_os = "linux")]
 fn truncated_mapped_file_is_named_in_the_fatal_log() {

@@ -21,15 +21,15 @@ const STEP_BYTES: u64 = if cfg!(test) { 4096 } else { 16 << 20 };
 struct FileState {
     length: u64,
     links: u64,
-    /// True if this is known to be the only descriptor of the file in any process, and the file has
-    /// no other mapping. False if that is unknown.
+    /// `true` only if the file is known to have no other open descriptor in any process, and no
+    /// other memory mapping. `false` if another descriptor or mapping might exist.
     is_only_user: bool,
 }
 
 impl FileState {
-    /// Returns the successive lengths to which the file is truncated, so that its space is freed in
-    /// small steps. The last part is freed when the file is closed. There are no steps if the file
-    /// still has a name, or if it may be open or mapped elsewhere.
+    /// Returns the successive lengths to truncate the file to, so that its space is freed in small
+    /// steps. Closing the file frees whatever remains after the last step. Returns no lengths if
+    /// the file still has a hard link, or if it might be open or mapped elsewhere.
     fn truncation_steps(self) -> impl Iterator<Item = u64> {
         let steps = match self.links == 0 && self.is_only_user {
             true => self.length.saturating_sub(1) / STEP_BYTES,
@@ -41,12 +41,13 @@ impl FileState {
 
 /// Truncates and closes an unlinked file on a new thread.
 pub(super) fn close_gradually(file: File) {
-    // Unlock the file first. Another process might be waiting for the lock, and cannot notice that
-    // the file was replaced until it acquires the lock. Ignore errors, because closing the file
-    // also releases the lock.
+    // Unlock the file before the slow truncation. Another process might be waiting for the lock,
+    // and only after acquiring it can that process see that the path now names a new file. Ignore
+    // errors, because closing the file also releases the lock.
     let _ = file.unlock();
     let builder = thread::Builder::new().name("closing".to_owned());
-    // If the thread cannot start, the file is closed and freed all at once.
+    // If the thread cannot start, the file is simply closed. Its disk space is then freed all at
+    // once instead of gradually.
     if let Err(error) = builder.spawn(move || truncate_gradually(&file)) {
         debug!(
             %error,
@@ -97,9 +98,9 @@ pub(super) fn has_reliable_leases(_: &File) -> bool {
     false
 }
 
-/// Returns `true` only if it is certain that `file` is the only descriptor or mapping of its file,
-/// in any process. It tests this by requesting a write lease (`F_SETLEASE`), which the kernel
-/// grants only in that case.
+/// Returns `true` only if it is certain that no process has another descriptor or a mapping of
+/// `file`. The test is a request for a write lease (`F_SETLEASE`), which the kernel grants only to
+/// a file's sole user.
 #[cfg(target_os = "linux")]
 fn is_only_user(file: &File) -> bool {
     has_reliable_leases(file) && crate::sys::probe_write_lease(file).is_ok()
@@ -116,9 +117,9 @@ mod tests {
 
     const LENGTH: u64 = 10 * STEP_BYTES;
 
-    /// Creates a file and passes its path to `keep`, which can take another reference to the file.
-    /// Then unlinks the file and tries to truncate it. Returns the file's final length and the
-    /// result of `keep`.
+    /// Creates a file, unlinks it and tries to truncate it. Before the unlink, `keep` is called
+    /// with the file's path, and can open, map or hard-link the file. Returns the file's final
+    /// length and the result of `keep`.
     fn length_after<T>(keep: impl FnOnce(&std::path::Path) -> T) -> (u64, T) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");

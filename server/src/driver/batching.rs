@@ -38,15 +38,16 @@ impl ProposalBatcher {
         self.due
     }
 
-    /// Either holds back the proposals in `inputs`, or releases all held proposals to the front of
-    /// `inputs`. `in_flight` is the number of earlier proposals that are still pending.
+    /// Batches proposals. Either moves the proposals from `inputs` into this batcher, or moves all
+    /// held proposals to the front of `inputs`. `in_flight` is the number of proposals that were
+    /// released earlier and are still pending.
     ///
-    /// The held proposals are released if any of these is true:
+    /// The held proposals are released in any of these cases:
     ///
-    /// - Their number has reached half of `in_flight`.
+    /// - The number of held proposals has reached half of `in_flight`.
     /// - `in_flight` is below `IN_FLIGHT_MIN`.
-    /// - Their deadline has been reached.
-    /// - `inputs` contains a request that must not overtake them.
+    /// - The batch's deadline has been reached.
+    /// - `inputs` contains a request that must not overtake the held proposals.
     pub(super) fn hold_or_release(&mut self, now: Time, in_flight: usize, inputs: &mut Vec<Input>) {
         let is_busy = in_flight >= IN_FLIGHT_MIN;
         if is_busy && now < self.due && !inputs.iter().any(must_follow_proposals) {

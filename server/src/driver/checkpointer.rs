@@ -18,8 +18,8 @@ use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::state::{CheckpointInfo, ServerState};
 
-/// A job for the checkpoint thread. Jobs run in order, so `Send` uses the most recently written
-/// checkpoint.
+/// A job for the checkpoint thread. Jobs run in order, so a `Work::Send` job sends the most
+/// recently written checkpoint.
 #[derive(Debug)]
 pub(crate) enum Work {
     /// Write a checkpoint.
@@ -65,8 +65,9 @@ impl<D: SharedDisk> Worker for Checkpointer<D> {
 }
 
 impl<D: SharedDisk> Checkpointer<D> {
-    /// Opens the checkpoint and passes it to the peer thread for sending. A later checkpoint
-    /// replaces the file by renaming, so it does not affect the transfer.
+    /// Opens the checkpoint file and passes it to the peer thread, which sends it to member `to` as
+    /// a snapshot. Writing a new checkpoint does not affect the transfer, because the new file
+    /// replaces the open one by a rename.
     fn send(&mut self, to: MemberId, mut message: Message) {
         let (inbox, state) = (Arc::clone(&self.inbox), Arc::clone(&self.state));
         let link = self.state.metrics.peer(to);

@@ -12,13 +12,13 @@ use quorate_core::wal;
 use crate::host::{SharedDisk, Worker};
 use crate::priority::ThreadPriority;
 
-/// The interval between scans for WAL and checkpoint files. Values can be served from those files
-/// instead of being held in memory. The compression thread also sleeps this long when it finds no
-/// work.
+/// How often the compression thread looks for new WAL segments and checkpoints. The store can read
+/// values from those files instead of holding them in memory. The thread also sleeps this long when
+/// it has no work.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The state of the compression thread. The thread runs on a timer and receives no work items, so
-/// the input queue that every `Worker` has stays empty.
+/// The state of the compression thread. Like every `Worker`, the thread has an input queue. That
+/// queue stays empty, because this thread is driven only by a timer.
 #[derive(Debug)]
 pub(crate) struct CompressionWorker<D> {
     compressor: Compressor,

@@ -6,10 +6,12 @@
 //!                                                               └► replies, to event loops
 //! ```
 //!
-//! For each batch of inputs, every destination receives its outputs together and is woken at most
-//! once. The consensus thread does no file or socket IO, and blocks only on its input queue (see
-//! the `host` module). While the consensus thread sleeps, an event loop can call the node directly
-//! to process that loop's own requests (see the `inline` module).
+//! The outputs of one batch are grouped by destination, so each destination is woken at most once
+//! per batch. The consensus thread does no file or socket IO, and blocks only on its input queue
+//! (see the `host` module).
+//!
+//! While the consensus thread sleeps, an event loop (a thread that serves clients) can process its
+//! own requests by calling the `Node` directly. See the `inline` module.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -46,7 +48,8 @@ pub(crate) struct OutputSinks {
     pub(crate) wal: Arc<Queue<replica::Work>>,
     pub(crate) checkpoints: Arc<Queue<checkpointer::Work>>,
     pub(crate) peers: PeerOutbox,
-    /// Asks the peer thread to fetch KV hashes for a corruption check.
+    /// A channel to the thread that communicates with peers. Each query makes that thread fetch
+    /// `HashKV` results for a corruption check.
     pub(crate) hash_queries: tokio::sync::mpsc::UnboundedSender<HashQuery>,
     /// Reports to the main thread why the Raft node has stopped itself.
     pub(crate) stop: tokio::sync::mpsc::UnboundedSender<String>,
@@ -147,9 +150,9 @@ impl Consensus {
     }
 
     fn batch_proposals(&mut self, now: Time, inputs: &mut Vec<Input>) {
-        // Disable batching in a single-member cluster by telling the batcher that no proposals are
-        // in flight. Batching saves replication rounds, which such a cluster does not have, and the
-        // WAL's group commit already batches the disk writes.
+        // Proposal batching saves replication rounds, but a single-member cluster does not
+        // replicate, and the WAL's group commit already batches its disk writes. To disable
+        // batching in such a cluster, tell the batcher that no proposals are in flight.
         let in_flight = match self.published.members.len() {
             1 => 0,
             _ => self.published.proposals_pending,
@@ -191,8 +194,9 @@ impl Consensus {
         });
     }
 
-    /// Makes the Raft node's status (leader, term and so on) visible to the other threads. This
-    /// must happen before any reply of the current batch is delivered.
+    /// Makes the Raft node's status (leader, term and so on) visible to the other threads. The node
+    /// handles its inputs in batches. Call this before delivering any reply that the current batch
+    /// produced.
     fn publish(&mut self) {
         let status = self.node.status();
         if status != self.published {
@@ -205,8 +209,9 @@ impl Consensus {
         }
     }
 
-    /// Updates the metrics after a batch, and logs slow applies, automatic cluster management
-    /// decisions and finished compactions.
+    /// Updates the metrics after the Raft node has processed a batch of inputs. Also logs requests
+    /// that were slow to apply, decisions made by automatic cluster management, and finished
+    /// compactions.
     fn record_metrics(&mut self) {
         let (work, slow) = (&self.state.metrics.work, self.state.limits.slow_apply);
         for applied in self.node.take_applied() {
@@ -300,7 +305,8 @@ fn log_leader(before: &Status, after: &Status) {
     info!(term = after.term.0, before = %id(before), leader = %id(after), "raft leader changed");
 }
 
-/// Logs the cluster version changes that operators wait for during an upgrade or downgrade.
+/// Logs changes of the cluster version. During an upgrade or downgrade, operators wait for these
+/// log lines.
 fn log_versions(before: &Status, after: &Status) {
     if before.cluster_version != after.cluster_version {
         let from = before.cluster_version.as_deref().unwrap_or_default();
@@ -312,9 +318,9 @@ fn log_versions(before: &Status, after: &Status) {
         };
         info!(from, to, "{message}");
     }
-    // A downgrade completes when all members run the target version. This server can therefore see
-    // a downgrade complete only if the target is its own version. A downgrade to an older version
-    // that ends while this server runs must have been canceled, so it is not logged.
+    // Log the end of a downgrade only if its target is this server's own version. A downgrade to an
+    // older version cannot complete while this server runs, because all members must first run the
+    // target version. If such a downgrade ends, it was canceled.
     let target = |status: &Status| {
         let downgrade = status.downgrade.as_ref().filter(|it| it.enabled)?;
         major_minor(&downgrade.target_version)

@@ -1,7 +1,9 @@
-//! A disk wrapper that fsyncs incrementally, for checkpoints, snapshots and segment preallocation.
+//! A disk wrapper that fsyncs a file repeatedly while the file is being written. The wrapper is
+//! used for checkpoints, snapshots and the preallocation of WAL segments.
 //!
-//! Flushing hundreds of megabytes at once would delay every WAL sync that queues behind it. This
-//! wrapper syncs after each small step instead. It never changes the data that is written.
+//! A single fsync of hundreds of megabytes would delay every WAL sync that queues behind it. This
+//! wrapper syncs after each small amount of data instead. It never changes the data that is
+//! written.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,10 +22,11 @@ const STEP_BYTES: u64 = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct IncrementalSyncDisk<D> {
     disk: D,
-    /// Records the duration of each sync, if set.
+    /// The metrics in which the duration of each sync is recorded, or `None` to record nothing.
     metrics: Option<Arc<Metrics>>,
-    /// Cancels writes to all of this disk's files. Once the flag is set, the next write that would
-    /// trigger a sync fails instead.
+    /// A flag that cancels writing to any file on this disk. This disk wrapper syncs a file
+    /// periodically while the file is being written. Once the flag is set, the next write that is
+    /// due for such a sync fails instead.
     pub(crate) cancel: CancelFlag,
 }
 
@@ -61,9 +64,9 @@ impl<D> IncrementalSyncDisk<D> {
         }
     }
 
-    /// Wraps a disk for writing checkpoints, and records the duration of each sync in etcd's metric
-    /// for backend commit duration. Such a sync is the closest equivalent of a bbolt commit: both
-    /// are a small write followed by an fsync.
+    /// Wraps a disk for writing checkpoints. The wrapper reports the duration of each fsync in
+    /// etcd's metric for backend commit duration. Checkpoints are written in small pieces with an
+    /// fsync after each, which makes each fsync the closest equivalent of a bbolt commit.
     pub(crate) fn with_metrics(disk: D, metrics: Arc<Metrics>) -> Self {
         let metrics = Some(metrics);
         Self {
@@ -125,7 +128,8 @@ impl<D: Disk> Disk for IncrementalSyncDisk<D> {
         let file = self.disk.create(path, 0)?;
         let mut file = self.file(path, file);
         if let Err(error) = file.truncate(length) {
-            // Remove the partial file on a best-effort basis, because it may be filling the disk.
+            // Extending the file may have failed because the disk is full. Try to remove the
+            // partial file, to free the space that it took.
             let _ = self.disk.remove(path);
             return Err(error);
         }

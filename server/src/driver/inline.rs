@@ -1,16 +1,20 @@
-//! Caller-runs policy: decides when an event loop may run the node on its own thread.
+//! Caller-runs policy: decides when an event loop may run the node (the Raft state machine) inline,
+//! instead of waking the consensus thread.
 //!
-//! Waking the consensus thread takes longer than starting a linearizable read, so running the node
-//! inline lowers the read latency of a lightly loaded member. Writes gain too little from it, so
-//! they are always proposed and applied on the consensus thread.
+//! Waking that thread takes longer than starting a linearizable read, so running inline lowers the
+//! read latency of a lightly loaded member. Writes would gain too little, so they are always
+//! proposed and applied on the consensus thread.
 
 use quorate_core::boundary::{Input, Request};
 
-/// The state of the node that determines whether a batch of inputs may run inline.
+/// Decides whether an event loop is allowed to process a batch of Raft inputs on its own thread
+/// ("inline"), instead of waking the consensus thread. Holds the part of the Raft node's state that
+/// affects this decision.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InlinePolicy {
-    /// Whether an MVCC compaction is in progress. The node then runs a slow compaction step with
-    /// every batch, which would stall the event loop.
+    /// Whether an MVCC compaction is in progress. During a compaction, the node runs a slow
+    /// compaction step with every batch of inputs. Running such a batch on an event loop's thread
+    /// would stall that event loop.
     pub(super) is_compacting: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Preallocates and purges WAL segments in the background.
 //!
-//! Writes therefore wait neither for a new segment to be zero-filled, nor for gigabytes of old
-//! segments to be deleted after a checkpoint. A real member uses a thread. Under madsim, where disk
-//! operations take no time, the work is done synchronously.
+//! This keeps WAL writes from waiting while a new segment is zero-filled, or while gigabytes of old
+//! segments are deleted after a checkpoint. In production, the work runs on its own thread. In a
+//! madsim simulation, it runs synchronously, because disk operations take no time there.
 
 use quorate_core::disk::{Disk, DiskError};
 use quorate_core::wal::{Purge, SegmentRequest};
@@ -42,8 +42,8 @@ fn remove_spare(disk: &mut impl Disk, path: Option<&str>) {
     }
 }
 
-/// Deletes the next segment of `purge`. A failure exits the process, because the WAL's state on
-/// disk is then unknown.
+/// Deletes the next WAL segment that `purge` lists. If that fails, exits the process, because the
+/// WAL's state on disk is then unknown.
 fn remove_one<F>(disk: &mut impl Disk, purge: &mut Purge<F>) {
     if let Err(error) = purge.step(disk) {
         exit_on_wal_error(&error.into());
@@ -104,9 +104,9 @@ mod threaded {
             }
         }
 
-        /// Deletes old WAL segments until a request to preallocate a new segment arrives, and
-        /// returns that request. Returns `None` once the job channel is closed and all queued
-        /// segments are deleted.
+        /// Waits for the next request to preallocate a WAL segment, and returns it. While waiting,
+        /// calls `remove` to delete the old segments that are queued for deletion. Returns `None`
+        /// once the job channel is closed and no deletions remain.
         pub(super) fn next_request(
             &mut self,
             mut remove: impl FnMut(&mut Purge<F>),
@@ -118,8 +118,9 @@ mod threaded {
                         self.purges.pop_front();
                         continue;
                     }
-                    // Sleep for `self.pause` before each deletion, to leave disk bandwidth for WAL
-                    // writes. If a new job arrives during the pause, handle that job first.
+                    // Sleep for `self.pause` before deleting each segment, to leave disk bandwidth
+                    // for WAL writes. The sleep is a `recv_timeout`: if a new job arrives, it is
+                    // handled first, and if the wait times out, the segment is deleted.
                     Some(purge) => self.receiver.recv_timeout(self.pause).inspect_err(|_| {
                         let started = Instant::now();
                         remove(purge);
@@ -214,7 +215,8 @@ mod simulated {
     use super::{IncrementalSyncDisk, prepare, remove_one, remove_spare};
     use crate::host::SharedDisk;
 
-    /// Preallocates and purges segments synchronously, under madsim.
+    /// The implementation for the madsim simulator. It preallocates and purges WAL segments
+    /// synchronously, on the caller's thread.
     #[derive(Debug)]
     pub(crate) struct SegmentWorker<D: SharedDisk> {
         disk: IncrementalSyncDisk<D>,
@@ -234,7 +236,7 @@ mod simulated {
             }
         }
 
-        /// Removes the preallocated segment.
+        /// Deletes the preallocated WAL segment at shutdown, if the WAL has not used it.
         pub(crate) fn close(mut self) {
             remove_spare(&mut self.disk, self.spare.as_deref());
         }

@@ -61,13 +61,13 @@ pub(crate) enum Work {
 pub(crate) struct SnapshotReceiver {
     work: Arc<Queue<Work>>,
     next_id: AtomicU64,
-    /// Admits one transfer at a time. A leader never sends two at once, and a second would double
-    /// the disk load.
+    /// Ensures that only one snapshot is received at a time. A leader never sends this member two
+    /// snapshots at once, and a second transfer would double the disk load.
     permit: Semaphore,
 }
 
-/// Abandons an unfinished transfer on drop, including when a closed connection cancels the
-/// receiving task.
+/// A drop guard that aborts a snapshot transfer unless the transfer has finished. This also covers
+/// a connection that closes mid-transfer, which cancels the receiving task.
 struct TransferGuard<'a> {
     receiver: &'a SnapshotReceiver,
     id: u64,

@@ -5,8 +5,8 @@
 
 use quorate_core::types::Ticket;
 
-/// Returns the index of the generator that issued the request ID `ticket`. `slots` is the number of
-/// request ID generators, and must be a power of two.
+/// Returns the index of the request ID generator that issued `ticket`, which is a request ID.
+/// `slots` is the number of generators, and must be a power of two.
 pub fn slot_of(ticket: Ticket, slots: usize) -> usize {
     debug_assert!(
         slots.is_power_of_two(),

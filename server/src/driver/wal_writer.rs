@@ -32,10 +32,10 @@ pub(crate) struct WalWriter<D: SharedDisk> {
     inbox: Arc<Queue<Input>>,
     state: Arc<ServerState>,
     segments: SegmentWorker<D>,
-    /// The channel that delivers Raft entries to the automatic backup, after the backup has asked
-    /// for them to be read from the WAL. The backup makes one such request at a time.
+    /// The channel that sends Raft entries from the WAL to the automatic backup. The entries are
+    /// read only when the backup requests them, and the backup makes one request at a time.
     copies: UnboundedSender<Copied>,
-    /// The results of the current batch of writes, which are sent to the consensus thread together.
+    /// The results of the current batch. They are sent to the consensus thread all at once.
     completions: Vec<Input>,
 }
 

@@ -1,15 +1,16 @@
-//! A per-thread event loop that batches both the requests to the Raft node and the socket writes.
+//! A per-thread event loop that batches requests to the Raft node, and also batches socket writes.
 //!
-//! Connections do not send anything themselves. They queue their requests and append their output
-//! to a buffer. A socket with buffered output is called *dirty*. One task per event loop does the
-//! sending, in rounds called *ticks*. In each tick, the task:
+//! A connection does not send anything itself. It queues its requests for the node, and appends its
+//! output to a buffer. A socket with buffered output is called *dirty*. Each event loop has one
+//! task that does the sending, in rounds called *ticks*. In each tick, the task:
 //!
-//! 1. Takes the node's replies from the event loop's mailbox and wakes their futures.
+//! 1. Takes the node's replies from the event loop's mailbox, and wakes the waiting futures.
 //! 2. Sends all queued requests to the node as one batch.
 //! 3. Writes to each dirty socket once.
 //!
-//! Each event loop runs on a single-threaded runtime. The first request, dirty socket or reply
-//! wakes the task. Connections that are ready at that time run before the task does.
+//! The task is woken as soon as there is a request, a dirty socket or a reply. The runtime is
+//! single-threaded, so connections that are already ready run before the task does. Their work then
+//! joins the same tick.
 //!
 //! Connections and services access the loop through an [`EventLoop`] handle, which works only on
 //! the loop's own thread.
@@ -69,8 +70,8 @@ pub struct LoopParts {
     pub clock: Clock,
     /// The seed of this event loop's random number generator.
     pub seed: u64,
-    /// The peer transport, for requests that only the leader can serve. `None` on threads that
-    /// never forward any.
+    /// The peer transport, used to forward requests that only the leader can serve. `None` on
+    /// threads that never forward requests.
     pub peers: Option<Arc<Transport>>,
 }
 
@@ -89,14 +90,16 @@ struct LoopState {
     clock: Clock,
     peers: Option<Arc<Transport>>,
     dirty: RefCell<Vec<Arc<Socket>>>,
-    /// The sockets whose flush is postponed until the running connection has used its scheduling
-    /// quantum. A socket is added here if it is written to while that quantum is split into time
-    /// slices. Flushing between the slices would delay the responses to other connections.
+    /// The sockets whose flush is postponed until the running connection's turn on the event loop
+    /// ends. A heavily loaded connection can run its turn in several time slices, and a socket is
+    /// added here if it is written to during such a turn. Flushing between the slices would delay
+    /// the responses to other connections.
     deferred_sockets: RefCell<Vec<Arc<Socket>>>,
     /// Whether [`EventLoop::tick_forever`] has already been woken, so that further requests and
     /// socket writes need not wake it again.
     scheduled: Cell<bool>,
-    /// The time at which [`EventLoop::tick_forever`] wakes up if nothing else wakes it.
+    /// The time until which the event loop's main task, [`EventLoop::tick_forever`], sleeps if
+    /// nothing wakes it earlier.
     sleep_deadline: Cell<Time>,
     scheduler: Scheduler,
 }
@@ -200,9 +203,9 @@ impl EventLoop {
         self.local().requests.borrow().is_full()
     }
 
-    /// Calls `work` with this event loop's watch streams. If a watch timer is then due before the
-    /// event loop's planned wakeup, wakes [`EventLoop::tick_forever`] so that the timer does not
-    /// fire late.
+    /// Calls `work` with this event loop's watch streams. `work` might set a watch timer that is
+    /// due before the event loop plans to wake up. In that case, this method wakes the loop's task
+    /// ([`EventLoop::tick_forever`]), so that the timer fires on time.
     pub(crate) fn watches<R>(&self, work: impl FnOnce(&mut Watches) -> R) -> R {
         let local = self.local();
         let mut watches = local.watches.borrow_mut();
@@ -229,7 +232,8 @@ impl EventLoop {
         }
     }
 
-    /// Periodically refreshes this event loop's watch lag and per-client metrics.
+    /// Periodically refreshes two metrics of this event loop: how far its watchers lag behind, and
+    /// the recent cost of each client.
     pub(crate) async fn refresh_metrics_forever(self) {
         let mut interval = tokio::time::interval(METRICS_INTERVAL);
         loop {
@@ -255,7 +259,9 @@ impl EventLoop {
         }
     }
 
-    /// Queues `socket` so that [`EventLoop::tick_forever`] flushes its buffered output.
+    /// Queues `socket` so that [`EventLoop::tick_forever`] flushes its buffered output. If the
+    /// running connection's scheduling quantum is split into time slices, the flush is deferred
+    /// until that quantum ends.
     fn schedule_write(&self, socket: Arc<Socket>) {
         let local = self.local();
         if local.scheduler.is_slice() {
@@ -272,8 +278,8 @@ pub(crate) struct ResponseFuture<'a> {
     event_loop: &'a EventLoop,
     ticket: Ticket,
     rejection: Option<RequestError>,
-    /// Whether the future has not completed yet. Dropping it in that state marks the request as
-    /// abandoned, so that the reply is discarded.
+    /// `true` until the future completes. If the future is dropped before then, its request is
+    /// marked as abandoned, so that the reply is discarded.
     open: bool,
 }
 
@@ -310,9 +316,9 @@ impl LoopState {
         }
     }
 
-    /// Called when a bulk (heavily loaded) connection finishes a scheduling quantum that was split
-    /// into time slices. Requests and socket writes are held back during such a quantum, and this
-    /// method schedules them to be sent.
+    /// Schedules the sending of the requests and socket writes that were deferred. The event loop
+    /// defers them while a heavily loaded connection runs in short time slices. Call this when that
+    /// connection's turn on the thread ends.
     fn release_deferred(&self) {
         self.dirty
             .borrow_mut()

@@ -177,8 +177,8 @@ impl OpenRequests {
     }
 }
 
-/// A multiplicative hasher for request IDs. They are sequential and not chosen by clients, so no
-/// stronger hash is needed.
+/// A multiplicative hasher for request IDs. This weak hash is sufficient, because the IDs are
+/// sequential and clients cannot choose them.
 #[derive(Debug, Default)]
 pub(super) struct TicketHasher(u64);
 

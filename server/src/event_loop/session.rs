@@ -1,7 +1,7 @@
-//! The TLS record layer of a client connection, after its handshake.
+//! The TLS record layer of a client connection whose handshake has finished.
 //!
-//! A session converts between plaintext and TLS records, but does not own the socket. There is no
-//! TLS under madsim.
+//! A `TlsSession` converts between plaintext and TLS records, but does not own the socket. The
+//! build for the madsim simulator has no TLS.
 
 #[cfg(not(madsim))]
 pub(crate) use self::real::TlsSession;

@@ -44,8 +44,8 @@ const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: Stream,
-    /// How long the client may accept none of the pending data before it is disconnected. `None`
-    /// means no limit.
+    /// The client is disconnected if data is waiting to be sent and the client reads none of it for
+    /// this long. `None` means no limit.
     write_timeout: Option<Duration>,
     outgoing: Mutex<Outgoing>,
     /// Counts the socket against its listener's connection limit. The permit is held here because a
@@ -107,8 +107,8 @@ impl Socket {
         }
     }
 
-    /// Asks the event loop to flush this socket, unless it is already queued or a background task
-    /// is writing it.
+    /// Queues this socket for the event loop to flush. Does nothing if the socket is already
+    /// queued, or if a background task is already writing its buffer.
     fn schedule(self: &Arc<Self>, event_loop: &EventLoop, mut outgoing: MutexGuard<'_, Outgoing>) {
         if !mem::replace(&mut outgoing.scheduled, true) {
             drop(outgoing);
@@ -132,7 +132,7 @@ impl Outgoing {
                     .is_none_or(|session| !session.wants_write()))
     }
 
-    /// Makes one write to the socket, and returns the number of bytes that it accepted.
+    /// Writes to the socket once, and returns the number of bytes that the socket accepted.
     fn write_to(&mut self, stream: &Stream) -> io::Result<usize> {
         let Some(session) = &mut self.session else {
             let written = stream.try_write(&self.buffer)?;
@@ -194,21 +194,21 @@ impl LastRead {
     }
 }
 
-/// The async stream that HTTP reads from and writes to. Its writes are buffered in a [`Socket`].
+/// A connection's byte stream, as the HTTP server sees it. Writes are buffered in a [`Socket`].
 #[derive(Debug)]
 pub(crate) struct CoalescingStream {
     event_loop: EventLoop,
     socket: Arc<Socket>,
-    /// Bytes that were read from the socket but not yet returned to the reader. Such bytes are left
-    /// over after detecting the HTTP version, or when the socket returned more than
-    /// [`Self::read_limit`] allows for one read.
+    /// Bytes that were read from the socket but not yet returned to the caller. They are left over
+    /// from detecting the HTTP version, or from a socket read that exceeded [`Self::read_limit`].
     read_ahead: Bytes,
     /// Whether the traffic counts toward the gRPC client byte metrics.
     is_grpc: bool,
     /// Whether the socket carries TLS.
     is_tls: bool,
-    /// If set, delays telling the HTTP/2 library that the socket has closed, until the connection's
-    /// HTTP/2 streams have been dropped. With `None`, the library is told immediately.
+    /// Controls when the HTTP/2 library learns that the socket has closed. With `Some`, the library
+    /// is told only after the connection's HTTP/2 streams have been dropped. With `None`, it is
+    /// told immediately.
     teardown: Option<Teardown>,
     last_read: LastRead,
 }
@@ -255,9 +255,9 @@ impl CoalescingStream {
         self.teardown.insert(Teardown::default()).clone()
     }
 
-    /// Records that the socket has closed. Returns `true` if open HTTP/2 streams must be dropped
-    /// before the HTTP/2 library learns that the socket is closed. In that case, also wakes the
-    /// task that drops the streams.
+    /// Records that the socket has closed. Returns `true` if the close must be hidden from the
+    /// HTTP/2 library for now, because the connection still has open HTTP/2 streams. In that case,
+    /// also wakes the task that drops those streams.
     fn must_defer_close(&self, context: &Context<'_>) -> bool {
         let must_wait = self
             .teardown
@@ -318,9 +318,9 @@ impl CoalescingStream {
         }
     }
 
-    /// Returns how many of the `length` available bytes one read may return. The number is capped
-    /// while the scheduler splits this connection's work into short time slices, so that other
-    /// connections can run in between.
+    /// Returns the maximum number of bytes for one read, when `length` bytes are available. The
+    /// scheduler sometimes runs this connection in short time slices, so that other connections can
+    /// run in between. A read is then limited to `SLICE_BYTES_MAX`.
     fn read_limit(&self, length: usize) -> usize {
         match self.event_loop.local().scheduler.is_slice() {
             true => length.min(SLICE_BYTES_MAX),
@@ -386,9 +386,10 @@ impl AsyncRead for CoalescingStream {
             self.count(|thread| &thread.client_received_bytes, length);
             return Poll::Ready(Ok(()));
         }
-        // Fast path: h2 polls again after every request, so avoid reading the clock or initializing
-        // a buffer when there is no data. An error from this readiness check can be ignored,
-        // because the read below reports it again.
+        // Fast path: return early if the socket has no data, without reading the clock or
+        // initializing a buffer. This case is common, because h2 polls again after every request.
+        // If the readiness check fails, ignore its error, because the read below reports the same
+        // error.
         if !self.is_tls && self.socket.stream.poll_read_ready(context).is_pending() {
             return Poll::Pending;
         }
@@ -437,9 +438,9 @@ impl AsyncWrite for CoalescingStream {
         true
     }
 
-    /// Does not flush, because the event loop writes the buffer later. Only returns the error of an
-    /// earlier failed write. That error is withheld while HTTP/2 streams remain to be dropped (see
-    /// `must_defer_close`).
+    /// Does not flush, because the event loop writes the buffer later. Fails if an earlier write
+    /// has failed. The failure is not reported until the connection's HTTP/2 streams have been
+    /// dropped, which happens a few at a time (see `must_defer_close`).
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.socket.lock().failed {
             Some(kind) if !self.must_defer_close(context) => Poll::Ready(Err(kind.into())),
@@ -480,11 +481,14 @@ impl AsyncWrite for CoalescingStream {
 }
 
 /// Sets `TCP_USER_TIMEOUT`, so that the kernel closes the connection if the client accepts no data
-/// for `timeout`. `None` disables the timeout. HTTP/2 keepalive pings cannot replace this option,
-/// because a connection whose ping has timed out does not close until its buffered data is written.
+/// for `timeout`. `None` disables the timeout.
 ///
-/// The option is set only while data is waiting to be sent. It also applies to TCP keepalive probes
-/// (see `io::listener`), so on an idle connection it would delay the detection of a dead client.
+/// HTTP/2 keepalive pings cannot replace this option. Even after a ping has timed out, the
+/// connection stays open until its buffered data has been written.
+///
+/// The server sets the option only while data is waiting to be sent. The reason is that the option
+/// also affects TCP keepalive probes (see `io::listener`). On an idle connection, it would delay
+/// the detection of a dead client.
 #[cfg(not(madsim))]
 fn set_user_timeout(stream: &Stream, timeout: Option<Duration>) {
     // This fails on Unix sockets, which do not need it because the client is on the same machine.

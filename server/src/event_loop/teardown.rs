@@ -1,8 +1,9 @@
 //! Incremental teardown of an HTTP/2 connection whose client has disconnected.
 //!
-//! When the `h2` crate sees a closed socket, it fails all open streams at once. There may be
-//! thousands, which would stall every other connection on the thread. The closure is therefore
-//! hidden from `h2` until the streams have been dropped, a few in each scheduling quantum.
+//! When the `h2` crate sees a closed socket, it fails all open streams at once. With thousands of
+//! streams, that would stall every other connection on the thread. The server therefore drops the
+//! streams itself, a few at a time, and lets other connections run in between. Only then does it
+//! let `h2` see that the socket is closed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -19,8 +20,10 @@ pub(crate) struct Teardown(Arc<AtomicU8>);
 
 impl Teardown {
     /// Records that the client has disconnected. Returns whether all HTTP/2 streams of the
-    /// connection have been dropped. Until then, the socket must hide the disconnect from `h2`,
-    /// which would fail all streams at once.
+    /// connection have been dropped.
+    ///
+    /// While the result is `false`, the socket must hide the disconnect from `h2`. Otherwise `h2`
+    /// would fail all streams at once and stall the thread.
     pub(crate) fn on_disconnect(&self) -> bool {
         if self.0.load(Ordering::Relaxed) == OPEN {
             self.0.store(DISCONNECTED, Ordering::Relaxed);

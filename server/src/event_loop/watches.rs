@@ -1,5 +1,5 @@
-//! Connects an event loop to the core's watch `Hub`, which turns changes to the store into watch
-//! responses. This module wakes the watch streams and updates their gauges.
+//! Connects an event loop to its `Hub`, the `quorate_core` type that turns store changes into watch
+//! responses. This module wakes the watch streams and updates the watch metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,8 +29,8 @@ pub(crate) struct Watches {
     streams: u64,
     /// The mailbox that notifies this event loop of new revisions.
     mailbox: Arc<Mailbox>,
-    /// Whether this event loop is woken for each new revision of the store. It is off while there
-    /// are no watches, so that writes do not wake the event loop needlessly.
+    /// Whether this event loop is woken for each new revision of the store. This is false while the
+    /// event loop has no watches, so that writes do not wake it needlessly.
     subscribed_to_store: bool,
 }
 
@@ -108,8 +108,8 @@ impl Watches {
         response
     }
 
-    /// Updates the watches if the store has a new revision or one of their timers has expired. Adds
-    /// the wakers of the streams that now have responses to `wakers`.
+    /// Updates the watches if the store has a new revision or a watch timer has expired. Then, for
+    /// each stream that has a response to send, adds the stream's waker to `wakers`.
     pub(crate) fn tick(&mut self, store_advanced: bool, wakers: &mut Vec<Waker>) {
         let now = self.clock.now();
         if !store_advanced && self.hub.deadline() > now {
@@ -140,8 +140,9 @@ impl Watches {
         self.gauges.lag.store(self.hub.lag(), Ordering::Relaxed);
     }
 
-    /// Updates the watch gauges that can be computed in constant time. This runs after every
-    /// change, so a client that has received a response also sees its effect in the metrics.
+    /// Updates the watch gauges that can be computed in constant time. This method runs after every
+    /// change to the watches. By the time a client receives a response, the metrics therefore
+    /// already reflect its request.
     fn publish_counts(&self) {
         let (watchers, behind) = self.hub.watchers();
         let gauges = &self.gauges;

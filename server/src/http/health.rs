@@ -34,8 +34,9 @@ impl Check {
             }
             Self::NonLearner if gauges.is_learner => Err("not supported for learner".to_owned()),
             Self::LinearizableRead => member.linearizable_read().await,
-            // The alarm and learner checks fail only in the arms above. A serializable read of the
-            // in-memory store cannot fail, so `SerializableRead` always passes.
+            // `DataCorruption` and `NonLearner` reach this arm only if they passed the conditions
+            // above. `SerializableRead` always passes, because a serializable read of the in-memory
+            // store cannot fail.
             Self::DataCorruption | Self::NonLearner | Self::SerializableRead => Ok(()),
         }
     }
@@ -49,7 +50,7 @@ const READYZ: &[Check] = &[
     Check::NonLearner,
 ];
 
-/// The checks that one request path selects.
+/// The health checks to run for one `/livez` or `/readyz` URL path.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Checks {
     /// `livez` or `readyz`.

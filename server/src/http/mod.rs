@@ -228,9 +228,9 @@ impl HttpEndpoints {
         let render = charge_to_current_client(move || metrics.render(&gauges));
         let permit = Arc::clone(&self.shared.render_permit).acquire_owned();
         // Only one request at a time is allowed to render the metrics. Wait for the permit in a
-        // separate task, so that rendering starts as soon as the permit is granted. If this future
-        // waited for the permit itself, it would hold the permit until its connection is next
-        // polled, and block all other `/metrics` requests in the meantime.
+        // separate task, so that rendering starts as soon as the permit is granted. Without that
+        // task, a granted permit would sit unused until this request's connection is next polled,
+        // and all other `/metrics` requests would have to wait.
         let mut rendering = JoinSet::new();
         rendering.spawn(async move {
             let permit = permit.await;
@@ -327,8 +327,8 @@ fn allows(list: &[String], value: &str) -> bool {
     list.is_empty() || list.iter().any(matches)
 }
 
-/// Returns a 405 response unless the method is GET. All endpoints except `/metrics` accept only
-/// GET.
+/// Returns a 405 response unless the method is GET. This function is not used for `/metrics`, which
+/// also accepts other methods.
 fn reject_non_get<B>(request: &Request<B>) -> Option<HttpResponse> {
     if request.method() == Method::GET {
         return None;

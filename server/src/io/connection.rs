@@ -146,9 +146,9 @@ async fn serve_http1(
                 async move {
                     let _guard = guard;
                     let response = endpoints::serve(kind, identity, services, request).await;
-                    // Report the request to the scheduler only after serving it. Otherwise, a
-                    // client could send only the headers and never the body, and the scheduler
-                    // would still treat its connection as one that has made an RPC.
+                    // The scheduler gives priority to connections that have made an RPC. Count this
+                    // request only after serving it, so that a client cannot gain that priority by
+                    // sending headers without a body.
                     scheduler::count_call(services.event_loop());
                     Ok::<_, Infallible>(response)
                 }

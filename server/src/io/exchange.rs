@@ -57,8 +57,9 @@ impl http_body::Body for RequestBody {
 
 /// Runs `handler` and sends its response.
 ///
-/// `handler` is a closure because a future passed as an argument would take up space twice in this
-/// function's state: once as the argument and once as the pinned local variable.
+/// `handler` is a closure that creates the future. If the future itself were the argument, this
+/// async function's state would hold it twice: once as the argument and once as the pinned local
+/// variable.
 pub(super) async fn run<F: Future<Output = Reply>>(
     mut respond: SendResponse<Bytes>,
     mut deadline: Deadline,

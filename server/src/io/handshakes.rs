@@ -99,7 +99,7 @@ impl Handshakes {
             tls_config,
             permit,
         };
-        // The send fails only during shutdown, when dropping the connection is correct.
+        // The send fails only during shutdown. The connection is then dropped, as intended.
         let _ = self.0.send(pending).await;
     }
 }
@@ -183,8 +183,8 @@ fn certificate_user(
         .map(Arc::from)
 }
 
-/// Logs a failed handshake with etcd's message. A client that merely disconnected is logged at
-/// debug level.
+/// Logs a failed handshake, with the same message as etcd. If the client merely disconnected, the
+/// message is logged at debug level instead of as a warning.
 fn log_rejected(remote: Remote, error: &io::Error) {
     let is_disconnect = matches!(
         error.kind(),

@@ -36,8 +36,8 @@ use crate::state::Limits;
 /// An effectively infinite timeout that can be added to an `Instant` without overflow.
 const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Serves a client that has sent the HTTP/2 preface. Returns when the client disconnects, or when
-/// `closing` is true and all its RPCs have finished.
+/// Serves a client that has sent the HTTP/2 preface. Returns when the client disconnects. Once
+/// `closing` is true, also returns as soon as all of the client's RPCs have finished.
 pub(super) async fn serve(
     mut io: CoalescingStream,
     kind: Traffic,
@@ -130,7 +130,7 @@ impl Router {
     /// Returns the future that serves `request`: a gRPC service for gRPC, and an HTTP endpoint
     /// otherwise.
     fn route(&self, request: Request<RecvStream>, respond: SendResponse<Bytes>) -> Preemptible {
-        // Box the request because it is moved several times.
+        // Box the request so that moving it is cheap. It is moved several times.
         let mut request = Box::new(request.map(RequestBody::new));
         accounting::count_request(request.headers());
         scheduler::count_call(self.services.event_loop());

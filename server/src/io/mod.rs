@@ -1,8 +1,8 @@
 //! The IO threads, which serve client connections.
 //!
 //! Each thread runs an event loop. A new connection is assigned to the thread with the fewest
-//! connections and stays there. This module never interprets a request, which is the job of
-//! `services`, and does not talk to the consensus thread except through the event loop.
+//! connections, and never moves. This module passes requests to the `services` module without
+//! interpreting them. All communication with the consensus thread goes through the event loop.
 
 mod connection;
 mod endpoints;
@@ -121,7 +121,7 @@ impl IoThread {
         self.entry.clone()
     }
 
-    /// Closes the thread's connections and waits for it to exit.
+    /// Closes the thread's connections, and waits for the thread to exit.
     pub async fn close(self) {
         self.closing.send_replace(true);
         self.thread.join().await;
@@ -134,8 +134,8 @@ pub async fn assign(threads: &[IoThreadSender], stream: Detached, remote: Remote
     dispatch(threads, stream, remote, kind, ConnectionSetup::default()).await;
 }
 
-/// Like [`assign`], but also holds `permit`, which counts the connection against its listener's
-/// limit, until the socket is closed.
+/// Like [`assign`], but also holds `permit` until the socket is closed. The permit counts the
+/// connection against its listener's connection limit.
 pub(crate) async fn assign_with_permit(
     threads: &[IoThreadSender],
     stream: Detached,
@@ -234,8 +234,8 @@ async fn serve_connections(
         scheduler::yield_to_io().await;
     }
     let drained = async { while tasks.join_next().await.is_some() {} };
-    // Watch streams never finish on their own, so connections that remain after the timeout are
-    // dropped.
+    // Wait for the open connections to finish, and drop those that remain after the timeout. The
+    // timeout is needed because a watch stream never finishes on its own.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
 }
 

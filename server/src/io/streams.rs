@@ -84,8 +84,8 @@ impl Streams {
         false
     }
 
-    /// Polls the ready streams until the connection's scheduling quantum expires. Returns whether
-    /// any stream finished.
+    /// Polls the ready streams until no stream is ready or the connection has used up its time
+    /// slice. Returns whether any stream finished.
     fn run_ready(&mut self, context: &mut Context<'_>) -> bool {
         let mut has_finished = false;
         while self.run_until_one_finishes(context) {
@@ -94,8 +94,8 @@ impl Streams {
         has_finished
     }
 
-    /// Polls the ready streams until one of them finishes or the connection's scheduling quantum or
-    /// time slice expires. Returns whether a stream finished.
+    /// Polls the ready streams until one of them finishes, or until the connection has used up the
+    /// time that the scheduler gave it. Returns whether a stream finished.
     fn run_until_one_finishes(&mut self, context: &mut Context<'_>) -> bool {
         !self.streams.is_empty()
             && !scheduler::poll_expired(&self.event_loop, context)
@@ -192,8 +192,8 @@ mod tests {
             move |context| {
                 streams.poll(context, |context| {
                     seen.lock().unwrap().push(dropped.load(Ordering::Relaxed));
-                    // Behave like a closed socket, which reports the disconnect only after all
-                    // streams have been dropped.
+                    // Behave like a real connection whose socket has closed: delay reporting the
+                    // disconnect until all of the connection's streams have been dropped.
                     if teardown.on_disconnect() {
                         return Poll::Ready(ControlFlow::Break(()));
                     }

@@ -115,8 +115,8 @@ pub fn starting_member(member: MemberId, cluster: ClusterId) {
     );
 }
 
-/// Logs that `--initial-election-tick-advance` is off. With this setting, a member of a
-/// multi-member cluster waits a full election timeout at startup.
+/// Logs that `--initial-election-tick-advance` is disabled. A member of a multi-member cluster then
+/// waits a full election timeout at startup before it campaigns.
 pub(crate) fn skipping_tick_advance(election_ticks: u32) {
     info!(
         "election-ticks" = election_ticks,

@@ -104,8 +104,8 @@ fn add_member(out: &mut Fields, config: &Config) {
     );
 }
 
-/// Adds the URL and bootstrap fields. As in etcd, the initial cluster and its token are blank if
-/// the member already has data.
+/// Adds the log fields for the member's URLs and bootstrap settings. As in etcd, the fields for the
+/// initial cluster and its token are blank if the member already has data.
 fn add_cluster(out: &mut Fields, config: &Config, member_initialized: bool) {
     for (name, urls) in [
         (
@@ -175,7 +175,8 @@ mod tests {
         discovery-insecure-skip-tls-verify discovery-cert discovery-key discovery-cacert discovery-user \
         downgrade-check-interval max-learners v2-deprecation";
 
-    /// The etcd fields that describe its Go build and runtime, which Quorate omits.
+    /// The fields of etcd's startup log line that Quorate omits. They describe etcd's Go build and
+    /// runtime.
     const OMITTED_FIELDS: [&str; 5] = ["git-sha", "go-version", "go-os", "go-arch", "max-cpu-set"];
 
     #[test]

@@ -11,14 +11,15 @@ use super::policy::Sample;
 /// a number just below 2^63.
 const UNLIMITED_BYTES: u64 = 1 << 62;
 
-/// The mounted cgroup hierarchies that may have the memory controller.
+/// The mounted cgroup hierarchies in which the memory controller might be enabled.
 #[derive(Debug)]
 pub(super) struct Cgroups(Vec<Mount>);
 
 #[derive(Debug)]
 struct Mount {
     is_v2: bool,
-    /// The cgroup that is mounted. In a container it may not be the root of the hierarchy.
+    /// The path of the cgroup that is mounted at `point`. In a container, this cgroup is not
+    /// necessarily the root of the hierarchy.
     root: PathBuf,
     point: PathBuf,
 }
@@ -29,9 +30,9 @@ impl Cgroups {
         Self(mountinfo.lines().filter_map(Mount::parse).collect())
     }
 
-    /// Returns the memory limit and usage of each limited cgroup that contains this process.
-    /// `membership` is the text of `/proc/self/cgroup`, and `used_bytes` is the process's anonymous
-    /// memory.
+    /// Returns the memory limit and usage of each cgroup that contains this process and has a
+    /// memory limit. `membership` is the text of `/proc/self/cgroup`. `used_bytes` is the size of
+    /// the process's anonymous memory.
     pub(super) fn samples(&self, membership: &str, used_bytes: u64) -> Vec<Sample> {
         let mut samples = Vec::new();
         for mount in &self.0 {
@@ -138,9 +139,9 @@ mod tests {
     const V1: &str = "cgroup cgroup rw,cpu,memory";
     const V2: &str = "cgroup2 cgroup2 rw";
 
-    /// Builds a cgroup tree from `files`, and samples it for a process that uses 100 bytes. Returns
-    /// one pair for each cgroup that limits the process: (the limit, the bytes that count against
-    /// the limit in addition to those 100).
+    /// Builds a cgroup tree from `files`, and reads the memory limits of a process that uses 100
+    /// bytes. Returns `(limit, other_bytes)` for each cgroup that limits the process. `other_bytes`
+    /// is the usage that counts against the limit, excluding the 100 bytes of the process itself.
     fn limits_in(
         kind: &str,
         root: &str,

@@ -10,13 +10,14 @@ use super::cgroup::{Cgroups, field};
 use super::policy::Sample;
 use crate::allocator;
 
-/// An allowance for the untouched parts of partly used allocator pages. That memory is not
-/// resident, but it counts against rlimits. It measured about 65 MiB with two IO threads.
+/// An estimate of the heap memory that the allocator has reserved in partly used pages, but that
+/// was never touched. Such memory is not resident, but it counts against rlimits. About 65 MiB were
+/// measured with two IO threads.
 const UNTOUCHED_HEAP_BYTES: u64 = 96 << 20;
 
-/// The bytes of virtual address space that a restart needs for each byte of stored data. Recovery
-/// memory-maps the WAL once and the checkpoint file three times, and the checkpoint file is larger
-/// than the data that it holds.
+/// The virtual address space that a restart needs, as a multiple of the data size. Recovery
+/// memory-maps the WAL once and the checkpoint file three times. The factor is 5 rather than 4
+/// because the checkpoint file is larger than the data that it holds.
 const MAPPED_PER_DATA_BYTE: u64 = 5;
 
 /// Samples memory usage against the process's cgroup limits and rlimits.
@@ -31,9 +32,9 @@ impl Limits {
         Self { cgroups }
     }
 
-    /// Returns the memory usage measured against the tightest limit, which is the limit with the
-    /// least space left. Returns `None` if there is no limit. `database_bytes` is the size that
-    /// counts toward the storage quota.
+    /// Returns the memory limit that has the least free space left, together with the member's
+    /// usage under that limit. Returns `None` if there is no memory limit. `database_bytes` is the
+    /// database size that counts toward the storage quota.
     pub(super) fn sample(&self, database_bytes: u64, keys: u64) -> Option<Sample> {
         let status = read("/proc/self/status");
         let bytes = |name| field(&status, name).map(|kibibytes| kibibytes << 10);
@@ -46,9 +47,9 @@ impl Limits {
             ("RLIMIT_AS", Resource::As, "VmSize:", heap + maps),
         ] {
             if let Some(limit_bytes) = getrlimit(resource).current {
-                // Estimate the memory use outside the heap by subtracting the allocator's reserved
-                // memory from the kernel's counter. The counter includes all of the reserved
-                // memory, even the part that has been freed.
+                // Estimate the memory use outside the heap. `counter` is the kernel's total for the
+                // process. It includes all memory that the allocator has reserved for the heap,
+                // even memory that has since been freed, so subtract that reserved memory.
                 let reserved = allocator::reserved_bytes().unwrap_or(heap);
                 let overhead_bytes =
                     bytes(counter)?.saturating_sub(reserved) + UNTOUCHED_HEAP_BYTES;

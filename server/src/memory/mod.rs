@@ -1,12 +1,13 @@
 //! Memory limits and memory locking.
 //!
-//! The `monitor` submodule rejects writes before a cgroup limit or an rlimit is reached. This file
-//! implements `--memory-mlock`, which keeps the member's memory from being swapped out.
+//! The `monitor` submodule rejects writes before the member's memory use reaches a cgroup limit or
+//! an rlimit. This file implements `--memory-mlock`, which keeps the member's memory from being
+//! swapped out.
 //!
 //! Pages are locked when they are first accessed, so reserved but unused stacks and heaps use no
-//! RAM. The data can grow, and an allocation beyond `RLIMIT_MEMLOCK` would abort the process. With
-//! `--memory-mlock`, startup therefore fails if that limit is finite, unless the process has the
-//! `CAP_IPC_LOCK` capability.
+//! RAM. As the store grows, the locked memory could exceed `RLIMIT_MEMLOCK`, and the process would
+//! then abort. With `--memory-mlock`, the member therefore starts only if that limit is infinite or
+//! the process has the `CAP_IPC_LOCK` capability.
 
 mod cgroup;
 mod limits;

@@ -26,20 +26,21 @@ use crate::gauges::key_count;
 use crate::services::set_no_space_alarm;
 use crate::state::ServerState;
 
-/// A file that exists in the data directory while the NOSPACE alarm is raised for lack of memory.
-/// It is needed because the alarm survives a restart, but does not record why it was raised.
+/// The path of a marker file in the data directory. The file exists while the NOSPACE alarm is
+/// raised because of low memory. The alarm survives a restart but does not record its cause, so the
+/// member needs this file to recognize the cause.
 const MARKER: &str = "member/memory-alarm";
 
 /// The delay before the member proposes the NOSPACE alarm again. It does so if the previous
 /// proposal failed, or if an operator disarmed the alarm while free memory is still low.
 const ALARM_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often the allocator is told to return its free memory to the kernel, while the member is
-/// rejecting writes for lack of memory.
+/// While the member is rejecting writes for lack of memory, it tells the allocator at this interval
+/// to return free memory to the kernel.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Warns if the process would reach a memory limit, and start rejecting writes, before the store
-/// reaches its storage quota.
+/// Logs a warning if the process would reach a memory limit before the store reaches its storage
+/// quota. The member would then reject writes although the quota is not used up.
 pub(crate) fn warn_if_quota_cannot_fit(quota_bytes: i64) {
     let sample = Limits::new().sample(0, 0);
     if let Some(sample) = sample.filter(|sample| !sample.fits_quota(quota_bytes)) {
@@ -143,9 +144,9 @@ async fn maintain_alarm(event_loop: EventLoop, marker: PathBuf, changed: Arc<Not
             is_active: state.status().alarms.contains(&own_alarm),
             is_for_memory,
         };
-        // Do not change the alarm until this member has caught up with the Raft log after a
-        // restart, which `is_published` indicates. Until then, the member's state might lack a
-        // NOSPACE alarm that was raised for the storage quota.
+        // After a restart, do not change the alarm until this member has caught up with the Raft
+        // log. `is_published` becomes true at that point. Before then, the member might not have
+        // applied a NOSPACE alarm that was raised for the storage quota.
         let action = alarm.action().filter(|_| state.status().is_published);
         is_for_memory = match action {
             None => is_for_memory,
@@ -182,8 +183,9 @@ async fn propose(event_loop: &EventLoop, action: AlarmAction) -> bool {
     result.is_ok()
 }
 
-/// Creates or removes the file that records that NOSPACE was raised for lack of memory. The file is
-/// not synced: if a crash loses it, an operator only has to disarm the alarm manually.
+/// Creates or removes the marker file at `path`. The file exists while the NOSPACE alarm is raised
+/// for lack of memory. It is not synced, because losing it in a crash only means that an operator
+/// must disarm the alarm manually.
 fn set_marker(path: &Path, exists: bool) {
     let result = match exists {
         true => fs::write(path, ""),

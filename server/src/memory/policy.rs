@@ -3,18 +3,17 @@
 
 use std::time::Duration;
 
-/// The minimum memory to keep free below a limit, for requests in flight, the Raft log cache and a
-/// checkpoint's buffers.
+/// The minimum gap to keep between memory usage and a memory limit. The gap leaves space for
+/// requests in flight, the Raft log cache and the buffers for writing a checkpoint.
 const HEADROOM_BYTES_MIN: u64 = 48 << 20;
 
-/// The memory reserved per key, for the tombstone that deleting the key would add. The tombstone of
-/// a short key was measured at about 40 bytes. The general reserve of free memory (the headroom)
-/// covers longer keys.
+/// The memory to reserve for each key, because deleting the key adds a tombstone. A short key's
+/// tombstone was measured at about 40 bytes. The larger tombstone of a long key also uses some of
+/// the general memory headroom.
 const TOMBSTONE_BYTES: u64 = 64;
 
-/// The highest expected rate of memory growth. The interval between memory samples is computed from
-/// this rate, so that the next sample is due before usage can pass the threshold for rejecting
-/// writes.
+/// The highest expected rate of memory growth. Memory usage is sampled often enough that, even at
+/// this rate, usage cannot pass the threshold for rejecting writes before the next sample is due.
 const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -25,8 +24,9 @@ pub(super) struct Sample {
     /// The kind of limit, such as `cgroup` or `RLIMIT_AS`, for log lines.
     pub(super) source: &'static str,
     pub(super) limit_bytes: u64,
-    /// The bytes that count toward the limit but are not the member's data. For a cgroup limit,
-    /// these are other processes and tmpfs files. For an rlimit, they are thread stacks.
+    /// The memory that counts toward the limit but does not hold the member's data. For a cgroup
+    /// limit, this is the memory of other processes and of tmpfs files. For an rlimit, it is the
+    /// memory of the thread stacks.
     pub(super) overhead_bytes: u64,
     pub(super) used_bytes: u64,
 }
@@ -61,30 +61,31 @@ impl Sample {
         self
     }
 
-    /// Compares the samples, each of which describes the usage under one memory limit. Returns the
-    /// sample with the fewest bytes left before writes are rejected. That number is negative if the
-    /// usage is already above the threshold.
+    /// Returns the sample that has the fewest bytes left until `threshold_bytes`, where the member
+    /// starts to reject writes. Each sample describes the usage under one memory limit. A sample
+    /// that is already above its threshold has a negative number of bytes left.
     pub(super) fn tightest(samples: impl IntoIterator<Item = Self>) -> Option<Self> {
         let slack = |it: &Self| i128::from(it.threshold_bytes()) - i128::from(it.used_bytes);
         samples.into_iter().min_by_key(slack)
     }
 
-    /// Returns whether the data can grow to the storage quota before lack of memory stops writes. A
-    /// negative quota is unlimited, so it never fits.
+    /// Returns whether enough memory is free to hold a full storage quota of data without rejecting
+    /// writes. A negative `quota_bytes` means that there is no quota, and then the result is
+    /// `false`.
     pub(super) fn fits_quota(&self, quota_bytes: i64) -> bool {
         let free_bytes = self.threshold_bytes().saturating_sub(self.used_bytes);
         u64::try_from(quota_bytes).is_ok_and(|quota_bytes| quota_bytes <= free_bytes)
     }
 }
 
-/// Decides whether writes are rejected for lack of memory, with hysteresis so that the NOSPACE
-/// alarm does not flap.
+/// Decides whether to reject writes for lack of memory. The decision uses hysteresis, so that the
+/// NOSPACE alarm is not raised and cleared in quick succession.
 #[derive(Debug, Default)]
 pub(super) struct Policy {
     is_full: bool,
-    /// The size of the stored data at the time when writes were last rejected for lack of memory.
-    /// It is reset to `None` once memory usage falls well below the level at which writes are
-    /// rejected.
+    /// The largest size of the stored data during the most recent period in which writes were
+    /// rejected for lack of memory. It is reset to `None` once memory usage falls well below the
+    /// threshold for rejecting writes.
     full_data_bytes: Option<u64>,
 }
 
@@ -100,11 +101,12 @@ impl Policy {
         let was_full = self.is_full;
         let with_hysteresis = |bytes: u64| if was_full { bytes - bytes / 16 } else { bytes };
         let threshold = sample.threshold_bytes();
-        // If the data has shrunk since writes were last rejected, allow writes up to
-        // `ceiling_bytes`, which is above the normal threshold. This is needed because memory usage
-        // can stay high after a compaction, for two reasons. First, the freed memory is fragmented.
-        // Second, the newest tombstones remain until a later revision is compacted, and only
-        // another write can create that revision.
+        // Memory usage can stay high even after a compaction has shrunk the data. The freed memory
+        // is fragmented. Also, the newest tombstones remain until a later revision is compacted,
+        // and creating that revision takes a write.
+        //
+        // So if the data has shrunk since writes were last rejected, allow writes until usage
+        // reaches `ceiling_bytes`, which is above the normal threshold.
         let has_shrunk = self
             .full_data_bytes
             .is_some_and(|full| data_bytes < with_hysteresis(full));
@@ -144,8 +146,8 @@ pub(super) struct Alarm {
 pub(super) enum Action {
     Raise,
     Clear,
-    /// Memory is available again, but the storage quota is exceeded. Keep the alarm active, and
-    /// leave it for the operator to disarm.
+    /// Memory is no longer full, but the storage quota is exceeded. The NOSPACE alarm stays active
+    /// until the operator disarms it.
     LeaveToOperator,
 }
 
@@ -155,8 +157,8 @@ impl Alarm {
             (true, _) => (!self.is_active).then_some(Action::Raise),
             (false, false) => None,
             (false, true) if self.is_over_quota => Some(Action::LeaveToOperator),
-            // Clear the alarm even if `is_active` is false, because the Raft proposal that raises
-            // the alarm might still be in flight.
+            // Clear the alarm even if it appears inactive (`is_active` is false). The alarm is
+            // raised through a Raft proposal, and that proposal might still be in flight.
             (false, true) => Some(Action::Clear),
         }
     }

@@ -13,15 +13,16 @@ pub struct BackupMetrics {
     pub is_wanted: Gauge,
     /// The number of bytes written to the backup target.
     pub bytes: Counter,
-    /// The number of failed attempts to write to the backup target or to create a snapshot.
+    /// The number of backup operations that failed: writes to the backup target, and attempts to
+    /// create a snapshot.
     pub failures: Counter,
     /// The creation time of the latest full snapshot in the backup, as a Unix timestamp in seconds.
     pub image_taken: Gauge,
     /// The number of times that this member detected a gap in the backup: objects were missing from
     /// the backup target, or Raft entries were purged before they were uploaded.
     pub(crate) losses: Counter,
-    /// 1 if this member is the leader and another cluster with the same ID is writing to its backup
-    /// target, otherwise 0.
+    /// 1 if this member is the leader and has detected another cluster with the same ID writing to
+    /// the same backup location. Otherwise 0.
     pub(crate) conflict: Gauge,
     /// The time of the oldest write that has not been backed up yet.
     oldest_pending_write: Mutex<Option<Instant>>,

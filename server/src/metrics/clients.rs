@@ -23,7 +23,7 @@ use super::lock;
 /// The maximum number of clients whose costs one IO thread tracks per measurement period.
 const CLIENTS_MAX: usize = 64;
 
-/// The number of clients that are exported as metrics.
+/// The maximum number of clients whose costs are exported as metrics.
 const TOP_CLIENTS_MAX: usize = 10;
 
 /// Client costs are accumulated in periods of this length. The exported metrics cover the current
@@ -36,8 +36,8 @@ const NAME_CHARACTERS_MAX: usize = 64;
 /// The identity of a client in metrics: its user name, or else its address and user agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Client {
-    /// A hash of the other fields. It is the first field, so that most comparisons need no string
-    /// comparison.
+    /// A hash of the other fields. The derived comparisons check this field first, so they rarely
+    /// need to compare the strings.
     hash: u64,
     /// The authenticated user, or empty if unknown.
     pub user: String,
@@ -60,7 +60,7 @@ pub struct Cost {
     pub time: Duration,
 }
 
-/// The recent per-client costs on one IO thread.
+/// The resources that each client has recently consumed on one IO thread.
 #[derive(Debug, Default)]
 pub struct Costs(Mutex<Periods>);
 
@@ -136,8 +136,8 @@ impl Costs {
         lock(&self.0).current.add(client, cost);
     }
 
-    /// Starts a new measurement period if the current one has ended, and discards costs from before
-    /// the previous period. `now` is the time since startup.
+    /// Starts a new measurement period if the current one has ended. Only the costs of the current
+    /// and the previous period are kept. `now` is the time since startup.
     pub(crate) fn advance(&self, now: Duration) {
         lock(&self.0).advance(now);
     }
@@ -188,8 +188,8 @@ fn period(now: Duration) -> u32 {
     (now.as_secs() / PERIOD.as_secs()) as u32
 }
 
-/// Sums each client's costs over all IO threads. Returns the most expensive clients in descending
-/// order of time, and the length of the time window that the costs cover.
+/// Sums each client's costs over all IO threads. Returns the clients that used the most IO thread
+/// time, in descending order. Also returns the length of the measurement window.
 pub(super) fn top_clients<'a>(
     per_thread: impl Iterator<Item = &'a Costs>,
     now: Duration,

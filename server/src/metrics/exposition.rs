@@ -209,7 +209,8 @@ fn push_braced(out: &mut String, labels: Labels<'_>) -> Range<usize> {
     written
 }
 
-/// Appends `a="1",b="2"`, and returns the range that it occupies.
+/// Appends `labels` to `out` in the form `a="1",b="2"`. Returns the byte range of the appended text
+/// in `out`.
 fn push_labels(out: &mut String, labels: Labels<'_>) -> Range<usize> {
     debug_assert!(labels.is_sorted(), "unsorted labels: {labels:?}");
     let start = out.len();

@@ -38,7 +38,7 @@ impl Method {
     }
 }
 
-/// The methods whose metrics etcd registers at startup.
+/// The gRPC methods that have metrics from startup on, even before their first call, as in etcd.
 pub const METHODS: [Method; Rpc::METERED_COUNT] = {
     let mut methods = [Method::from_rpc(Rpc::from_index(0)); Rpc::METERED_COUNT];
     let mut position = 1;

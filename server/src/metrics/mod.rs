@@ -81,8 +81,8 @@ pub struct Metrics {
     pub wal_write: Histogram,
     /// The time to write a checkpoint.
     pub checkpoint: Histogram,
-    /// The time to flush each 1 MiB chunk of a checkpoint, exported as etcd's backend commit
-    /// duration.
+    /// The time to flush one 1 MiB chunk of a checkpoint. It is exported under the name of etcd's
+    /// metric for the backend commit duration.
     pub commit: Histogram,
 
     /// The number of this member's proposals that timed out before they were applied.
@@ -257,7 +257,8 @@ pub struct Gauges {
     pub quota_bytes: i64,
     /// The database size that counts against the quota, in bytes.
     pub db_bytes: i64,
-    /// The part of `db_bytes` that is in use.
+    /// The counterpart of etcd's `dbSizeInUse`. It equals `db_bytes`, because the store has no free
+    /// pages.
     pub db_bytes_in_use: i64,
     /// The current revision.
     pub revision: i64,
@@ -310,9 +311,8 @@ impl Metrics {
         }
     }
 
-    /// Uses `vitals` as the member's health indicators, instead of the empty ones that the
-    /// constructor created. `vitals` already holds the measurements taken since the process
-    /// started.
+    /// Replaces the empty health indicators that the constructor created with `vitals`. This keeps
+    /// the measurements that `vitals` has collected since the process started.
     #[must_use]
     pub fn with_vitals(self, vitals: Arc<Vitals>) -> Self {
         Self { vitals, ..self }

@@ -212,7 +212,8 @@ impl ThreadShards {
         shards.map(|thread| counter(thread).value()).sum()
     }
 
-    /// Merges a histogram over all shards.
+    /// Returns the sum of one histogram over all per-thread shards. The `histogram` function
+    /// selects that histogram from a shard.
     pub(super) fn histogram(
         &self,
         histogram: impl Fn(&ThreadMetrics) -> &Histogram,

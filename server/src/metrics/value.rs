@@ -133,7 +133,8 @@ pub struct HistogramSnapshot {
     pub buckets: Buckets,
     /// The count for each bound, followed by the `+Inf` bucket. The counts are not cumulative.
     pub counts: Vec<u64>,
-    /// The sum of all observations, before scaling by [`Buckets::unit`].
+    /// The sum of all observations, in the unit in which they were recorded. Multiply by
+    /// [`Buckets::unit`] to get the value that `/metrics` shows.
     pub sum: u64,
 }
 

@@ -1,5 +1,5 @@
-//! Metrics of background work: the node's counters, apply latency, compaction, defragmentation and
-//! snapshots.
+//! Metrics of background work: counters reported by the Raft node, apply latency, compaction,
+//! defragmentation and snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -47,8 +47,8 @@ pub(super) const OPERATIONS: [&str; 30] = [
     "unknown",
 ];
 
-/// The maximum number of distinct reasons under which failed learner promotions are counted.
-/// Further reasons are counted as "other".
+/// The maximum number of distinct reasons in the metric that counts failed learner promotions. Once
+/// this limit is reached, a failure with a new reason is counted as "other".
 const REASONS_MAX: usize = 32;
 
 /// Exponential latency buckets from 10 ms to 655 s.

@@ -6,11 +6,12 @@
 
 use quorate_net::peer::limits::CONNECTIONS_MAX;
 
-/// The minimum number of file descriptors that are reserved for files and outgoing connections.
-/// Listeners cannot use these descriptors. etcd reserves the same number.
+/// The minimum number of file descriptors to reserve for files and outgoing connections. Incoming
+/// connections cannot use the reserved descriptors. etcd reserves the same number.
 const RESERVE_MIN: usize = 150;
 
-/// The maximum number of reserved descriptors, enough for the WAL segments of a 100 GB database.
+/// The maximum number of file descriptors that are reserved for files and outgoing connections. It
+/// is enough to keep all WAL segments of a 100 GB database open.
 const RESERVE_MAX: usize = 2048;
 
 /// The maximum number of connections to the metrics listeners. The limit is higher than any
@@ -26,7 +27,8 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// Raises the limit on open files and divides the descriptors that are still free.
+    /// Raises the limit on open files. Then divides the free file descriptors among the client,
+    /// peer and metrics listeners, after setting some aside for files and outgoing connections.
     pub(super) fn of_process() -> Self {
         #[cfg(not(madsim))]
         let available = {

@@ -38,7 +38,8 @@ pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk,
         );
         disk = disk.without_syncs();
     }
-    // Remove temporary files first, because they may be what keeps the disk full.
+    // The next steps need free disk space, so first remove the temporary files that a crash has
+    // left.
     checkpoint::remove_temporary_files(&mut disk).map_err(to_start_error)?;
     replica::prepare(&mut disk).map_err(to_start_error)?;
     if let Some(path) = &config.dedicated_wal_dir {
@@ -56,7 +57,8 @@ pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk,
 fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(), String> {
     let has_wal = |options| wal::exists(disk, options).map_err(|error| error.to_string());
     let default = wal::Options::default();
-    // Without these checks a mistyped flag or a missing volume could start an empty member.
+    // Check that the WAL is not simply somewhere else. Otherwise, a mistyped `--wal-dir` or an
+    // unmounted volume could make an existing member start with no data.
     if !has_wal(options)? {
         if has_wal(&default)? {
             return Err(format!(
@@ -95,12 +97,12 @@ fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(),
     })
 }
 
-/// Returns whether the `default` WAL directory holds a restored WAL that is newer than the WAL in
-/// the `dedicated` directory (`--wal-dir`). That happens after a restore that was run without
+/// Returns whether the `default` WAL directory holds a WAL that a restore has written, and that WAL
+/// is newer than the one in `dedicated` (`--wal-dir`). This happens if the restore was run without
 /// `--wal-dir`.
 ///
-/// A restored WAL segment is recognized by its size. Until a member opens it, it is smaller than a
-/// regular segment.
+/// A segment that a restore has written is recognized by its size: it is smaller than a regular
+/// segment until a member opens it.
 #[cfg(not(madsim))]
 fn is_freshly_restored(default: &Path, dedicated: &Path) -> bool {
     let newest = |directory: &Path| {
@@ -125,7 +127,7 @@ pub(super) fn wal_options(config: &Config, tuning: Tuning) -> Result<wal::Option
             ..wal::Options::default()
         });
     };
-    // Collecting the components drops a trailing slash.
+    // Rebuild the path from its components to remove any trailing slash.
     let absolute: PathBuf = std::path::absolute(directory)?.components().collect();
     let directory = absolute.to_str().ok_or_else(|| StartError::DataDirectory {
         path: absolute.clone(),

@@ -26,8 +26,8 @@ pub(super) struct Listeners {
 pub(super) struct ClientListener {
     pub(super) bound: Bound,
     pub(super) traffic: Traffic,
-    /// The listen URL that caused the socket to be bound. If another listen URL has the same
-    /// address and the same kind of traffic, it reuses this socket.
+    /// The listen URL for which this socket was bound. Later listen URLs with the same address and
+    /// the same kind of traffic share the socket.
     pub(super) url: Url,
     /// Whether the socket accepts plaintext connections.
     pub(super) is_plain: bool,

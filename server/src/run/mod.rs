@@ -122,7 +122,8 @@ async fn run_on<D: SharedDisk>(
     lines::starting(config, initialized);
     let initial_state = tokio::select! {
         bootstrapped = bootstrap::open_or_create(config, &transport, disk.clone(), wal_settings, start) => bootstrapped?,
-        // Stay interruptible, because bootstrap may wait forever for the other initial members.
+        // Handle shutdown signals during bootstrap, because bootstrap might wait forever for the
+        // other initial members.
         name = signals.next() => {
             lines::received_signal(name);
             return Ok(());

@@ -45,8 +45,8 @@ impl StartupServer {
     ) -> io::Result<Option<Self>> {
         let mut sockets = Vec::new();
         for listener in listeners {
-            // Skip Unix sockets. Their listeners cannot be shared, because dropping one removes the
-            // socket file.
+            // Skip Unix sockets. The startup server uses a clone of each listener, and dropping a
+            // Unix listener removes its socket file.
             if let (Traffic::Metrics, Bound::Tcp(socket)) = (listener.traffic, &listener.bound) {
                 let tls = security.filter(|_| listener.is_secure);
                 let tls = tls.map(|tls| tls.listener_tls(listener.traffic, listener.is_plain));
@@ -81,8 +81,8 @@ impl StartupServer {
         Ok(Some(Self { closing, thread }))
     }
 
-    /// Briefly waits for health probes in progress, then stops the thread. The listening sockets
-    /// stay open, so that the regular server can take them over.
+    /// Stops the thread, after waiting briefly for any health probes that are in progress. The
+    /// listening sockets stay open, so that the regular server can reuse them after startup.
     pub(super) async fn close(self) {
         self.closing.send_replace(true);
         self.thread.join().await;

@@ -1,9 +1,10 @@
-//! Detects the client's API version, to decide whether responses include the fields added in etcd
-//! 3.8: the leader ID in every header, and headers on responses that have none in 3.7.
+//! Detects the client's API version, to decide whether responses include the fields that etcd 3.8
+//! added. etcd 3.8 adds the leader ID to every response header, and adds a header to the responses
+//! that have none in 3.7.
 //!
-//! Go clients report their version. Those older than 3.8 get exactly etcd 3.7's responses, because
-//! `etcdctl -w protobuf` also prints unknown fields. All other clients get the new fields and can
-//! ignore them.
+//! Go clients report their version. A Go client older than 3.8 gets exactly the same responses as
+//! from etcd 3.7. Otherwise the output of `etcdctl -w protobuf` would change, because it includes
+//! unknown fields. All other clients get the new fields and can ignore them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -24,7 +25,8 @@ use crate::state;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClientProfile {
     supports_v3_8: bool,
-    /// Whether the call is a streaming RPC, whose responses are built while the body is polled.
+    /// Whether the call is a streaming RPC. The responses of such an RPC are built later, each time
+    /// that the HTTP response body is polled.
     is_stream: bool,
 }
 
@@ -38,8 +40,9 @@ impl ClientProfile {
         }
     }
 
-    /// Calls `poll` with `supports_v3_8` stored in a thread-local. The code that builds response
-    /// headers reads it to decide whether to include etcd 3.8's fields.
+    /// Calls `poll`, and makes `supports_v3_8` available in a thread-local during that call. The
+    /// code that builds response headers reads the thread-local to decide whether to include the
+    /// fields that etcd 3.8 added.
     pub(super) fn scope<T>(self, poll: impl FnOnce() -> T) -> T {
         state::with_client_version(self.supports_v3_8, poll)
     }
@@ -57,8 +60,8 @@ impl ClientProfile {
 }
 
 /// A streaming response body whose messages include the `ResponseHeader` fields that etcd 3.8
-/// added. Each poll sets a thread-local flag that tells the code that builds the headers to include
-/// those fields.
+/// added. The headers are built while the body is polled. Each poll therefore sets a thread-local
+/// flag that enables those fields.
 struct ExtendedHeaderBody(Body);
 
 impl HttpBody for ExtendedHeaderBody {

@@ -13,8 +13,8 @@ use super::{Api, OrStatus as _, status};
 use crate::auth::IssueError;
 use crate::rpc::Rpc;
 
-/// Proposes a request on behalf of its caller and returns the response. `field` selects the field
-/// of the Raft entry that carries the request.
+/// Proposes a client's request through Raft, with that client's identity, and returns the response.
+/// `field` returns the field of `InternalRaftRequest` in which the request must be stored.
 async fn replicate<M, R: FromApplied>(
     api: &Api,
     request: Request<M>,
@@ -27,16 +27,16 @@ async fn replicate<M, R: FromApplied>(
 }
 
 impl Api {
-    /// Runs before a `RoleGrantPermission` request. If the role has an old permission on the same
-    /// range that the grant would fail to update, revokes that permission.
+    /// Revokes an old permission that would otherwise stay in effect after a `RoleGrantPermission`
+    /// request for the same key range. Runs before that request.
     ///
     /// A role can have several permissions with the same start key, and etcd's grant updates only
     /// the first of them. If the permission for the requested range is not the first, the grant
     /// adds a duplicate, and the role keeps its old access.
     ///
-    /// The grant itself cannot be changed, because all members, including etcd members, must apply
-    /// it identically. The revocation is therefore a separate Raft entry. Between the two entries,
-    /// the role has neither the old nor the new permission.
+    /// This flaw cannot be fixed in the grant itself, because Quorate members and etcd members must
+    /// apply a grant identically. The revocation is therefore a separate Raft entry. After the
+    /// revocation and before the grant, the role has neither the old nor the new permission.
     async fn revoke_shadowed_permission(
         &self,
         request: &Request<pb::AuthRoleGrantPermissionRequest>,

@@ -47,7 +47,8 @@ pub(super) struct Caller {
     certificate: Option<Arc<str>>,
 }
 
-/// Proof that a read was authorized at an auth revision. The revision is 0 if auth was disabled.
+/// Proof that a read was authorized. `revision` is the auth revision at the time of that check, or
+/// 0 if auth was disabled.
 #[derive(Clone, Copy, Debug)]
 #[must_use = "the permit must be revalidated after the read"]
 pub(super) struct ReadPermit {
@@ -94,7 +95,7 @@ impl Caller {
         }
     }
 
-    /// Returns the event loop that sends the caller's requests to the Raft state machine.
+    /// Returns the event loop that is handling this call.
     pub(super) fn event_loop(&self) -> &EventLoop {
         &self.event_loop
     }

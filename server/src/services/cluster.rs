@@ -132,9 +132,9 @@ fn new_member(request: pb::MemberAddRequest) -> Result<MemberRecord, RequestErro
 
 /// Waits until a peer reports that this member has been removed, and returns the remaining members.
 ///
-/// A leader that is asked to remove itself first transfers leadership. It is no longer a member
-/// once the removal commits, so it may never apply that entry and must learn the outcome from a
-/// peer.
+/// A leader that is asked to remove itself first transfers leadership. Once the removal commits,
+/// the former leader is no longer in the cluster, so it might never apply the removal entry. It
+/// must therefore learn the outcome from a peer.
 async fn wait_until_removed(state: &ServerState) -> Vec<pb::Member> {
     let mut is_removed = state.is_removed.subscribe();
     // The wait cannot fail, because `state` owns the sender.

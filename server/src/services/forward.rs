@@ -105,11 +105,12 @@ fn unknown_lease(error: &CallError) -> Option<RequestError> {
     matches!(error, CallError::NotFound(_)).then_some(RequestError::LeaseNotFound)
 }
 
-/// Runs `local` if this member is the leader, and `remote` otherwise. Retries until one of these
-/// happens:
+/// Calls `local` if this member is the leader, and `remote` otherwise. Retries the call until one
+/// of the following happens:
 ///
 /// - The leader responds.
-/// - `permanent_error` returns `Some` for an error, which means that a retry would not help.
+/// - The call fails with an error for which `permanent_error` returns `Some`, because a retry would
+///   not help.
 /// - The request timeout expires.
 async fn call_leader<T, Local, Remote>(
     event_loop: &EventLoop,

@@ -1,5 +1,5 @@
-//! The standard `grpc.health.v1.Health` service. As in etcd, only the empty service name is known,
-//! and it always reports `SERVING`.
+//! The standard `grpc.health.v1.Health` service. As in etcd, a client can query only the empty
+//! service name. The status for that name is always `SERVING`.
 
 use futures_util::stream::{self, StreamExt as _};
 use quorate_net::grpc::health::HealthStatus;

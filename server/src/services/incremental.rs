@@ -28,9 +28,9 @@ use super::leader_watch::ResponseStream;
 use crate::event_loop::EventLoop;
 use crate::event_loop::scheduler;
 
-/// The approximate size of one encoded chunk of a response. The IO thread's other connections wait
-/// while a chunk is encoded, so a chunk is small enough to be encoded within one scheduling
-/// quantum.
+/// The approximate size of one encoded chunk of a response. Encoding a chunk blocks the other
+/// connections on the IO thread. The size is therefore small enough for the encoding to fit in one
+/// scheduling quantum, which is the time that a connection may run before it must yield.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Extra capacity in a chunk's buffer for its last key-value pair, which can extend past
 /// [`CHUNK_BYTES`]. If the pair needs more, the buffer is reallocated.
@@ -67,8 +67,8 @@ pub(super) enum ResponseKind {
     RangeStream,
 }
 
-/// Encodes one gRPC message with a range result in chunks. `rows` holds the key-value pairs. `head`
-/// and `tail` are the already encoded bytes that come before and after those pairs.
+/// Encodes one gRPC range response, a chunk at a time. `rows` holds the key-value pairs. `head` and
+/// `tail` are the already encoded bytes that come before and after those pairs.
 #[derive(Debug)]
 pub(super) struct MessageEncoder {
     head: Vec<u8>,
@@ -145,8 +145,9 @@ impl Drop for MessageEncoder {
 #[derive(Clone)]
 struct BodyMarker(Arc<Mutex<Option<ResponseStream<MessageEncoder>>>>);
 
-/// Returns a response that holds `placeholder` and carries `messages` in an extension. `take_body`
-/// later builds the real body, which encodes `messages` incrementally. `placeholder` is never sent.
+/// Returns a tonic response whose real content is `messages`, stored in an HTTP extension.
+/// `take_body` later turns that extension into a body that is encoded incrementally. tonic requires
+/// a message, so the response also holds `placeholder`, which is never sent.
 pub(super) fn respond<M>(
     placeholder: M,
     messages: impl Stream<Item = Result<MessageEncoder, Status>> + Send + 'static,
@@ -189,18 +190,18 @@ impl http_body::Body for IncrementalBody {
         let this = &mut *self;
         loop {
             if let Some(message) = &mut this.current {
-                // If this connection has used up its scheduling quantum, yield to the thread's
-                // other connections before encoding the next chunk.
+                // If this connection has used up its time slice, let the thread's other connections
+                // run before encoding the next chunk.
                 if scheduler::poll_expired(&this.event_loop, context) {
                     return Poll::Pending;
                 }
                 match message.next_chunk() {
                     Ok(Some(chunk)) => {
-                        // After a full chunk, more chunks may follow, and the client may stall
-                        // before it reads them. The unsent rows can refer to a mapped checkpoint
-                        // file, which would then occupy disk space even after it is replaced.
-                        // Register the rows with the store, so that it can move their values out of
-                        // such files.
+                        // A full-sized chunk means that more rows may be left to send. Their values
+                        // can be stored in a mapped checkpoint file. If the client stalled, the
+                        // rows would keep that file on disk even after a newer checkpoint replaced
+                        // it. So register the rows with the store, which can then move their values
+                        // out of the old file.
                         if chunk.len() >= CHUNK_BYTES {
                             message.rows.track(&this.event_loop.state().view);
                         }

@@ -25,8 +25,8 @@ use crate::rpc::Rpc;
 use crate::spans::{StreamedRange, TraceContext};
 use crate::state::ServerState;
 
-/// If values might need decompression, a range is read on the IO thread only if it has at most this
-/// many keys. Larger ranges are read on the blocking thread pool.
+/// The maximum number of keys that the IO thread reads for one range request if the values might
+/// need decompression. Larger ranges are read on the blocking thread pool.
 const INLINE_DECOMPRESS_KEYS_MAX: i64 = 32;
 
 /// A range response with at most this many keys is built in memory as a complete protobuf message,
@@ -170,11 +170,12 @@ pub(super) async fn range_as(
 
 /// The result of a range read.
 enum RangeResult {
-    /// A fully built response. For a large read, the second field is the event loop's only permit
-    /// for encoding a large response. The permit is held until this response is encoded.
+    /// A fully built response. For a large read, the second field holds a permit until the response
+    /// has been encoded. Each event loop has only one such permit, so it builds only one large
+    /// response at a time.
     Materialized(pb::RangeResponse, Option<QueuePermit>),
-    /// References to the key-value pairs in the store, which are encoded in chunks while the
-    /// response is sent.
+    /// A response that only refers to the key-value pairs in the store. The pairs are encoded a
+    /// chunk at a time while the response is sent.
     Lazy(LazyRangeResponse),
 }
 
@@ -299,9 +300,9 @@ fn try_read_inline(
 
 /// Reads a large range on the blocking thread pool.
 ///
-/// Such a read may decompress many values, so it first waits for a permit. Each event loop has one
-/// such permit, and therefore builds only one large response at a time. A
-/// [`RangeResult::Materialized`] keeps the permit until the response is encoded.
+/// The read first waits for a semaphore permit, because it might decompress many values. Each event
+/// loop has only one permit, so it builds only one large response at a time. If the result is a
+/// [`RangeResult::Materialized`], the result holds the permit until the response is encoded.
 async fn read_on_blocking_pool(
     caller: &Caller,
     range: pb::RangeRequest,
@@ -321,8 +322,8 @@ fn lazy_result(rows: Listing) -> RangeResult {
     RangeResult::Lazy(LazyRangeResponse { header, rows })
 }
 
-/// Returns an upper bound on the number of key-value pairs that the range request reads. A
-/// `count_only` request reads no values, so it counts as one.
+/// Returns an upper bound on the number of key-value pairs that the range request reads. Returns 1
+/// for a `count_only` request, because such a request reads no values however large its range is.
 fn keys_max(range: &pb::RangeRequest, state: &ServerState) -> Result<i64, Status> {
     if range.range_end.is_empty() || range.count_only {
         return Ok(1);

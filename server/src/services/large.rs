@@ -36,19 +36,20 @@ const COMPRESSED_INLINE_BYTES_MAX: usize = 16 * 1024;
 /// in the response's HTTP extensions.
 #[derive(Clone, Debug)]
 struct SizeMarker {
-    /// Whether the response exceeds [`INLINE_BYTES_MAX`]. A smaller response is still encoded on
-    /// the IO thread, unless it must also be compressed.
+    /// Whether the response exceeds [`INLINE_BYTES_MAX`]. If so, it is encoded on another thread.
+    /// If not, it is encoded on the IO thread, unless it must also be compressed.
     is_large: bool,
-    /// The event loop's permit for large responses, which ensures that it handles only one at a
-    /// time. `Some` if the request already acquired the permit in order to read the range.
+    /// Each event loop has one permit for large responses, so that the loop handles only one such
+    /// response at a time. This field holds that permit if the request already acquired it to read
+    /// its key range.
     encode_permit: Option<Arc<QueuePermit>>,
 }
 
 /// Wraps `message`, which has `rows` key-value pairs, in a response. Attaches a [`SizeMarker`] if
 /// the response might be too large to encode on the IO thread.
 ///
-/// Each event loop has one permit for large responses, so that it handles only one at a time.
-/// `encode_permit` is `Some` if the caller already acquired that permit in order to read the range.
+/// An event loop handles only one large response at a time, which a single permit enforces. Pass
+/// that permit as `encode_permit` if it was already acquired for reading the range.
 pub(super) fn respond<M: Message>(
     message: M,
     rows: usize,
@@ -71,19 +72,22 @@ pub(super) fn respond<M: Message>(
     response
 }
 
-/// Removes the `SizeMarker` extension, which `respond` attaches to responses that may be expensive
-/// to encode. Returns `Some` if the response is marked and is either large or to be compressed.
-/// Such a response must not be encoded on the IO thread.
+/// Decides whether `response` must be encoded outside the IO thread, and returns `Some` if so.
+///
+/// `respond` attaches a `SizeMarker` extension to a response that might be expensive to encode.
+/// This function removes the marker. The result is `Some` if the response had the marker, and the
+/// response is large or will be compressed.
 pub(super) fn take_marker(response: &mut Response<Body>) -> Option<LargeResponse> {
     let marker = response.extensions_mut().remove::<SizeMarker>()?;
     let is_large = marker.is_large || response.headers().contains_key("grpc-encoding");
     is_large.then_some(LargeResponse(marker.encode_permit))
 }
 
-/// Indicates that a response must be encoded off the IO thread.
+/// Marks a response that is too expensive to encode on the IO thread.
 ///
-/// An event loop handles only one large response at a time, which it enforces with a permit. The
-/// field holds that permit if the request already acquired it in order to read its key range.
+/// Each event loop has a single permit for large responses, so it handles only one at a time. The
+/// field holds that permit if the request already acquired it to read its keys. Otherwise, the
+/// field is `None`.
 #[derive(Debug)]
 pub(super) struct LargeResponse(Option<Arc<QueuePermit>>);
 

@@ -12,8 +12,8 @@ use tonic::Status;
 use super::status;
 use crate::state::ServerState;
 
-/// The number of times that a stream checks for a leader during one `leader_loss` timeout. The
-/// member ends the stream if it has had no leader for that whole timeout.
+/// The number of times that a stream checks for a leader during one `leader_loss` timeout. If the
+/// member has no leader for that whole timeout, the stream ends.
 const CHECKS_PER_TIMEOUT: u32 = 6;
 
 /// The response stream of a streaming RPC.

@@ -19,9 +19,10 @@ use super::{Api, OrStatus as _, admission, forward, mismatch, quota};
 use crate::rpc::Rpc;
 use crate::spans::TraceContext;
 
-/// The maximum number of concurrent renewals on one keep-alive stream. A client with thousands of
-/// leases renews them all at once, and pipelining lets one heartbeat round confirm many renewals.
-/// Responses stay in request order.
+/// The maximum number of concurrent renewals on one keep-alive stream. A renewal waits until a
+/// round of Raft heartbeats has confirmed the leader. With pipelining, one round serves many
+/// renewals, which helps a client that renews thousands of leases at once. Responses stay in
+/// request order.
 const PIPELINED_RENEWALS_MAX: usize = 64;
 
 #[async_trait]

@@ -178,7 +178,8 @@ impl Services {
     }
 }
 
-/// Implements the generated trait of every gRPC service, each in its own submodule.
+/// The handler for all gRPC services. It implements each service's generated trait, and each of
+/// those implementations is in its own submodule.
 #[derive(Debug)]
 struct Api {
     event_loop: EventLoop,

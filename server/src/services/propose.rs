@@ -17,8 +17,8 @@ use crate::state::ServerState;
 
 /// A gRPC response that is built from the result of an applied proposal.
 pub(super) trait FromApplied: Sized {
-    /// Extracts the gRPC response from `applied`, and fills in the rest of the response header.
-    /// Returns `None` if `applied` is the result of a different type of request.
+    /// Extracts the gRPC response from `applied`, and completes its header from `state`. Returns
+    /// `None` if `applied` is the result of a different type of request.
     fn from_applied(applied: Response, state: &ServerState) -> Option<Self>;
 }
 
@@ -112,8 +112,9 @@ pub(super) fn propose_detached(
     }
 }
 
-/// Encodes a request as a Raft entry and validates it. This is a separate, synchronous function so
-/// that the proposal's future does not hold the large `InternalRaftRequest`.
+/// Encodes a request as a Raft entry, and validates the entry. This work is done in a separate,
+/// synchronous function so that the large `InternalRaftRequest` is not stored in the caller's
+/// future.
 fn encode(
     state: &ServerState,
     ticket: Ticket,
@@ -137,8 +138,9 @@ fn encode(
     if entry.len() > state.limits.request_bytes_max {
         return Err(status(&RequestError::RequestTooLarge));
     }
-    // Check that every member will be able to apply the entry. The check decodes the entry again,
-    // so skip it for puts, which have no nesting to check and make up nearly all entries.
+    // Check that every member will be able to apply the entry. This check has to decode the entry
+    // again, so skip it for puts. A put has no nested messages whose depth could be a problem, and
+    // nearly all entries are puts.
     if !is_put {
         entry::check(&entry).or_status()?;
     }

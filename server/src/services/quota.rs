@@ -1,9 +1,10 @@
 //! Checks the storage quota before a request is proposed. As in etcd, a request that exceeds the
-//! quota is rejected and raises the NOSPACE alarm. A request that passes is checked again when it
-//! is applied.
+//! quota is rejected and raises the NOSPACE alarm. The quota is checked again when the request is
+//! applied.
 //!
-//! A member that is near its memory limit also rejects requests that add data, with the same error.
-//! This module raises no alarm in that case: `memory::monitor` raises NOSPACE.
+//! A member that is near its memory limit also rejects requests that add data, and returns the same
+//! error as for an exceeded quota. In that case, `memory::monitor` raises the NOSPACE alarm, and
+//! this module does not.
 
 use quorate_core::error::RequestError;
 use quorate_core::request::fits_quota;
@@ -19,7 +20,8 @@ use crate::event_loop::EventLoop;
 /// Rejects a request if adding its `cost_bytes` would exceed the storage quota. If the member is
 /// near its memory limit, also rejects any request with a nonzero cost.
 pub(super) async fn check(caller: &Caller, cost_bytes: u64) -> Result<(), Status> {
-    // Almost every request fits, so this path takes no lock and only reads a shared counter.
+    // Almost every request fits within the quota, so keep that case cheap: take no lock, and only
+    // read a shared counter.
     let state = caller.state();
     let fits = fits_quota(state.size_bytes(), cost_bytes, state.limits.quota_bytes);
     if !fits {

@@ -1,11 +1,12 @@
 //! `RangeStream`: returns a range as a stream of chunks, all read at the same revision.
 //!
-//! Merging the chunks field by field gives the `Range` response. Every chunk holds keys, and only
-//! the last has the header, `more` and `count`. The first chunk is small. The number of keys per
-//! chunk then doubles or halves, to bring the chunk size close to the maximum request size.
+//! Merging the chunks field by field gives the `Range` response. Every chunk holds key-value pairs,
+//! but only the last chunk has the header, `more` and `count`. The first chunk is small. For later
+//! chunks, the number of keys is doubled or halved to bring the chunk size close to the server's
+//! request size limit.
 //!
-//! Each chunk continues after the last key of the previous chunk. That works only for results that
-//! are sorted by key, so any other result is sent as one chunk.
+//! Each chunk continues after the last key of the previous chunk. That requires a result that is
+//! sorted by key. A result in any other order is sent as one chunk.
 
 use std::sync::Arc;
 
@@ -78,8 +79,9 @@ pub(super) fn chunks(
     ))
 }
 
-/// Converts each chunk, which only references its key-value pairs in the store, to a complete
-/// protobuf message. The conversion runs on the blocking thread pool.
+/// Converts each chunk of a range response to a complete protobuf message. Before the conversion, a
+/// chunk holds only references to key-value pairs in the store. The conversion runs on the blocking
+/// thread pool.
 pub(super) fn materialize(
     chunks: ResponseStream<LazyRangeResponse>,
 ) -> ResponseStream<pb::RangeStreamResponse> {
@@ -109,8 +111,9 @@ impl RangeCursor {
         }
     }
 
-    /// Returns whether the next chunk is cheap enough to read on the IO thread. The first chunk of
-    /// a read at a past revision never is, because that read must also count all keys in the range.
+    /// Returns whether the next chunk is cheap enough to read on the IO thread. For a read at a
+    /// past revision, the first chunk is always too expensive, because reading it also counts all
+    /// keys in the range.
     fn can_read_inline(&self, state: &ServerState) -> bool {
         let is_counted = self.header_and_count.is_some() || self.remaining.revision <= 0;
         is_counted && self.chunk_keys <= state.limits.inline_range_keys_max

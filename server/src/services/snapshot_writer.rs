@@ -1,13 +1,13 @@
 //! Generates a snapshot on a background thread and streams it through a bounded queue, spilling to
 //! disk if the client is slow.
 //!
-//! The writer encodes the store as bbolt pages, hashes them with SHA-256, and queues them in chunks
+//! The thread encodes the store as bbolt pages, hashes them with SHA-256, and queues them in chunks
 //! of about 1 MiB. A client that keeps up causes no disk writes.
 //!
-//! While the writer runs, it pins the store's contents, which blocks compaction. A slow client must
-//! not prolong that, so once the writer has waited [`SPILL_TIMEOUT`] in total, it writes the
-//! remainder to an unlinked temporary file (the spill file). Only one snapshot is generated at a
-//! time, so compaction can run between two snapshots.
+//! Compaction is blocked while the thread reads the store, and a slow client must not extend that
+//! time. Once the thread has waited for the client for [`SPILL_TIMEOUT`] in total, it writes the
+//! rest of the snapshot to an unlinked temporary file (the spill file). Only one snapshot is
+//! generated at a time, so compaction can run between two snapshots.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -33,11 +33,11 @@ pub(super) const SPILL_TIMEOUT: Duration = Duration::from_secs(if cfg!(madsim) {
 /// The maximum number of queued chunks, each about 1 MiB, before the writer waits for the client.
 const QUEUED_CHUNKS_MAX: usize = 4;
 
-/// The disk space reserved for the WAL: the size of two WAL segments. A write to a spill file must
-/// leave this much space free.
+/// The free disk space that a write to a spill file must leave for the WAL. It equals the size of
+/// two WAL segments.
 ///
-/// A spill file buffers a snapshot for a slow client, and occupies disk space until the client has
-/// read it. WAL writes cannot wait that long for free space.
+/// A spill file buffers a snapshot on disk for a slow client. Its space is not freed until the
+/// client has read the snapshot, and WAL writes cannot wait that long.
 #[cfg(not(madsim))]
 const SPILL_RESERVE_BYTES: u64 = 128 << 20;
 
@@ -167,8 +167,8 @@ impl SnapshotWriter {
     /// Generates the whole snapshot, blocking the thread. Stops early if the receiver is dropped.
     pub(super) fn run(mut self) {
         let result = self.write();
-        // The job prevents compaction from removing the revisions that the snapshot reads. Drop the
-        // job before the client learns that the snapshot is complete.
+        // While `self.job` exists, compaction cannot remove the revisions that the snapshot reads.
+        // Unblock compaction before the client learns that the snapshot is complete.
         drop(self.job);
         // Sending fails only if the receiver was dropped, which needs no handling.
         let send = |chunk| drop(self.chunks.send(chunk));
@@ -226,8 +226,8 @@ impl Drop for SnapshotReceiver {
     }
 }
 
-/// An unlinked temporary file that holds the part of a snapshot that the client did not read in
-/// time.
+/// A temporary file that buffers the unsent part of a snapshot when the client downloads too
+/// slowly. The file is unlinked while it is open.
 #[derive(Debug)]
 struct SpillFile {
     path: PathBuf,
@@ -250,8 +250,8 @@ impl SpillFile {
     }
 
     fn create(&self) -> io::Result<File> {
-        // A missing file is not an error, because a concurrent checkpoint may have removed it while
-        // cleaning up temporary files.
+        // Ignore `NotFound` when removing the file. A concurrent checkpoint cleans up temporary
+        // files, and may already have removed this one.
         let unlink = || match std::fs::remove_file(&self.path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -300,8 +300,8 @@ mod tests {
 
     const NEVER: Duration = Duration::from_secs(3600);
 
-    /// Returns a store whose snapshot consists of more chunks than the writer can queue for the
-    /// receiver (`QUEUED_CHUNKS_MAX`).
+    /// Returns a store that is large enough for its snapshot to fill the writer's queue, which
+    /// holds at most `QUEUED_CHUNKS_MAX` chunks.
     fn store() -> Store {
         let mut store = Store::new();
         for number in 0..12_000_u32 {

@@ -43,8 +43,8 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Send + Unpin + 'static> Request
 pub(crate) enum Reply {
     /// A successful response: one encoded message, including its gRPC frame header.
     Message(Bytes),
-    /// A full HTTP response. It is used for errors, for large responses, and for calls that were
-    /// passed on to the server code that tonic generates.
+    /// A full HTTP response. Errors and large responses take this form, as do the responses from
+    /// tonic's generated server code.
     Http(Response<Body>),
 }
 
@@ -73,8 +73,8 @@ pub(crate) fn txn(
     serve_unary(services, Rpc::Txn, request, kv::txn)
 }
 
-/// Serves a unary KV call by calling `serve` directly. Compressed, traced and malformed calls fall
-/// back to tonic's generated stubs.
+/// Serves a unary KV RPC by calling `serve` directly. The RPC falls back to tonic's generated stubs
+/// if it uses compression, is malformed, or was sampled for distributed tracing.
 async fn serve_unary<B, Q, A, F>(
     services: Arc<Services>,
     rpc: Rpc,
@@ -203,9 +203,9 @@ fn respond<A: Message + Unpin + 'static>(reply: tonic::Response<A>) -> Response<
     response
 }
 
-/// The response body of a unary call: one message, then the trailers. The current variant says
-/// which frame is sent next. The message is encoded only when the body is polled, so a large one
-/// can be encoded on another thread.
+/// The response body of a unary call: one message, then the trailers. Each variant names the frame
+/// to send next. The message is not encoded until the body is polled, which allows another thread
+/// to encode a large message.
 enum UnaryBody<A> {
     Message(A),
     Trailers,

@@ -38,7 +38,8 @@ mod simulated {
         }
     }
 
-    /// An uninhabited stub for a call's span, because tracing is disabled under madsim.
+    /// A stub for the tracing span of a gRPC call. The type has no values, because tracing is
+    /// disabled under madsim.
     #[derive(Debug)]
     pub enum CallSpan {}
 

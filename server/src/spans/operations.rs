@@ -43,7 +43,7 @@ impl OperationSpan {
     }
 }
 
-/// A request type that gets its own child span.
+/// A request type that is traced in its own OpenTelemetry span, which is a child of the RPC's span.
 pub trait TracedRequest {
     /// Returns the span's name and attributes.
     fn describe(&self) -> (&'static str, Vec<KeyValue>);

@@ -1,5 +1,5 @@
-//! Builds response headers. The leader ID, which etcd 3.8 added, is sent only to clients that
-//! support it.
+//! Builds response headers. etcd 3.8 added a leader ID field to the header. That field is sent only
+//! to clients that support etcd 3.8 headers.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering;

@@ -24,8 +24,8 @@ pub struct Limits {
     pub inline_range_keys_max: i64,
     /// The effective storage quota, as reported by the `Status` RPC.
     pub quota_bytes: i64,
-    /// How long the member may be without a leader before it closes streams that require one
-    /// (`hasleader` metadata).
+    /// How long the member can be without a leader before it closes the streams that require a
+    /// leader. A client requests this behavior with the `hasleader` gRPC metadata.
     pub leader_loss: Duration,
     /// How long a request may wait for the consensus thread's reply before it fails with a timeout.
     pub request_timeout: Duration,
@@ -47,10 +47,12 @@ impl Limits {
     /// The allowance for gRPC overhead that etcd adds to `--max-request-bytes`.
     const RECEIVE_OVERHEAD: usize = 512 * 1024;
 
-    /// The stream limit per connection that applies when `--max-concurrent-streams` has its default
-    /// value, unlimited. The limit is advertised to clients, and a client that reaches it queues
-    /// further RPCs. etcd has no such limit, so one connection can exhaust etcd's memory by opening
-    /// streams that never send a request.
+    /// The maximum number of streams per connection if `--max-concurrent-streams` is left at its
+    /// default, which means unlimited in etcd. Without a limit, one connection can exhaust the
+    /// server's memory by opening streams that never send a request.
+    ///
+    /// The server advertises this limit to clients. A client that reaches the limit queues further
+    /// RPCs.
     const STREAMS_MAX: u32 = 16_384;
 
     /// Returns the maximum number of open streams per HTTP/2 connection.

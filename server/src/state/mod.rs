@@ -50,18 +50,19 @@ pub struct ServerState {
     pub pages: HttpEndpoints,
     /// The path of the checkpoint file.
     pub database: PathBuf,
-    /// Allows only one backup at a time to generate its snapshot. The limit exists because the
-    /// store must retain every revision that a snapshot reads until that snapshot is complete.
+    /// Allows only one snapshot at a time to be generated for a backup. The limit exists because
+    /// each snapshot in progress keeps compaction from removing the revisions that the snapshot
+    /// reads.
     pub(crate) backup_permit: Arc<Semaphore>,
     pub(crate) snapshot_transfers: Transfers<SnapshotStream>,
-    /// Whether a peer has reported that this member was removed, which can happen before the local
-    /// Raft log shows it.
+    /// Whether a peer has reported that this member was removed from the cluster. The report can
+    /// arrive before the removal appears in the local Raft log.
     pub(crate) is_removed: watch::Sender<bool>,
     /// The exporter of RPC trace spans, if distributed tracing is enabled.
     pub spans: Option<CallTracer>,
     status: watch::Sender<Arc<Status>>,
-    /// A separate channel for leader changes, because the status channel wakes its receivers on
-    /// every write.
+    /// Notifies receivers only when the leader changes. `status` also contains the leader, but that
+    /// channel wakes its receivers on every status update.
     leader_sender: watch::Sender<Option<MemberId>>,
     // The next four fields are copies of the `status` fields that every response needs, so that
     // building a response takes no lock.
@@ -125,7 +126,7 @@ impl ServerState {
         state
     }
 
-    /// Sets the exporter of RPC trace spans.
+    /// Sets the tracer that exports a distributed tracing span for each RPC.
     pub fn with_spans(self, spans: Option<CallTracer>) -> Self {
         Self { spans, ..self }
     }
@@ -140,7 +141,7 @@ impl ServerState {
         self.status.send_replace(Arc::new(status));
     }
 
-    /// The last published status.
+    /// Returns the Raft node's status, as last published to the server's other threads.
     pub fn status(&self) -> Arc<Status> {
         Arc::clone(&self.status.borrow())
     }

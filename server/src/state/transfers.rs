@@ -1,9 +1,10 @@
 //! Admission control for Snapshot RPCs.
 //!
-//! If a client reads slowly, the server spills its snapshot to a file as large as the database.
-//! Only a few Snapshot RPCs are therefore allowed to run at a time, and each occupies a *slot*. A
-//! further RPC waits for a free slot, or takes over the slot of a client that has stopped reading.
-//! An RPC is canceled only if its client makes no progress and another client needs its slot.
+//! If a client reads its snapshot slowly, the server spills the snapshot to a file that is as large
+//! as the database. To limit disk use, only a few Snapshot RPCs may run at a time, each in one
+//! *slot*. When all slots are taken, a new RPC waits for a free one, or takes over the slot of a
+//! client that has stopped reading. So the server cancels an RPC only if its client has stalled and
+//! another client needs the slot.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -18,22 +19,22 @@ use tonic::Status;
 /// every other backup.
 const TRANSFERS_MAX: usize = 2;
 
-/// If a client has read nothing for this long and another Snapshot RPC is waiting, the stalled RPC
-/// is canceled.
+/// A Snapshot RPC is canceled if its client has read nothing for this long, but only while another
+/// Snapshot RPC is waiting to start.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The unsent messages of one Snapshot RPC. Dropping the stream frees the temporary file that
-/// buffers them for a slow client.
+/// The unsent messages of one Snapshot RPC. If the client is slow, the messages are buffered in a
+/// temporary file. Dropping the stream frees that file.
 pub(crate) type SnapshotStream = BoxStream<'static, Result<pb::SnapshotResponse, Status>>;
 
 /// The Snapshot RPCs in progress, each with its state `T`.
 pub(crate) struct Transfers<T>(Mutex<Vec<Weak<Slot<T>>>>);
 
-/// Holds one running snapshot transfer. The number of slots is limited, so a stalled transfer can
-/// be evicted to free its slot. A transfer holds its slot's lock while it produces a message.
-/// Eviction is therefore possible only while the transfer waits for its client to read.
+/// Holds one running snapshot transfer. The number of slots is limited, so the server can cancel a
+/// stalled transfer to free its slot. A transfer holds its slot's lock while it produces a message,
+/// so it can be canceled only while it waits for its client to read.
 pub(crate) type Slot<T> = tokio::sync::Mutex<Transfer<T>>;
 
 #[derive(Debug)]
@@ -96,7 +97,8 @@ impl<T> Transfers<T> {
     }
 }
 
-/// Evicts the transfer in `slot` if its client has stalled. Returns whether the slot is free.
+/// Evicts the transfer in `slot` if its client has stalled. Returns `true` if the slot is now free,
+/// because this call evicted the transfer or the transfer had already ended.
 fn evict_if_stalled<T>(slot: &Weak<Slot<T>>) -> bool {
     slot.upgrade().is_none_or(|slot| {
         slot.try_lock().is_ok_and(|mut transfer| {

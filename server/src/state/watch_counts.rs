@@ -2,7 +2,8 @@
 
 use std::sync::atomic::AtomicU64;
 
-/// One event loop's contribution to the [`WatchCounts`].
+/// The watch metrics of one event loop. [`WatchCounts`] combines the metrics of all event loops,
+/// and describes each field.
 #[derive(Debug, Default)]
 pub(crate) struct WatchGauges {
     pub(crate) streams: AtomicU64,
@@ -23,6 +24,6 @@ pub struct WatchCounts {
     pub behind: u64,
     /// The number of revisions by which the slowest watch trails the store.
     pub lag: u64,
-    /// The number of events that are waiting for their streams to be polled.
+    /// The number of watch events that are buffered and have not been sent to clients yet.
     pub pending: u64,
 }

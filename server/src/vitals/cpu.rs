@@ -33,7 +33,8 @@ pub struct Usage {
     pub waited: Duration,
 }
 
-/// If a thread waited less than this for a CPU in one minute, its wait ratio is reported as zero.
+/// A thread's wait ratio is reported as zero if the thread spent less than this much of the last
+/// minute waiting for a CPU.
 const WAITED_MIN: Duration = Duration::from_millis(250);
 
 impl Usage {

@@ -1,5 +1,5 @@
-//! The latest sample of memory usage. Metrics report it, and write requests check it to find out
-//! whether they must be rejected.
+//! The latest measurement of the member's memory usage. The measurement is exported as metrics. It
+//! also determines whether the member rejects writes for lack of memory.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -1,10 +1,12 @@
 //! Health monitoring: startup progress, WAL fsync latency, CPU starvation, memory usage and
 //! certificate expiry.
 //!
-//! The member's threads record these measurements in [`Vitals`]. Each metrics scrape reports them,
-//! and a watchdog thread checks them every second and logs problems with a remedy.
+//! The member's threads record these measurements in [`Vitals`], and each metrics scrape reports
+//! them. A watchdog thread also checks the measurements every second. It logs each problem that it
+//! finds, and suggests a remedy.
 //!
-//! Only the memory sample affects the member's behavior: writes are rejected while memory is low.
+//! Only the memory measurement affects the member's behavior: the member rejects writes while its
+//! memory usage is near the limit.
 
 pub(crate) mod cpu;
 mod memory;

@@ -13,7 +13,7 @@ pub const STARTUP_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// A phase of startup. The variants are in chronological order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Locking the data directory, which another process may hold.
+    /// Waiting for the lock on the data directory. Another process might still hold that lock.
     Directory,
     /// Reading the WAL.
     Log,
@@ -22,8 +22,8 @@ pub enum Phase {
     /// Contacting other members, either to join or bootstrap a cluster, or to run the initial
     /// corruption check.
     Others,
-    /// Applying the rest of the WAL, and waiting until the cluster has a leader that knows this
-    /// member.
+    /// Applying the remaining WAL entries, and waiting for the cluster to have a leader. That
+    /// leader must know about this member.
     Cluster,
 }
 
@@ -72,11 +72,12 @@ impl Activity {
     }
 }
 
-/// The progress of a member's startup. All times are durations since a process-wide monotonic epoch
-/// (`clock::stopwatch`).
+/// The progress of a member's startup. Each point in time is a reading of `clock::stopwatch`, the
+/// monotonic clock that the whole process shares.
 #[derive(Debug, Default)]
 pub struct StartupProgress {
-    /// The disk's progress counter, which is used to detect stalls.
+    /// A counter that increases whenever disk I/O makes progress. It is used to detect a stalled
+    /// startup.
     pub activity: Activity,
     phases: Mutex<Phases>,
 }
@@ -87,8 +88,8 @@ struct Phases {
     started: Vec<(Phase, Duration)>,
     /// The time at which startup finished.
     ended: Option<Duration>,
-    /// The value that the disk activity counter had at the last call to `stuck_for`.
-    /// `last_activity_at` is the time of the last call that saw the counter change.
+    /// The value of the disk activity counter at the last call to `stuck_for`. `last_activity_at`
+    /// is the time at which `stuck_for` last saw the counter change.
     last_activity_count: u64,
     last_activity_at: Duration,
 }

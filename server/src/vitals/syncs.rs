@@ -1,4 +1,5 @@
-//! Tracks WAL fsync latency: the sync in flight, and the maximum over the last minute.
+//! Tracks WAL fsync latency: how long the current fsync has been running, and the maximum latency
+//! over the last minute.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,8 +12,8 @@ use super::SAMPLES_PER_MINUTE;
 /// `Duration`, and all callers must measure it from the same starting point.
 #[derive(Debug, Default)]
 pub struct SyncLatency {
-    /// The start time in nanoseconds of the sync in flight, plus 1. The offset reserves 0 to mean
-    /// that no sync is in flight.
+    /// The start time of the sync in flight, in nanoseconds, or 0 if no sync is in flight. The
+    /// stored time is increased by 1, so that a start time of 0 is not mistaken for "no sync".
     started: AtomicU64,
     /// The longest sync since the last sample, in nanoseconds.
     longest: AtomicU64,
@@ -50,8 +51,9 @@ impl SyncLatency {
         window.max(latest).max(self.in_flight(now))
     }
 
-    /// Adds the duration of the longest sync since the previous call to the one-minute window. The
-    /// watchdog calls this once per second.
+    /// Appends one sample to `window`, which holds the samples of the last minute. The sample is
+    /// the duration of the longest WAL sync since the previous call. The watchdog thread calls this
+    /// method once per second.
     #[cfg_attr(madsim, expect(dead_code, reason = "there is no watchdog"))]
     pub(super) fn sample(&self) {
         let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);

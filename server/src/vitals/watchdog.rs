@@ -35,15 +35,15 @@ const CERTIFICATE_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// How often the certificate files are read again.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The state of the thread that checks the member's health every second. The thresholds and times
-/// in it limit how often the thread logs warnings.
+/// The state of the watchdog thread, which checks the member's health every second. The threshold
+/// and time fields rate-limit the thread's warnings.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     vitals: Arc<Vitals>,
     /// The certificate files that the member presents. Each is labeled `client` or `peer`, for the
     /// kind of connection that uses it.
     files: Vec<(&'static str, PathBuf)>,
-    /// How long the current WAL fsync must have been running before the next warning is logged.
+    /// The next slow-fsync warning is logged once the current WAL fsync has run for this long.
     sync_threshold: Duration,
     phase_threshold: Duration,
     next_cpu_check: Duration,

@@ -146,8 +146,8 @@ fn failed_startup_logs_a_fatal_error() {
     assert_contains(&log, FATAL);
 }
 
-/// A pod that reuses the IP address of a former member receives peer requests meant for that
-/// member.
+/// If a pod reuses the IP address of a former member, it receives peer requests meant for that
+/// member. The pod must reject them, and log the same message as etcd.
 #[tokio::test]
 async fn member_id_mismatch_is_logged_with_the_etcd_message() {
     let [mut pod] = pods();

@@ -61,8 +61,8 @@ async fn service_notifies_systemd_and_keeps_its_keys_across_a_restart() {
             put(&etcd, "k").await;
         }
         assert!(has_key(&etcd, "k").await);
-        // `terminate` asserts exit code 0. The unit has `Restart=on-abnormal`, so systemd does not
-        // restart a service that exits cleanly.
+        // `terminate` asserts that the exit code is 0. A clean exit matters because the systemd
+        // unit has `Restart=on-abnormal`, which restarts the service only if it ends abnormally.
         node.terminate();
     }
     assert!(node.path("/var/lib/etcd/default/member/wal").is_dir());

@@ -81,11 +81,11 @@ impl Node {
         std::fs::write(path, text).unwrap();
     }
 
-    /// Issues a certificate for server and client use, and writes it to `<path>.crt` and its key to
-    /// `<path>.key`. Copies the CA certificate to `ca_file`.
+    /// Issues a certificate that is valid for both servers and clients. Writes the certificate to
+    /// `<path>.crt`, its private key to `<path>.key`, and the CA certificate to `ca_file`.
     pub(crate) fn install(&self, ca: &CertificateAuthority, path: &str, ca_file: &str) {
-        // The common name is empty because `grpc-proxy` refuses to connect to etcd with a client
-        // certificate that has one: etcd would treat it as a user name.
+        // Leave the common name empty, because etcd treats a client certificate's common name as a
+        // user name. For that reason, `grpc-proxy` refuses to use a certificate with a common name.
         ca.issue("node", "", &["localhost", "127.0.0.1", IP]);
         let read = |path: String| std::fs::read_to_string(path).unwrap();
         self.write(&format!("{path}.crt"), &read(ca.path("node.pem")));
@@ -122,7 +122,8 @@ impl Node {
         known.unwrap().1 = value.to_owned();
     }
 
-    /// Makes `user` the owner of the node's files and of its future processes. Requires root.
+    /// Makes `user` the owner of this node's files, and runs the node's server as `user` from its
+    /// next start on. The test must run as root.
     pub(crate) fn run_as(&mut self, user: u32) {
         // Copy the binary, because the build directory may be unreadable for other users.
         let binary = self.path("/usr/local/bin/etcd");

@@ -1,5 +1,6 @@
-//! Compatibility with OpenShift's static pod, which mixes flags from older etcd versions with
-//! environment variables, and exposes metrics through `grpc-proxy`.
+//! Tests compatibility with the static pod in which OpenShift runs etcd. The pod configures etcd
+//! with environment variables and with flags from older etcd versions. It exposes metrics through
+//! `grpc-proxy`.
 
 use quorate_net::tls::TlsInfo;
 use quorate_testkit::{CertificateAuthority, READY};
@@ -63,7 +64,7 @@ const PROXY: &str = r#"grpc-proxy start
     --listen-cipher-suites TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
     --tls-min-version TLS1.2"#;
 
-/// Creates one container of the pod, with its certificates installed.
+/// Creates one container of OpenShift's etcd pod, and installs the certificates in the container.
 fn container(ca: &CertificateAuthority) -> Node {
     let node = Node::new();
     let certificates = "/etc/kubernetes/static-pod-certs";

@@ -18,8 +18,9 @@ const VARIABLES: &str = "
     ETCD_INITIAL_CLUSTER=CLUSTER
     ETCD_DATA_DIR=/var/lib/etcd";
 
-/// Sets the pod's flags and environment variables as the operator's pod template and `ConfigMap`
-/// would. `cluster` is the current value of `ETCD_INITIAL_CLUSTER`.
+/// Sets the pod's flags and environment variables to the values that the Kubernetes operator would
+/// supply in its pod template and `ConfigMap`. `cluster` is the current value of
+/// `ETCD_INITIAL_CLUSTER`.
 fn configure(pod: &mut Node, number: usize, cluster: &str) {
     let name = format!("sample-{number}");
     let state = if cluster.contains(',') {

@@ -8,7 +8,8 @@ use quorate_net::tls::TlsInfo;
 use quorate_testkit::retry::{NOT_IN_SYNC, UNHEALTHY, wait_for};
 use quorate_testkit::{CertificateAuthority, TIMEOUT, http, requests, wait_until};
 
-/// Issues a client certificate for `root`, and returns TLS settings that present it and trust `ca`.
+/// Issues a client certificate for the user `root`. Returns TLS settings that present this
+/// certificate and trust `ca`.
 pub(crate) fn client_tls(ca: &CertificateAuthority) -> TlsInfo {
     ca.issue("client", "root", &[]);
     ca.identity("client")

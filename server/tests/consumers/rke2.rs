@@ -1,5 +1,5 @@
-//! Compatibility with RKE2's static pod. Its configuration file is in the data directory, next to
-//! other files of the RKE2 supervisor.
+//! Tests compatibility with the static pod in which RKE2 (a Kubernetes distribution) runs etcd.
+//! RKE2 keeps etcd's configuration file in the data directory, next to other files of its own.
 
 use quorate_testkit::CertificateAuthority;
 

@@ -15,8 +15,9 @@ fn differences(ours: &str, etcd: &str) -> Vec<String> {
             if !line.starts_with(' ') {
                 row = line;
             }
-            // An indented line is a response, and `row` is the heading of its request. Look for the
-            // line only under the same heading in the other table.
+            // Each table has one heading line per request, followed by indented response lines.
+            // `row` is the current heading. Look for a response line only under the same heading in
+            // the other table.
             let row_index = right.iter().position(|other| *other == row);
             let right_lines = row_index.map_or(&[][..], |row_index| &right[row_index + 1..]);
             let right_lines = right_lines.iter().take_while(|line| line.starts_with(' '));

@@ -132,7 +132,8 @@ async fn one_port_serves_plain_text_and_tls() {
     let response = response.unwrap();
     assert_eq!(response.status, 200);
     assert_contains(&response.text, r#""etcdserver":"3.7.4""#);
-    // `--host-whitelist` applies only to plaintext connections.
+    // The same request is rejected without TLS, because `--host-whitelist` applies only to
+    // plaintext connections.
     assert_eq!(http::send(&address, &request).unwrap().status, 421);
 }
 
@@ -248,11 +249,12 @@ async fn certificate_common_name_authenticates_a_user() {
     let rejected = put(&member, &tls_for("nameless"), "k").await.unwrap_err();
     assert_eq!(rejected.message(), "etcdserver: user name is empty");
 
-    // A token takes precedence over the certificate: with root's token, alice's connection is
-    // allowed to write `x`.
+    // The first put shows that a token takes precedence over the certificate: with root's token,
+    // alice's connection is allowed to write `x`.
     //
-    // A certificate never authenticates a user on the JSON gateway. The last two puts test that:
-    // one only claims to come from the gateway, and the other is sent through it.
+    // The other two puts show that a certificate never authenticates a user on the JSON gateway.
+    // The second put is a gRPC call whose metadata claims that it comes from the gateway. The third
+    // put really goes through the gateway.
     let alice = channel(&member, &tls_for("alice")).await.unwrap();
     let login = requests::authenticate("root", &requests::password("root"));
     let token = AuthClient::new(alice.clone()).authenticate(login).await;

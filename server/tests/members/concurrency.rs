@@ -110,8 +110,8 @@ async fn retried_lock_call_keeps_its_position_when_the_first_is_canceled() {
     let raft_index = async || member.status().await.raft_index;
     let index = raft_index().await;
     first.abort();
-    // The member cleans up after the canceled call by proposing a Raft entry. Wait for that entry
-    // before releasing the lock.
+    // The member cleans up after the canceled `Lock` call by proposing a Raft entry. Wait for that
+    // proposal before unlocking `L/a`.
     let is_proposed = async || raft_index().await > index;
     wait_until("the cleanup is proposed", is_proposed).await;
     unlock(&member, "L/a").await.unwrap();

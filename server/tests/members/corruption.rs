@@ -56,8 +56,9 @@ async fn diverged_member_raises_the_corrupt_alarm_and_writes_are_rejected() {
     corrupt_newest_value(&members[diverged]);
     members[diverged].start();
     members[leader_index].wait_for_log("same compact revision then hashes must match");
-    // The leader proposes the alarm before it logs the hash mismatch. The request that lists alarms
-    // therefore follows the alarm in the Raft log, and needs no retry.
+    // The leader proposes the alarm before it logs the hash mismatch. The request below, which
+    // lists the alarms, also goes through the Raft log. It is therefore applied after the alarm,
+    // and needs no retry.
     let alarms = corrupt_alarms(&members[leader_index]).await;
     assert_eq!(alarms, [id]);
     let rejected = members[leader_index].try_put("key", "value").await;

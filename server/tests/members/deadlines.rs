@@ -100,9 +100,9 @@ async fn unread_stream_is_canceled_at_its_deadline() {
     let response = start_call(&member.client_address(), WATCH, "50m", &watch, 0).await;
     let outcome = async { response.await?.into_body().data().await.transpose() };
     let outcome = tokio::time::timeout(TIMEOUT, outcome).await;
-    // The flow control window is zero, so the server cannot send its response and resets the stream
-    // at the deadline. On a slow machine the deadline may pass before there is a response, and the
-    // stream then ends without data.
+    // The flow control window is zero, so the server cannot send its response. The server therefore
+    // resets the stream at the deadline. On a slow machine, the deadline might pass before the
+    // response is ready, and the stream then ends without data.
     match outcome.unwrap() {
         Err(reset) => assert_eq!(reset.reason(), Some(h2::Reason::CANCEL)),
         Ok(data) => assert_eq!(data, None),

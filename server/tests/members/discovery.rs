@@ -23,8 +23,8 @@ async fn members_bootstrap_through_a_token_until_the_cluster_is_full() {
     let service = Member::single().started();
     set_cluster_size(&service, "t1", "3").await;
     let mut members = Cluster::from_members((0..3).map(|n| discovering(&service, n, "t1")));
-    // A member that is waiting for its peers exits on SIGTERM, and keeps its identity when
-    // restarted.
+    // Send SIGTERM to a member that is still waiting for its peers. The member must exit, and must
+    // keep its identity when it is restarted.
     members[1].launch();
     members[1].wait_for_log("waiting for peers from discovery service");
     members[1].terminate();
@@ -97,9 +97,10 @@ async fn discovery_works_over_mutual_tls() {
         put(&member, "key").await;
     }
 
-    // The loop below tests two TLS failures. With `client_cert`, the member does not trust the
-    // discovery service's certificate. With `trusting`, the member has no client certificate. In
-    // both cases, the member keeps retrying.
+    // The loop below tests two TLS failures, after each of which the member keeps retrying:
+    //
+    // - The `client_cert` flags name no CA, so the member does not trust the discovery service.
+    // - The `trusting` flags name the CA, but give the member no client certificate.
     set_cluster_size(&service, "t", "1").await;
     let trusting = [&verified[..], &["--discovery-insecure-transport=false"]].concat();
     for flags in [&client_cert[..], &trusting] {

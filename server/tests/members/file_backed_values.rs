@@ -21,9 +21,9 @@ async fn incompressible_values_are_served_from_mapped_files() {
     for number in 0..VALUES {
         member.put(&number.to_string(), value_of(number)).await;
     }
-    // Check that the member has memory-mapped its WAL or checkpoint. A single member that has never
-    // restarted maps these files only to serve values from them, so a mapping shows that values
-    // have moved from the heap to a file.
+    // Check that the member has memory-mapped its WAL or its checkpoint. This member has no peers
+    // and has never restarted, so its only reason to map these files is to serve values from them.
+    // A mapping therefore shows that values have moved from the heap to a file.
     let is_mapped = |maps: &str| maps.contains("/member/wal/") || maps.contains("/member/snap/db");
     wait_for_maps(&member, "a file is mapped", is_mapped).await;
     for number in (0..VALUES).step_by(10) {

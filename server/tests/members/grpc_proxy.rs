@@ -54,7 +54,8 @@ impl Watcher {
         watcher
     }
 
-    /// Requests a watch, and returns it with the first response, which may be a rejection.
+    /// Sends a request to create a watch. Returns the watcher and the server's first response,
+    /// which can be a rejection.
     async fn request(
         channel: Channel,
         key: &str,
@@ -239,10 +240,10 @@ async fn watch_resumes_after_a_member_restart() {
     let mut watcher = Watcher::new(proxy.channel(), "k", 0).await;
     let before = write(proxy.channel(), "k", "1").await;
     assert_eq!(watcher.event().await, ("k".to_owned(), before));
-    // Start a watcher at a past revision on `quiet`, a key that has no events. Until the watcher
-    // receives an event, the proxy assumes that it is still catching up, and gives it a dedicated
-    // upstream stream instead of a shared one. That stream must also resume after the member
-    // restarts.
+    // Start a watcher at a past revision on `quiet`, a key that has no events. Until its first
+    // event, the proxy treats such a watcher as still catching up, and serves it from a dedicated
+    // upstream stream. That stream must resume after the member restarts, just like the shared
+    // stream.
     write(proxy.channel(), "other", "1").await;
     let mut late = Watcher::new(proxy.channel(), "quiet", before).await;
     member.kill();
@@ -318,7 +319,8 @@ async fn auto_sync_switches_to_the_advertised_client_urls() {
 
 #[tokio::test]
 async fn serializable_ordering_rejects_reads_from_a_lagging_member() {
-    // Two separate clusters simulate one up-to-date member and one lagging member.
+    // Start two independent single-member clusters. To the proxy, they look like two members of one
+    // cluster. Only `ahead` gets the write, so `behind` appears to lag.
     let (ahead, behind) = (Member::single().started(), Member::single().started());
     write(ahead.channel(), "k", "v").await;
     let endpoints = format!("{},{}", ahead.client_address(), behind.client_address());

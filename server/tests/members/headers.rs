@@ -6,8 +6,8 @@ use quorate_testkit::requests::{open_watch, with_metadata};
 use quorate_testkit::{Cluster, Member, requests};
 use tonic::Request;
 
-/// Marks `request` as sent by an etcd 3.7 client. Such a client would print the header fields added
-/// in 3.8 as unknown fields, so the server must omit them.
+/// Marks `request` as sent by an etcd 3.7 client. The server must then omit the response header
+/// fields that etcd 3.8 added, because a 3.7 client would print them as unknown fields.
 fn from_3_7_client<T>(request: T) -> Request<T> {
     with_metadata("client-api-version", "3.7", request)
 }

@@ -112,8 +112,8 @@ async fn overflow_log(member: &Member) {
 #[tokio::test]
 async fn a_stalled_stderr_blocks_neither_requests_nor_other_outputs_nor_shutdown() {
     let directory = tempfile::tempdir().unwrap();
-    // The test captures only the process's original stderr. Redirect stdout there, so that the test
-    // captures stdout instead. Then redirect stderr to a FIFO that is never read.
+    // The test captures only the process's stderr, but needs to see its stdout. Redirect stdout to
+    // the captured descriptor. Then redirect stderr to a FIFO that is never read.
     let setup = format!("exec 1>&2 2<>{}", make_fifo(directory.path()));
     let member = Member::single().with_shell_setup(&setup);
     let mut member = member

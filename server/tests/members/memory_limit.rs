@@ -11,11 +11,12 @@ use quorate_testkit::{Cluster, Member, requests, retry};
 
 use crate::quota::NO_SPACE;
 
-/// A memory limit that leaves about 50 MB for data. Most of the rest goes to thread stacks.
+/// A shell command that limits the member's memory. Thread stacks take most of the allowed memory,
+/// which leaves about 50 MB for data.
 const MEMORY_LIMIT: &str = "ulimit -d 430000";
 
-/// Builds a put whose value is just below the 1 KiB threshold for compression, so that it takes its
-/// full size in memory.
+/// Builds a put with a 900-byte value. The store compresses only values of 1 KiB or more, so this
+/// value takes up its full size in memory.
 fn put(key: &str) -> pb::PutRequest {
     requests::put(key, [b'v'; 900])
 }

@@ -65,8 +65,8 @@ async fn etcd_mixin_finds_its_metrics_and_raises_no_alerts() {
         }
     }
     for member in members.iter() {
-        // The member records peer round-trip times when it is scraped, so discard the first scrape
-        // and check the second.
+        // A metrics scrape is what makes the member record its peers' round-trip times. Discard the
+        // first scrape and check the second.
         Metrics::of(member);
         let scrape = Metrics::of(member);
         for (name, labels) in MIXIN_METRICS {

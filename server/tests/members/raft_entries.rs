@@ -10,7 +10,8 @@ use tonic::{Code, Status};
 
 use crate::assert_rejected;
 
-/// Builds a transaction that holds a put inside `depth` nested transactions.
+/// Builds a transaction with `depth` levels of nested transactions inside it. The innermost
+/// transaction holds one put.
 fn nested_txn(key: &str, depth: usize) -> pb::TxnRequest {
     let txn = |request| requests::txn([request]);
     let innermost = txn(Request::RequestPut(requests::put(key, "v")));

@@ -16,8 +16,8 @@ fn client(endpoint: &str) -> Client {
 }
 
 async fn put_and_get(writer: &Client, reader: &Client) {
-    // Read first, because a read waits for a leader, whereas a write forwarded to a dead leader
-    // would be lost.
+    // Wait for a leader by reading first. A write would not wait, and would be lost if it were
+    // forwarded to a dead leader.
     let range = requests::get("k");
     writer.range(range.clone()).await.unwrap();
     let put = requests::put("k", "v");

@@ -1,13 +1,14 @@
-//! Converts the client history for the black-box linearizability checker (`quorate_sim::history`),
-//! which does not see the Raft log.
+//! Converts the client history to the input format of the black-box linearizability checker
+//! (`quorate_sim::history`). "Black-box" means that the checker does not see the Raft log.
 //!
-//! That checker has no model of leases, so keys with leases are omitted.
+//! The black-box checker does not model leases, so the conversion omits keys with leases.
 //!
-//! The only transaction comparison that it supports is on a key's `mod_revision`. A transaction
-//! with any other comparison is converted into just the operations of the branch that it executed.
-//! If the client got no response, both branches are included, with unknown outcomes. This
-//! conversion can hide a violation, but cannot cause a false one. The checker that reads the Raft
-//! log still verifies the comparison.
+//! The black-box checker supports only comparisons of a key's `mod_revision`. If a transaction has
+//! any other comparison, the conversion keeps only the operations of the branch that ran. If such a
+//! transaction got no response, the conversion keeps both branches, with unknown outcomes.
+//!
+//! Dropping a comparison can hide a violation, but cannot cause a false report. A separate checker,
+//! which reads the Raft log, still verifies the comparison.
 
 use quorate_core::boundary::Response;
 use quorate_proto::etcdserverpb as pb;
@@ -84,10 +85,10 @@ fn write_operation(
         Some(CallResponse::Put(put)) => Response::Put(put.clone()),
         Some(CallResponse::Delete(delete)) => Response::DeleteRange(delete.clone()),
         Some(CallResponse::Txn(txn)) => Response::Txn(pb::TxnResponse {
-            // If the original comparisons failed, `simplify_txn` might have replaced the request
-            // with its failure branch, as a transaction without comparisons. The checker expects
-            // such a transaction to succeed, so override the `succeeded` flag of the original
-            // response.
+            // The checker expects a transaction without comparisons to succeed. However,
+            // `simplify_txn` may have replaced a transaction whose comparisons failed with just its
+            // failure branch, without any comparisons. The original response then has `succeeded`
+            // set to false, so override that flag.
             succeeded: txn.succeeded || operation.compares.is_empty(),
             ..txn.clone()
         }),
@@ -99,8 +100,8 @@ fn write_operation(
 /// Converts `txn` to a form that the black-box checker supports.
 ///
 /// If the checker supports all the comparisons, returns `txn` unchanged. Otherwise, returns the
-/// executed branch as an unconditional transaction. Only the response shows which branch was
-/// executed, so without a response that case returns `None`.
+/// executed branch as an unconditional transaction. That conversion needs the response to tell
+/// which branch was executed, so it returns `None` if there is no response.
 fn simplify_txn(
     txn: &pb::TxnRequest,
     call_response: Option<&CallResponse>,

@@ -86,7 +86,8 @@ pub async fn wait_for_convergence(
             Some(*member) == first && member.0 == member.1 && member.2 == 0
         };
         let all_equal = progress.len() == members.len() && progress.iter().all(is_converged);
-        // Require the same result in two consecutive polls, so requests in flight can finish.
+        // Requests that are still in flight could change the members' state. To give them time to
+        // finish, require the same state in two consecutive polls.
         if all_equal && previous == progress {
             return Ok(first.map_or(0, |(_, applied, _)| applied));
         }

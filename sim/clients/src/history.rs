@@ -105,9 +105,9 @@ impl CallResponse {
         }
     }
 
-    /// Converts this response to the type that the state machine returns when it applies a Raft
-    /// entry, so that the two can be compared. Returns `None` for reads, keep-alives and lock
-    /// requests.
+    /// Converts the response that a client received to the type that the state machine returns for
+    /// an applied Raft entry. The checker can then compare the client's response with the expected
+    /// one. Returns `None` for reads, keep-alives and lock requests.
     pub fn into_applied_response(self) -> Option<Response> {
         Some(match self {
             Self::Put(response) => Response::Put(response),

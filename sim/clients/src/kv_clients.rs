@@ -154,8 +154,9 @@ impl KvClient<'_> {
         }
     }
 
-    /// Reads a key, and returns a compare-and-swap that succeeds if the key is still unchanged. If
-    /// the read fails, the swap expects the key to be absent.
+    /// Reads a key, and returns a compare-and-swap transaction that succeeds only if the key has
+    /// not changed since the read. If the read fails, the transaction succeeds only if the key does
+    /// not exist.
     async fn sample_cas(&mut self) -> pb::TxnRequest {
         let key = self.key();
         let mod_revision = match self.call(Request::Range(get(&key))).await {

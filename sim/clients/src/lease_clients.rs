@@ -77,8 +77,8 @@ impl<'w> LeaseClient<'w> {
             .await;
     }
 
-    /// Renews a lease over one keep-alive stream, once after each of `delays`. Stops at the first
-    /// failure.
+    /// Renews a lease repeatedly over one keep-alive stream. For each element of `delays`, waits
+    /// that long and then sends one renewal. Stops at the first failure.
     async fn keep_alive(&mut self, id: i64, delays: &[Duration]) {
         let (requests, receiver) = mpsc::channel(4);
         let opening = timeout(

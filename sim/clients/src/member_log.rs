@@ -15,9 +15,10 @@ pub struct MemberLog {
     entries: BTreeMap<u64, Entry>,
     /// The highest commit index that the member has written to its hard state.
     commit_index: u64,
-    /// Entries past the commit index that the member discarded when it installed a snapshot. The
-    /// member never learned whether they were committed. [`committed_log`] therefore falls back to
-    /// such an entry only if no member's `entries` contains that index.
+    /// The entries that were above the commit index when the member installed a snapshot, and that
+    /// the member then discarded. The member never learned whether these entries were committed.
+    /// [`committed_log`] therefore uses such an entry only if no member has that index in
+    /// `entries`.
     replaced: BTreeMap<u64, Entry>,
 }
 

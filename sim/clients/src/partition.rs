@@ -21,8 +21,8 @@ pub fn blocked_links(
         Shape::Isolate | Shape::Shatter => 1,
         Shape::Split(size) => size as usize,
         Shape::Halves => members / 2,
-        // `size` is the number of members on one side of the partition. It includes `target`,
-        // although in a bridge partition `target` stays connected to both sides.
+        // In a bridge partition, `target` stays connected to both sides. `size`, the number of
+        // members on one side, still counts `target` as part of that side.
         Shape::Bridge => members.div_ceil(2),
     };
     for index in 1..size.min(members) {

@@ -2,8 +2,8 @@
 //! server. This module decides when each fault starts and ends, and which member it targets.
 //!
 //! A fault starts or ends at a fixed time, or when a condition such as `leader.committed > 20`
-//! holds. The caller supplies the cluster state for such conditions through [`ClusterView`]. A
-//! condition on state that cannot be observed is false.
+//! holds. Conditions read the cluster state from the caller's [`ClusterView`]. If the caller cannot
+//! observe a value that a condition needs, the condition is false.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub trait ClusterView {
     fn leader(&self) -> Option<usize>;
 }
 
-/// A [`ClusterView`] in which no state is observable.
+/// A [`ClusterView`] that knows nothing about the cluster, and returns `None` for every query.
 #[derive(Debug)]
 pub struct EmptyView;
 
@@ -116,7 +116,8 @@ impl FaultSchedule {
         self.states[number].target
     }
 
-    /// Chooses the member that fault `number` targets if it starts now.
+    /// Chooses the target member for the fault with index `number`, assuming that the fault starts
+    /// now.
     pub fn choose_target(
         &self,
         number: usize,

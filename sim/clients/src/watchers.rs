@@ -45,8 +45,9 @@ pub async fn watch_everything(recorder: Arc<HistoryRecorder>, number: u64) {
     run_watch(&recorder, &client, &mut rng, number, request, 0).await;
 }
 
-/// Returns the revision at which a watch starts. `start` selects the first, a past, the next or a
-/// future revision. If `start` is `None`, one of these four is chosen at random.
+/// Returns the revision at which a watch starts. `start` selects one of four kinds: revision 1, a
+/// past revision, the next revision, or a later one. If `start` is `None`, the kind is chosen at
+/// random.
 async fn choose_start_revision(
     client: &Client,
     rng: &mut Stream,

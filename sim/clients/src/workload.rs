@@ -18,8 +18,8 @@ pub struct ClientWorkload {
     pub tenants: u64,
     /// The settings of each client that competes for the shared lock.
     pub holders: Vec<SessionWork>,
-    /// Where each watch client starts its watch, with one element per client. `None` means that the
-    /// start is chosen at random.
+    /// One element per watch client, which selects the revision that the client's watch starts at.
+    /// `None` means that the start revision is chosen at random.
     pub watchers: Vec<Option<WatchStart>>,
     /// The number of distinct keys that the key-value clients use.
     pub keys: u64,

@@ -1,4 +1,5 @@
-//! The allowlist of mutants that the simulator cannot detect, each with the reason.
+//! The allowlist for mutation testing. It lists the mutants (injected code changes) that the
+//! simulator cannot detect, and explains why for each one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

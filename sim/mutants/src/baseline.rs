@@ -1,6 +1,6 @@
-//! Baseline runs: executes each simulator run once with no mutant enabled, and records which
-//! mutants would affect that run. A mutant is then tested only with the runs that it affects,
-//! because no other run can detect it.
+//! Measures the baseline for mutation testing. Each simulator run is executed once with no mutant
+//! (injected code change) enabled, to record which mutants would affect that run. Each mutant is
+//! later tested only with the runs that it affects, because no other run can detect it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,14 +13,14 @@ use crate::find::hash;
 use crate::io::{error_on, write};
 use crate::simulator::{ProcessExit, Simulator};
 
-/// The factor by which scenario runs are favored over random runs when testing a mutant. Runs are
-/// tried in order of increasing event count, and a scenario run's count is first divided by this
-/// factor.
+/// The factor by which runs of a scenario file are preferred to random runs when a mutant (an
+/// injected code change) is tested. Runs are tried in order of increasing event count. For that
+/// ordering, the event count of a scenario run is divided by this factor.
 const SCENARIO_WEIGHT: u64 = 6;
 
-/// The results of all simulator runs with no mutant enabled. A mutant is tested against the runs in
-/// this order: first the shortest run of each scenario, then the remaining runs by increasing
-/// length.
+/// The results of all simulator runs on the original code, with no mutant (injected code change)
+/// enabled. Each mutant is later tested by repeating these runs. The shortest run of each scenario
+/// goes first, followed by the remaining runs from shortest to longest.
 #[derive(Debug, Default)]
 pub(crate) struct Baseline {
     runs: Vec<Run>,
@@ -34,10 +34,12 @@ struct Run {
     #[serde(rename = "run")]
     name: String,
     events: u64,
-    /// The mutants that would not change this run. The run executes the code that they mutate, but
-    /// each time the mutant would give the same result as the original code.
+    /// The mutants (deliberate code changes) that would not affect this run. The run reaches the
+    /// code that each one changes, but the changed code would always give the same result as the
+    /// original.
     same: BTreeSet<u32>,
-    /// The mutants that would behave differently from the original code in this run.
+    /// The mutants (deliberate code changes) that would give a different result than the original
+    /// code at some point in this run.
     different: BTreeSet<u32>,
 }
 
@@ -123,16 +125,17 @@ impl Baseline {
     }
 
     fn ordered(mut runs: Vec<Run>) -> Self {
-        // Sort shorter runs first, but discount the length of scenario runs, whose names contain a
-        // space. A scenario covers more behavior than a random run of the same length.
+        // Sort shorter runs first. A scenario run is treated as shorter than it is, because it
+        // covers more behavior than a random run of the same length. Only the names of scenario
+        // runs contain a space.
         let weight = |run: &Run| match run.name.contains(' ') {
             true => run.events / SCENARIO_WEIGHT,
             false => run.events,
         };
         runs.sort_by(|a, b| (weight(a), &a.name).cmp(&(weight(b), &b.name)));
-        // Move the shortest run of each scenario to the front. Testing of a mutant stops after a
-        // fixed number of simulated events, so a scenario whose runs are all long would otherwise
-        // never be reached.
+        // For each scenario, move its shortest run to the front of the list. The test of a mutant
+        // stops after a fixed number of simulated events. Without this step, the test would never
+        // reach a scenario that has only long runs.
         let mut seen = BTreeSet::new();
         let is_first = |run: &Run| {
             let scenario = run.name.split_once(' ');
@@ -152,9 +155,8 @@ impl Baseline {
     /// Finds the simulator runs that `mutant` (a mutation of the source code) affects. Returns a
     /// pair:
     ///
-    /// - The names of those runs in order, stopping before their total event count exceeds
-    ///   `events_max`.
-    /// - The number of all affected runs, including those beyond that limit.
+    /// - The names of the first affected runs, as many as fit in a total of `events_max` events.
+    /// - The number of all affected runs, including those that did not fit.
     pub(crate) fn affected_runs(&self, mutant: u32, events_max: u64) -> (Vec<&str>, usize) {
         let affected = self.runs.iter().filter(|it| it.different.contains(&mutant));
         let mut events = 0;

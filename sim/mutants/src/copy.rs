@@ -17,11 +17,12 @@ use crate::io::{error_on, files_in, read, write};
 const CRATES: &[&str] = &["proto", "core", "sim"];
 /// The file that maps mutant names to their numbers in the most recent build.
 const NUMBERS_FILE: &str = "numbers.json";
-/// The file that lists mutants with compile errors, as a JSON map from mutant name to a boolean:
+/// The file that lists the mutants (injected code changes) that caused compile errors. It is a JSON
+/// map from mutant name to a boolean:
 ///
-/// - `true`: the mutated code does not compile.
-/// - `false`: the error may be in `Mutant::differs`, an optional expression that detects when the
-///   mutant changes behavior. The mutant is built without that expression.
+/// - `true`: the mutated code itself does not compile.
+/// - `false`: the cause might be only `Mutant::differs`, an optional expression that detects when
+///   the mutant changes behavior. Later builds include the mutant but omit that expression.
 const REJECTED_FILE: &str = "refused.json";
 /// The maximum number of compile attempts. Each failed attempt drops the mutants that caused
 /// errors.
@@ -66,13 +67,13 @@ impl SourceCopy {
         write(&directory.join("Cargo.toml"), &trimmed)
     }
 
-    /// Inserts the mutants into the source code, builds the simulator and returns the path of the
-    /// binary.
+    /// Inserts the mutants (small code changes) into the source code, builds the simulator and
+    /// returns the path of the binary.
     ///
-    /// If a mutant does not compile, it is retried without `Mutant::differs`, the optional
-    /// expression that detects whether the mutant changes behavior. If it still does not compile,
-    /// it is removed from `mutants`. These compile failures are saved in `REJECTED_FILE`, so later
-    /// builds do not repeat them.
+    /// If a mutant does not compile, the build is retried without that mutant's `Mutant::differs`,
+    /// an optional expression that detects whether the mutant changes behavior. A mutant that still
+    /// does not compile is removed from `mutants`. Both kinds of compile failure are saved in
+    /// `REJECTED_FILE`, so that later builds avoid them.
     pub(crate) fn build(&self, mutants: &mut Vec<Mutant>) -> Result<PathBuf, String> {
         let files: BTreeSet<_> = mutants.iter().map(|mutant| mutant.file.clone()).collect();
         self.refresh(&files)?;
@@ -182,7 +183,8 @@ impl SourceCopy {
     }
 }
 
-/// Returns the numbers of the mutants on the source lines that a compiler error points to.
+/// Finds the mutants (deliberate code changes) in the source lines that a compiler error quotes,
+/// and returns their numbers.
 fn mutants_in_error(message: &Value) -> Vec<u32> {
     let spans = message["message"]["spans"].as_array().into_iter().flatten();
     let lines = spans.flat_map(|span| span["text"].as_array().into_iter().flatten());
@@ -199,9 +201,9 @@ const SWITCH: &str = "crate::museum::planted_mutant(";
 /// Returns `text` with each mutated expression or statement wrapped in a run-time switch between
 /// the mutant and the original code.
 fn with_mutants<'a>(text: &str, mutants: impl Iterator<Item = &'a Mutant>) -> String {
-    // Each piece is text to insert before or after mutated code: (byte offset, tiebreaker, text).
-    // The tiebreaker keeps nested mutants balanced: at the same offset, closing text sorts before
-    // opening text, and inner mutants close first.
+    // Each piece is a `(byte offset, tiebreaker, text)` to insert before or after the mutated code.
+    // The tiebreaker keeps the inserted braces properly nested. At the same offset, closing braces
+    // come before opening ones, and the braces of an inner mutant close first.
     let mut pieces: Vec<(usize, i64, String)> = Vec::new();
     for (order, mutant) in (1..).zip(mutants) {
         let differs = mutant.differs.as_deref().unwrap_or("true");

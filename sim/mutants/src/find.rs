@@ -17,7 +17,7 @@ use crate::exclusions::{excludes_code, excludes_file};
 use crate::io::{files_in, read};
 use crate::side_effects::is_side_effect_free;
 
-/// One small change to the core's source.
+/// A mutant: one small, deliberate change to the source code of `quorate-core`.
 #[derive(Clone, Debug)]
 pub(crate) struct Mutant {
     /// The number that enables the mutant at run time.
@@ -36,7 +36,8 @@ pub(crate) struct Mutant {
     /// A side-effect-free Rust expression that is true when the mutant would behave differently
     /// from the original code. With `None`, every execution is assumed to differ.
     pub(crate) differs: Option<String>,
-    /// The zero-based index of this mutant among identical mutants in the same function.
+    /// Distinguishes mutants that make the same change at different places in one function. The
+    /// first such mutant has 0, the second has 1, and so on.
     pub(crate) repetition: usize,
 }
 
@@ -45,9 +46,9 @@ impl Mutant {
         format!("core/src/{}:{}", self.file.display(), self.line)
     }
 
-    /// Returns the name that identifies this mutant in the results file and in `accepted.toml`, the
-    /// list of expected survivors. The name has no line number, so unrelated edits do not change
-    /// it.
+    /// Returns the name that identifies this mutant in the results file and in `accepted.toml`. The
+    /// latter lists the mutants that are expected to go undetected. The name contains no line
+    /// number, so it stays the same when unrelated code is edited.
     pub(crate) fn name(&self) -> String {
         let line = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         let (file, function, from) = (self.file.display(), &self.function, line(&self.from));

@@ -1,5 +1,5 @@
-//! Stores the outcome of each mutant in a JSON Lines file, so that later invocations of this tool
-//! retest only the mutants that survived.
+//! Stores the test outcome of each mutant (an injected code change) in a JSON Lines file. Later
+//! invocations of this tool then retest only the mutants that the simulator did not detect.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,9 +26,10 @@ pub(crate) enum Outcome {
         /// The failing run: its seed, followed by its scenario file if it has one.
         run: String,
     },
-    /// The mutant survived: every run that was executed with it passed. `changed` is the number of
-    /// simulator runs whose behavior the mutant changes. `runs` is how many of them were executed,
-    /// which can be fewer because each mutant has a budget of simulated events.
+    /// The mutant survived, because no simulator run failed with it. `changed` is the number of
+    /// runs whose behavior the mutant would change. `runs` is the number of those runs that were
+    /// actually executed with the mutant. It can be lower than `changed`, because each mutant has a
+    /// budget of simulated events.
     Unnoticed { runs: usize, changed: usize },
     /// The mutated code was executed, but the mutant never behaved differently from the original.
     Unchanged,
@@ -36,7 +37,8 @@ pub(crate) enum Outcome {
     Unreached,
 }
 
-/// One line of the results file.
+/// One line of the results file: a mutant (a deliberate code change), and the outcome of testing
+/// it.
 #[derive(Serialize, Deserialize)]
 struct Line {
     mutant: String,
@@ -44,7 +46,8 @@ struct Line {
     outcome: Outcome,
 }
 
-/// The known outcomes by mutant name, and the file to which new ones are appended.
+/// The results of mutation testing so far, keyed by the name of the mutant (an injected code
+/// change). New results are also appended to `file`.
 #[derive(Debug)]
 pub(crate) struct Results {
     outcomes: BTreeMap<String, Outcome>,

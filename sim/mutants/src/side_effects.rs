@@ -1,9 +1,9 @@
-//! A heuristic that decides from the source text of a Rust expression whether it has side effects.
+//! A heuristic that detects side effects in a Rust expression, using only its source text.
 //!
-//! A mutant is a small deliberate change to the source code. In runs with no mutant enabled, the
-//! simulator evaluates a condition (`Mutant::differs`) wherever a mutant would change the code. The
-//! condition tells whether the mutant would behave differently there. Evaluating it must not alter
-//! the run, so it must have no side effects.
+//! Mutation testing makes small deliberate changes (mutants) to the source code. Each mutant has a
+//! condition, `Mutant::differs`, that is true when the changed code would behave differently from
+//! the original. The simulator evaluates these conditions while it runs the original code. A
+//! condition with side effects would alter that run.
 
 /// Syntax and standard library calls that mutate state or return early.
 const MUTATING_CODE: &[&str] = &[
@@ -33,7 +33,8 @@ const MUTATING_CODE: &[&str] = &[
     "_mut(",
 ];
 
-/// Source text that begins a call to a state-mutating method defined in the `quorate-core` crate.
+/// Text patterns that match calls to the methods of `quorate-core` that mutate state. Each pattern
+/// is the start of such a call.
 const MUTATING_CORE_CALLS: &[&str] = &[
     ".add(",
     ".advance",

@@ -1,5 +1,5 @@
-//! Runs the mutated simulator in a child process under a watchdog, because some mutants loop
-//! forever or exhaust memory.
+//! Runs a build of the simulator that contains mutants (deliberate code changes). Some mutants loop
+//! forever or exhaust memory, so the simulator runs in a child process under a watchdog.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
@@ -13,8 +13,8 @@ use crate::io::error_on;
 
 /// The resident memory limit of a child process, in 4 KiB pages. No correct run needs this much.
 const MEMORY_PAGES_MAX: u64 = (2 << 30) / 4096;
-/// The maximum CPU time that a child process may use without printing a line, in clock ticks of 10
-/// ms. The longest correct run needs a twentieth of this limit.
+/// The maximum CPU time that a child process may use without printing a line. The unit is the
+/// kernel's clock tick, which is 10 ms. The longest correct run needs a twentieth of this limit.
 const SILENT_TICKS_MAX: u64 = 8 * 100;
 /// How often the watchdog checks the CPU and memory limits.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,7 +40,8 @@ pub(crate) enum ProcessExit {
 }
 
 impl Simulator {
-    /// Executes `runs` in one child process, with `mutant` enabled if given. Calls `on_line` with
+    /// Executes the simulator runs that `runs` names, all in one child process. If `mutant` is set,
+    /// the child enables the mutant (deliberate code change) with that number. Calls `on_line` with
     /// each line of JSON output.
     pub(crate) fn run(
         &self,

@@ -6,17 +6,19 @@ use crate::find::Mutant;
 use crate::io::emit;
 use crate::results::{Outcome, label};
 
-/// One table row, which counts the mutants that one group of properties detected. The properties in
-/// a group have the same ID prefix, such as `raft`.
+/// One row of the results table. The row counts the mutants (injected code changes) that were
+/// detected by one group of checked properties. The properties in a group have the same ID prefix,
+/// such as `raft`.
 #[derive(Default)]
 struct Row {
-    /// The number of mutants (injected code changes) that violate at least one property in this
-    /// row's group.
+    /// The number of mutants (injected code changes) that caused a violation of at least one of the
+    /// properties that this row covers.
     total: usize,
-    /// The number of mutants for which the first violated property belongs to this row's group of
-    /// properties.
+    /// The number of mutants (injected code changes) whose first violation was of a property in
+    /// this row's group.
     first: usize,
-    /// The number of mutants that violate only properties in this group.
+    /// The number of mutants (injected code changes) for which every violated property belongs to
+    /// this row's group of properties.
     alone: usize,
 }
 

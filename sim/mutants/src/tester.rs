@@ -1,5 +1,6 @@
-//! Tests mutants (small injected code changes) in parallel. For each mutant, repeats the simulator
-//! runs that the mutant affects, and stops when a run fails.
+//! Tests mutants (small injected code changes) in parallel. To test a mutant, enables it and
+//! repeats the simulator runs that it affects. The test of a mutant ends when one of those runs
+//! fails.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
@@ -9,9 +10,9 @@ use crate::find::Mutant;
 use crate::results::Outcome;
 use crate::simulator::{ProcessExit, Simulator};
 
-/// Tests mutants, which are small deliberate changes to the source code. `baseline` records which
-/// simulator runs each mutant would affect, and the tester repeats those runs with the mutant
-/// enabled.
+/// Tests mutants, which are small deliberate changes to the source code. For each mutant, the
+/// tester enables the mutant and repeats the simulator runs that it would affect. `baseline` lists
+/// those runs.
 #[derive(Debug)]
 pub(crate) struct MutantTester<'a> {
     pub(crate) simulator: &'a Simulator,

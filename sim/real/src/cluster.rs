@@ -31,7 +31,8 @@ pub struct Cluster {
     partitions: BTreeMap<usize, BTreeSet<(usize, usize)>>,
     /// The latency, loss and bandwidth of a link that no fault affects.
     base_quality: LinkQuality,
-    /// The active link faults: fault ID to (index of the affected machine, fault).
+    /// The active link faults, by fault ID. Each value holds the index of the affected machine and
+    /// the fault.
     link_faults: BTreeMap<usize, (usize, LinkFault)>,
 }
 
@@ -94,7 +95,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Creates a machine with a newly named member. The data directory is not created.
+    /// Creates a machine that hosts a new member, and gives the member the next unused name (`m1`,
+    /// `m2` and so on). Does not create the member's data directory.
     fn new_machine(&mut self, host: Host, disk: Option<PathBuf>) -> Machine {
         self.members_created += 1;
         let name = format!("m{}", self.members_created);
@@ -137,8 +139,8 @@ impl Cluster {
         let Some(free_bytes) = free_bytes else {
             return mount(disk, &format!("remount,size={DISK_BYTES}"));
         };
-        // Retry, because the member may write more data between the measurement and the remount,
-        // and a tmpfs cannot shrink below its usage.
+        // A tmpfs cannot shrink below its current usage, and the member might write more data
+        // between `used_bytes` and the remount. The remount can therefore fail, so retry it.
         let mut filled = Ok(());
         for _ in 0..RESIZE_ATTEMPTS {
             let size = used_bytes(disk)? + free_bytes;
@@ -281,8 +283,9 @@ impl Cluster {
         self.update_links();
     }
 
-    /// Adds or removes the link fault with ID `fault_id`. `Some((machine, kind))` degrades the
-    /// links of the machine with that index in the given way. `None` removes the fault.
+    /// Adds or removes the link fault with ID `fault_id`. If `fault` is `Some((machine, kind))`,
+    /// applies `kind` to the network links of the machine at index `machine`. If `fault` is `None`,
+    /// removes the fault.
     pub fn set_link_fault(&mut self, fault_id: usize, fault: Option<(usize, LinkFault)>) {
         match fault {
             Some(fault) => self.link_faults.insert(fault_id, fault),

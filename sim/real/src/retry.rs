@@ -10,7 +10,7 @@ pub use crate::compat::retry::*;
 /// The overall timeout for any wait on a cluster.
 pub const WAIT_TIMEOUT: Duration = retry::WAIT_TIMEOUT;
 
-/// Calls [`retry::until`].
+/// Retries `attempt` until it succeeds or `WAIT_TIMEOUT` has passed. Forwards to [`retry::until`].
 pub async fn until<T>(
     description: &str,
     attempt: impl AsyncFnMut() -> Result<T, String>,
@@ -18,7 +18,8 @@ pub async fn until<T>(
     retry::until(description, attempt).await
 }
 
-/// Calls [`retry::until_with_attempt_timeout`].
+/// Retries `attempt`, and abandons any attempt that takes longer than `attempt_timeout`. Forwards
+/// to [`retry::until_with_attempt_timeout`].
 pub async fn until_with_attempt_timeout<T>(
     description: &str,
     attempt_timeout: Duration,

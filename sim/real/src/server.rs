@@ -1,10 +1,10 @@
-//! Describes the server binary under test, and builds the etcd flags that give a member its name
-//! and addresses.
+//! Describes the server binary under test. Also builds the etcd command-line flags that set each
+//! member's name and addresses.
 
 pub use crate::compat::server::*;
 use std::path::{Path, PathBuf};
 
-/// A server binary and the flags that all its members share.
+/// A server binary, and the flags for all members that run this binary.
 #[derive(Clone, Debug)]
 pub struct Server {
     /// The binary's file name, which identifies the server in reports.

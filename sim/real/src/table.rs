@@ -9,8 +9,8 @@ pub(crate) struct Row {
     pub(crate) seed: u64,
     /// The reason why the scenario was skipped, if it was.
     pub(crate) skipped: Option<String>,
-    /// The simulator's result for the scenario, followed by one result for each real server binary
-    /// that ran it.
+    /// The scenario's results. The first is from the simulator. Each of the others is from one real
+    /// server binary.
     pub(crate) cells: Vec<Cell>,
 }
 

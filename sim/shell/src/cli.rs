@@ -1,7 +1,8 @@
-//! The command line of `cargo sim-shell`, which runs each seed in a separate process.
+//! The command line of `cargo sim-shell`. The exit code is 0 on success, 1 if a correctness
+//! property is violated and 2 for invalid usage.
 //!
-//! Libraries keep statics and thread-locals after a run, so runs in one process would not be
-//! independent. The exit code is 0 on success, 1 if a property is violated and 2 for invalid usage.
+//! Each seed runs in a separate process. Libraries keep state in statics and thread-locals, so runs
+//! that shared a process could affect each other.
 
 use std::collections::BTreeMap;
 use std::process::{Command, ExitCode, Output};
@@ -127,8 +128,8 @@ fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
         eprintln!("the run exceeded its wall-clock time limit and appears to hang");
         std::process::exit(1);
     });
-    // Run on a new thread. `HashMap` fetches its random hasher state once per thread, so on a new
-    // thread that state comes from madsim's seeded entropy.
+    // Run on a new thread to make `HashMap` deterministic. `HashMap` fetches its random hasher
+    // state once per thread, and a new thread fetches it from madsim's seeded random source.
     let result = std::thread::spawn(move || run(seed, options, verbose)).join();
     let line = match &result {
         Ok(report) => describe(seed, report),
@@ -209,8 +210,8 @@ fn describe(seed: u64, report: &Report) -> Value {
     })
 }
 
-/// Runs `seed` in a child process, through the hidden subcommand named `one`, and returns the
-/// child's output.
+/// Runs the simulation for `seed` in a child process, and returns the child's output. The child is
+/// this same binary, started with its hidden `one` subcommand.
 fn spawn_one(seed: u64, argument: Option<&str>) -> Output {
     let mut command = Command::new(std::env::current_exe().expect("the binary has a path"));
     command.args(["one", &seed.to_string()]).args(argument);

@@ -35,8 +35,8 @@ struct Machine {
     node: NodeHandle,
     ip: IpAddr,
     state: State,
-    /// The start count of the member's process at the time of the last SIGINT.
-    /// [`Cluster::has_stopped`] compares it with the current count to detect a restart since then.
+    /// How many times the member's process had been started when it was last sent SIGINT.
+    /// [`Cluster::has_stopped`] compares this number with the current count to detect a restart.
     starts: u64,
 }
 
@@ -86,8 +86,8 @@ fn configuration(machine: usize, options: &Options) -> Config {
 
 /// Runs a member's process, and retries while it fails to start because of a disk fault.
 async fn supervise(machine: usize) {
-    // An injected disk fault can make the startup fail, for example by cutting the disk's power.
-    // The next call to `start` turns the power back on.
+    // An injected disk fault, such as a power loss, can make the startup fail. Retrying works
+    // because each call to `start` restores power to the disk.
     while !start(machine).await {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -117,11 +117,11 @@ async fn start(machine: usize) -> bool {
             world::note(|| format!("m{machine} has stopped"));
             true
         }
-        // An injected power loss or I/O error caused the failure, so have the caller retry, as an
-        // operator would.
+        // The member failed because of an injected power loss or I/O error. Return `false` so that
+        // the caller restarts the member, as an operator would.
         Err(_) if world::with(|world| world.disks[machine].is_powered_off()) => false,
         Err(error) if error.to_string().ends_with("input/output error") => false,
-        // The member is right to refuse to start from a disk with a torn (partly written) sector.
+        // The disk has a torn (partly written) sector, so the member's refusal to start is correct.
         // Repair the disk as an operator would, then have the caller retry.
         Err(error) if world::with(|world| world.disks[machine].is_corrupted()) => {
             world::note(|| format!("m{machine} refuses to start from its damaged disk: {error}"));
@@ -142,8 +142,9 @@ async fn start(machine: usize) -> bool {
 impl Cluster {
     /// Creates a simulated machine for each member, and starts the member's process on it.
     pub fn start() -> Self {
-        // Give the calling task's own madsim node an IP address too, because that task queries the
-        // members at the end of the run.
+        // The task that calls this function runs on its own simulated machine (a madsim node). Give
+        // that machine an IP address too, because the task queries the members at the end of the
+        // run.
         NetSim::current().set_ip(madsim::plugin::node(), Ipv4Addr::new(10, 0, 2, 1).into());
         let (members, cores) = world::with(|world| (world.options.members, world.options.cores));
         let members = (0..members)
@@ -247,9 +248,9 @@ impl Cluster {
         Handle::current().is_exit(self.id(machine))
     }
 
-    /// Returns whether the process has exited since [`Self::stop`] sent it SIGINT. Also returns
-    /// `true` if a new process has started since then, which happens if the old process exited by
-    /// itself just before the signal.
+    /// Returns whether the member's process has exited since [`Self::stop`] sent it SIGINT. Also
+    /// returns `true` if the member has restarted since that call. Such a restart happens if the
+    /// process exited by itself just before the signal.
     pub fn has_stopped(&self, machine: usize) -> bool {
         let starts = world::with(|world| world.starts[machine]);
         self.has_ended(machine) || starts != self.members[machine].starts
@@ -269,7 +270,8 @@ impl Cluster {
         self.members[machine].state = State::Up;
     }
 
-    /// Returns the node IDs of all machines: members first, then clients.
+    /// Returns the madsim `NodeId` of every machine: the members' machines first, then the
+    /// clients'.
     fn nodes(&self) -> Vec<NodeId> {
         let members = self.members.iter().map(|member| member.node.id());
         members

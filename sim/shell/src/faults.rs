@@ -1,5 +1,5 @@
-//! The fault injector for madsim runs: starts random faults and those that a scenario schedules,
-//! and undoes each fault when its duration ends.
+//! The fault injector for madsim runs. It starts both random faults and the faults that a scenario
+//! file schedules. It undoes each fault when the fault's duration ends.
 
 use std::time::Duration;
 
@@ -41,8 +41,9 @@ impl Faults {
     pub async fn inject(&mut self, cluster: &mut Cluster) {
         let end = Instant::now() + self.options.safety;
         let start = Instant::now();
-        // If random faults are disabled, schedule the next fault at `end`, so that the loop below
-        // exits before the fault is due. `mean` is then an unused placeholder.
+        // `mean` is the mean interval between random faults, and `next` is the time of the next
+        // one. If random faults are disabled, `mean` is only a placeholder, and `next` is `end`,
+        // when the loop below exits.
         let mean = self.options.fault_every.unwrap_or(4 * self.options.safety);
         let mut next = match self.options.fault_every {
             Some(mean) => start + self.sample_interval(mean),
@@ -195,10 +196,10 @@ impl Faults {
         }
     }
 
-    /// Powers off each machine whose simulated disk has lost power in the middle of an operation
-    /// (`Fault::Fuse`). After an interrupted WAL write, the process has already exited. After an
-    /// interrupted snapshot write, the process is still running, and must be stopped here because
-    /// its disk now fails every operation.
+    /// Powers off each running machine whose simulated disk has lost power during an operation
+    /// (`Fault::Fuse`). If that operation was a WAL write, the process has already exited. If it
+    /// was a snapshot write, the process is still running. It must be stopped here, because its
+    /// disk now fails every operation.
     fn power_off_crashed(&mut self, cluster: &mut Cluster) {
         for machine in 0..cluster.members() {
             let is_powered_off = world::with(|world| world.disks[machine].is_powered_off());

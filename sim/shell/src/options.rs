@@ -18,7 +18,8 @@ pub struct Options {
     pub heartbeat: Duration,
     /// The election timeout, in heartbeat intervals.
     pub election_ticks: u32,
-    /// The members' size thresholds for WAL segments, checkpoints and the Raft log cache.
+    /// The size limits that every member uses for its WAL segments and its Raft log cache, and the
+    /// size threshold that triggers a checkpoint.
     pub tuning: Tuning,
     /// The client workload.
     pub crowd: ClientWorkload,
@@ -72,8 +73,8 @@ pub enum Fault {
     SlowDisk,
     /// An fsync fails, so the process exits and is restarted.
     SyncFails,
-    /// A machine performs a random number of further disk operations, and then loses power in the
-    /// middle of a disk operation.
+    /// A machine loses power in the middle of a disk operation. The number of disk operations that
+    /// complete before the power loss is random.
     Fuse,
 }
 

@@ -1,4 +1,5 @@
-//! Tracks the active faults of a run, as a queue of the actions that undo them.
+//! Tracks the active faults of a run. Each fault is represented by the scheduled action that will
+//! undo it.
 
 use quorate_sim::random::Stream;
 use tokio::time::Instant;
@@ -19,11 +20,12 @@ pub(crate) enum Repair {
     Disk(usize),
 }
 
-/// The fault injection state that is shared between random faults and scheduled faults: a random
-/// number generator, and the pending actions, most of which undo a fault.
+/// The state that all injected faults share, whether they are random or scheduled. It holds a
+/// random number generator and the pending actions. Most of those actions undo a fault.
 pub(crate) struct ActiveFaults {
     /// The random stream for choices that are made when a fault is injected.
     pub(crate) rng: Stream,
-    /// The pending actions, each with the time at which it is due.
+    /// The scheduled actions that have not run yet, each with its due time. Most of them undo a
+    /// fault, for example by restarting a crashed member.
     pub(crate) repairs: Vec<(Instant, Repair)>,
 }

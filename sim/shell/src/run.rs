@@ -54,8 +54,8 @@ pub struct Report {
     pub watched: usize,
     /// The number of times that each property defined by `quorate-sim` was checked.
     pub facts: Facts,
-    /// The number of checks of each property that `quorate-sim` does not define. `facts` counts the
-    /// other properties.
+    /// The number of times that each additional property was checked. These are the properties that
+    /// the `quorate-sim` crate does not define, and that `facts` therefore does not count.
     pub own: CheckCounts,
     /// The number of injected faults, by name.
     pub faults: BTreeMap<&'static str, u64>,

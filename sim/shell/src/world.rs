@@ -25,8 +25,8 @@ pub use crate::compat::world::*;
 use crate::machines;
 use crate::options::Options;
 
-/// Tags for the kinds of event, from `OPENED` to `NOTED`. Each event is added with its tag to the
-/// trace hash, a running hash of all events in the run.
+/// The constants from `OPENED` to `NOTED` identify the kinds of event. A run keeps a running hash
+/// of all its events, and hashes each event together with the constant for its kind.
 const OPENED: u64 = 1;
 const SENT: u64 = 2;
 const RECEIVED: u64 = 3;
@@ -113,7 +113,7 @@ impl World {
     }
 }
 
-/// Calls `work` with the shared state of the run on the current thread.
+/// Calls `work` with the `World` of the simulation that is running on this thread.
 pub fn with<R>(work: impl FnOnce(&mut World) -> R) -> R {
     WORLD.with_borrow_mut(|world| work(world.as_mut().expect("`World::begin` was called")))
 }
@@ -136,9 +136,9 @@ pub fn violated(violation: Violation) {
     });
 }
 
-/// The callbacks that the simulated network and the servers invoke. The callbacks record network
-/// events and WAL writes in the [`World`], and choose disk latencies and the sizes of short socket
-/// reads and writes.
+/// The callbacks that the simulated network and the servers invoke. They record network events and
+/// WAL writes in the [`World`]. They also choose the latency of disk operations, and how many bytes
+/// each socket read or write transfers.
 pub struct Hooks;
 
 impl Events for Hooks {

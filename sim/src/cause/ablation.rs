@@ -14,11 +14,12 @@ use crate::shrink::{Failing, normalize, parallel_map, run_case, without_faults};
 /// The default number of seeds per experiment. An experiment changes the failing test case, for
 /// example by removing one fault, and reruns it with each seed to estimate the failure rate.
 const SEEDS: u64 = 32;
-/// The maximum number of seeds with which one experiment, such as removing a fault, reruns the test
-/// case. This many seeds are needed only if the failure is rare.
+/// The maximum number of seeds per experiment. An experiment changes the failing test case, for
+/// example by removing a fault, and reruns it once per seed. Only a rare failure needs this many
+/// seeds.
 const SEEDS_MAX: u64 = 256;
-/// The total budget of simulated events for all experiments that rerun the test case without one of
-/// its faults.
+/// The total number of simulated events that all fault removal experiments together may use. Each
+/// such experiment reruns the test case with one fault removed.
 const EVENTS_MAX: u64 = 12_000_000;
 /// The budget of simulated events for all timing experiments together. A timing experiment reruns
 /// the test case with one fault moved in time, or swapped with the next fault.
@@ -26,9 +27,9 @@ const TIMING_EVENTS_MAX: u64 = 4_000_000;
 /// Limits a rerun to about this many times the number of events in the failing run. A rerun that
 /// reaches the limit is stopped and counts as passing.
 const RUN_LENGTH_FACTOR: u64 = 2;
-/// The minimum number of failures that an experiment's runs would be expected to produce if the
-/// test case were unchanged. With fewer expected failures, a drop in the failure rate is not
-/// significant.
+/// Sets the minimum size of a set of reruns. The set must be large enough to expect this many
+/// failures at the failure rate of the unchanged test case. In a smaller set, a drop in the failure
+/// rate is not statistically significant.
 const EXPECTED_FAILURES_MIN: u64 = 3;
 
 /// The failure rate of a set of reruns.
@@ -45,8 +46,8 @@ pub struct Share {
 pub enum Need {
     /// The failure almost never occurs without the fault.
     Needed,
-    /// The failure almost never occurs without this fault, and the order matters too: this fault
-    /// must occur before the next fault that the failure depends on.
+    /// The failure almost never occurs without this fault. It also becomes much rarer if this fault
+    /// swaps start times with the next relevant fault in the schedule.
     InThisOrder,
     /// The failure also occurs without the fault.
     NotNeeded,
@@ -66,7 +67,7 @@ pub struct Necessity {
     pub with: Share,
     /// The failure rate with the fault removed.
     pub without: Share,
-    /// The failure rate with the fault's start time halved.
+    /// The failure rate when the fault is injected earlier, at half of its original start time.
     pub sooner: Share,
     /// The failure rate with the fault's start time multiplied by 1.5.
     pub later: Share,
@@ -86,8 +87,8 @@ impl Share {
         self.failed * baseline.of * 4 < baseline.failed * self.of
     }
 
-    /// Returns whether this sample is large enough to expect several failures at the `baseline`
-    /// rate.
+    /// Returns whether `self` has so many runs that several of them would be expected to fail at
+    /// the `baseline` failure rate.
     fn has_enough_runs(self, baseline: Self) -> bool {
         baseline.failed * self.of >= EXPECTED_FAILURES_MIN * baseline.of
     }
@@ -99,8 +100,9 @@ impl std::fmt::Display for Share {
     }
 }
 
-/// Determines which scheduled faults the failure needs, by rerunning the test case with each fault
-/// removed, moved or swapped with the next fault. Uses `jobs` threads.
+/// Determines which scheduled faults are needed to cause the failure. Reruns the test case on
+/// `jobs` threads, changing one fault at a time: the fault is removed, moved in time, or swapped
+/// with the next fault.
 pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
     let options = &failing.case.options;
     let plan = &options.plan;

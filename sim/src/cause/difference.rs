@@ -17,9 +17,9 @@ pub struct Difference {
     /// The number of the first event that differs between the two runs. Both runs number their
     /// events in the same way.
     pub event: u64,
-    /// The first member state that differs between the runs.
+    /// The first difference between the runs in the Raft state of any member.
     pub state: Option<State>,
-    /// The recording of the failing run.
+    /// The recorded events, messages and state changes of the failing run.
     pub fails: Record,
     /// The recording of the passing run.
     pub passes: Record,
@@ -50,9 +50,9 @@ pub fn compare(failing: &Failing, nearest: &Nearest) -> Option<Difference> {
         one.is_some() && one == line(&passes, number)
     };
     let event = (1..).find(|number| !is_same(*number))?;
-    // The passing run differs from the failing run in a random choice, but the traces might not
-    // diverge until much later. So if the event in which that choice was made is known, report that
-    // event as the first difference.
+    // The two runs differ in a random choice, but their traces might not diverge until long after
+    // that choice. So report the event that made the choice as the first difference, if that event
+    // is known.
     let event = nearest.after.map_or(event, |after| event.min(after + 1));
     Some(Difference {
         event,
@@ -65,9 +65,9 @@ pub fn compare(failing: &Failing, nearest: &Nearest) -> Option<Difference> {
 /// Formats an event as a line of the human-readable trace.
 pub(super) fn line(record: &Record, number: u64) -> Option<String> {
     let line = record.line(number)?;
-    // Timestamps are stored in `record.events`, but some trace lines have no entry there. Such a
-    // line gets the time of the preceding event. Using a later event would make the line depend on
-    // the rest of the run, and lines are compared between runs.
+    // Some trace lines have no entry in `record.events`, and therefore no timestamp. Give such a
+    // line the time of the preceding event. Lines are compared between runs, so a line must not
+    // depend on events that come after it.
     let until = record.events.partition_point(|it| it.number <= number);
     let at_ns = record.events[..until].last().map_or(0, |event| event.at_ns);
     let (seconds, micros) = (at_ns / 1_000_000_000, at_ns / 1000 % 1_000_000);
@@ -75,9 +75,9 @@ pub(super) fn line(record: &Record, number: u64) -> Option<String> {
 }
 
 impl Difference {
-    /// Returns the index of the event to inspect in each run, as (failing run, passing run). If
-    /// both runs have an event at which a member's state first differs, returns those two events.
-    /// Otherwise returns the events at which the traces diverge.
+    /// Returns the events at which to compare the two runs, as (index in the failing run, index in
+    /// the passing run). Prefers the events at which a member's state first differs between the
+    /// runs. If either run has no such event, returns the events at which the runs first diverge.
     pub fn moments(&self) -> (EventIndex, EventIndex) {
         if let Some(state) = &self.state
             && let Some((other, _)) = state.passes

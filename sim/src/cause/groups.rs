@@ -1,10 +1,10 @@
-//! Groups failures by root cause. Failures are compared by the simulation step that first made the
-//! state of their run invalid (the [`Origin`]).
+//! Groups failures by root cause. Two failures are compared by their [`Origin`], which is the first
+//! simulation step that made the run's state invalid.
 //!
-//! The violated property and the injected faults are poor criteria. One bug can violate several
-//! properties, depending on which checker notices the invalid state first, and many kinds of faults
-//! can trigger the same bug. The origin varies far less. Finding the origin takes only a few
-//! reruns, and the test case does not have to be minimized first.
+//! Grouping by violated property or by injected fault works poorly. One bug can violate different
+//! properties, depending on which checker notices the invalid state first. Many kinds of faults can
+//! also trigger the same bug. Failures from one bug differ far less in their origin. Finding the
+//! origin takes only a few reruns, and the test case does not have to be minimized first.
 
 use super::Origin;
 
@@ -18,9 +18,10 @@ pub struct Group {
     pub failures: Vec<usize>,
 }
 
-/// Groups the failures by origin, the point at which a run first went wrong. Failures share a group
-/// if [`Origin::is_like`] holds for their origins. Each input is a pair of a caller-chosen failure
-/// ID and that failure's origin. Returns the largest group first.
+/// Groups failures by their origin, which is the point at which a run first went wrong. Two
+/// failures share a group if [`Origin::is_like`] holds for their origins. Each input is a pair: a
+/// failure ID that the caller chose, and that failure's origin. Returns the groups from largest to
+/// smallest.
 pub fn group(origins: impl IntoIterator<Item = (usize, Origin)>) -> Vec<Group> {
     let mut origins: Vec<_> = origins.into_iter().collect();
     origins.sort_by_key(|(number, origin)| (origin.event, *number));

@@ -14,8 +14,9 @@ use crate::shrink::Failing;
 /// report.
 const EVIDENCE_CHARS_MAX: usize = 220;
 
-/// The label for random faults that were enabled but not tested individually, such as message loss
-/// (see [`background_faults`]). It appears on the "Faults needed" line of a failure report.
+/// A label on the "Faults needed" line of a failure report. It introduces random faults, such as
+/// message loss, that were enabled during the run (see [`background_faults`]). The analysis did not
+/// test whether the failure depends on each of these faults.
 const UNTESTED: &str = "Also enabled, and possibly needed";
 
 /// The five lines that start every failure report. `Display` prints them with their labels and
@@ -104,8 +105,8 @@ impl fmt::Display for Headline {
     }
 }
 
-/// Joins the descriptions of the faults that are needed to reproduce a failure. The separator is ",
-/// then " if their order matters, and " and " otherwise.
+/// Joins the descriptions of the faults that are needed to reproduce a failure. If the order of the
+/// faults matters, the result reads "A, then B". Otherwise, it reads "A and B".
 pub(crate) fn list_faults(names: &[&str], is_ordered: bool) -> String {
     names.join(if is_ordered { ", then " } else { " and " })
 }
@@ -140,8 +141,10 @@ fn not_analyzed(record: &Record) -> String {
 }
 
 /// Returns the names of the random faults, such as message loss, that `options` enables in addition
-/// to the scheduled faults. Root-cause analysis does not test whether the failure needs these
-/// faults. However, test case minimization has already disabled each one that it found unnecessary.
+/// to the scheduled faults.
+///
+/// The failure might not need all of them. Test case minimization has disabled those that it found
+/// unnecessary, but root-cause analysis does not test the remaining ones.
 fn background_faults(options: &Options) -> Vec<&'static str> {
     let (network, disk) = (&options.network, &options.disk);
     let all = [
@@ -164,8 +167,8 @@ fn background_faults(options: &Options) -> Vec<&'static str> {
     enabled.map(|(_, name)| name).collect()
 }
 
-/// Returns the source location to read first. For a violated property, this is only a guess,
-/// because the bug may be anywhere.
+/// Returns the source code location where the user should start debugging `failure`. For a property
+/// violation, the location is only a guess, because the bug may be anywhere.
 fn hint(failure: &Failure) -> String {
     let paths = match &*failure.checker {
         PANICKED | ASSERTED => {

@@ -51,8 +51,9 @@ pub struct Cause {
     /// For each scheduled fault, whether the failure still occurs without it. The order is that of
     /// the run's fault schedule.
     pub faults: Vec<Necessity>,
-    /// How the estimated probability of the failure changes as the run progresses. The estimates
-    /// are taken at evenly spaced events of the run.
+    /// The estimated probability that the run goes on to fail, at evenly spaced events of the run.
+    /// Each estimate comes from reruns that replay the run up to that event, and then make new
+    /// random choices.
     pub curve: Vec<Likelihood>,
     /// The passing run that differs least from the failing run, if one was found.
     pub nearest: Option<Nearest>,
@@ -66,9 +67,9 @@ impl Cause {
         Self::with_faults(failing, needs(failing, jobs), jobs)
     }
 
-    /// Like [`Self::find`], for a caller that has already run [`needs`] to find out which faults
-    /// the failure depends on. Passing that result as `faults` avoids rerunning the simulation for
-    /// it.
+    /// Like [`Self::find`], but takes the result of [`needs`] as `faults` instead of computing it.
+    /// That result says which faults the failure depends on, and computing it again would rerun the
+    /// simulation.
     pub(crate) fn with_faults(failing: &Failing, faults: Vec<Necessity>, jobs: usize) -> Self {
         let origin =
             Origin::find(&failing.case).expect("a failing case fails again when it is replayed");
@@ -86,15 +87,16 @@ impl Cause {
         }
     }
 
-    /// Returns the kinds of the faults that are needed to reproduce the failure, in the order of
-    /// the run's fault schedule.
+    /// Returns the kind of each fault that is needed to reproduce the failure. The faults are
+    /// listed in the same order as in the run's fault schedule.
     pub fn needed(&self) -> Vec<&'static str> {
         let needed = self.faults.iter().filter(|it| it.need != Need::NotNeeded);
         needed.map(|it| it.kind).collect()
     }
 
-    /// Returns the two adjacent points of [`Self::curve`] with the largest increase in failure
-    /// probability. Returns `None` if that increase is less than 20 percentage points.
+    /// Finds the part of the run in which the failure probability rises the most. Returns the two
+    /// adjacent points of [`Self::curve`] that enclose this part, or `None` if the rise is less
+    /// than 20 percentage points.
     pub fn deciding(&self) -> Option<(&Likelihood, &Likelihood)> {
         let steps = self.curve.windows(2).map(|pair| (&pair[0], &pair[1]));
         let rise = |(before, after): &(&Likelihood, &Likelihood)| {
@@ -109,9 +111,11 @@ pub fn seconds(at_ns: u64) -> String {
     format!("{:.3} s", at_ns as f64 / 1e9)
 }
 
-/// Reruns a test case for at most `events_max` events, and returns its outcome and a log of its
-/// random choices. `edits` overrides individual random choices. If `fresh` is set, it gives a range
-/// of events and a new seed, from which the random choices in that range are taken.
+/// Reruns a test case for at most `events_max` events. Returns the outcome and a log of the run's
+/// random choices.
+///
+/// `edits` overrides individual random choices. `fresh`, if set, holds a range of events and a new
+/// seed. All random choices within that range are sampled from the new seed.
 pub(crate) fn branch(
     case: &Case,
     edits: &Edits,

@@ -19,14 +19,15 @@ use crate::shrink::{Failing, parallel_map, without_faults};
 
 use super::ablation::{Necessity, Need};
 
-/// The maximum number of points in a run at which the probability of the failure is estimated. Each
-/// point is one simulated event.
+/// The analysis picks several events of a failing run, and estimates how likely the failure is once
+/// the run has reached each of them. This is the maximum number of events to pick.
 const CURVE_POINTS: u64 = 24;
 /// The number of reruns that are used to estimate how likely the failure is once the run has
 /// reached a given event. Each rerun uses a different new seed.
 const BRANCHES_PER_POINT: u64 = 16;
-/// The search for the closest passing run starts from a passing run, and reruns it to minimize the
-/// number of random choices that differ from the failing run. This is the limit on those reruns.
+/// The maximum number of reruns in the search for the passing run that is most similar to the
+/// failing run. The search starts from a passing run, and reduces the number of random choices in
+/// which the two runs differ.
 const RUNS_MAX: u64 = 150;
 /// The budget of simulated events for each analysis in this module, summed over all of its reruns.
 const EVENTS_MAX: u64 = 6_000_000;
@@ -55,11 +56,12 @@ pub struct Nearest {
     pub after: Option<u64>,
 }
 
-/// Finds one random choice in the failing run that makes the run pass if it is changed. If there
-/// are several, returns the latest.
+/// Searches the failing run for a single random choice that, when changed, makes the run pass. If
+/// several choices do, uses the latest one.
 ///
-/// `origin_event` is the event at which the state first became invalid. Later choices are ignored,
-/// because changing them could only hide the failure, not prevent it.
+/// `origin_event` is the event at which the simulated state first became invalid. The search
+/// ignores choices after that event, because changing them could only hide the failure, not prevent
+/// it.
 pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<Nearest> {
     let mut case = failing.case.clone();
     // Raise the message loss rate to at least one per million. At this rate, practically no message
@@ -73,9 +75,9 @@ pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<N
         return None;
     }
     let runs_max = EVENTS_MAX / event_budget(failing);
-    // Skip the random choices that schedule the simulator's inspections: its own checks, hash
-    // comparisons and backups. Delaying or skipping an inspection would hide the failure, not
-    // prevent it.
+    // Leave alone the random choices that schedule the simulator's own checks, hash comparisons and
+    // backups. These activities only inspect the cluster. Delaying or skipping one of them would
+    // hide the failure, not prevent it.
     let is_inspection = |purpose: u64| {
         let inspections = [Purpose::Audit, Purpose::Compare, Purpose::Backup];
         inspections
@@ -107,8 +109,8 @@ pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<N
     })
 }
 
-/// Reruns the case with new random choices after `event`. Returns those choices if the failure does
-/// not recur.
+/// Replays the failing run, but makes new random choices after `event`. Returns the new choices if
+/// the failure does not recur.
 fn try_passing_branch(failing: &Failing, event: u64, salt: u64) -> Option<Edits> {
     let fresh = Resample {
         events: event..u64::MAX,
@@ -119,9 +121,9 @@ fn try_passing_branch(failing: &Failing, event: u64, salt: u64) -> Option<Edits>
     (!trial.fails_like(&failing.failure)).then_some(log.edits)
 }
 
-/// Estimates how the probability of the failure changes over the course of the run. For each of
-/// several evenly spaced events, replays the run up to that event, continues it repeatedly with new
-/// random choices, and counts how often the failure recurs.
+/// Estimates how the probability of the failure changes over the course of the run. Picks several
+/// evenly spaced events. For each event, replays the run up to that event and continues with new
+/// random choices. Repeats this several times per event, and counts how often the failure recurs.
 pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
     let runs = EVENTS_MAX / event_budget(failing);
     let point_count = CURVE_POINTS
@@ -143,11 +145,11 @@ pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
     points.collect()
 }
 
-/// Finds a passing run that is identical to the failing run up to the latest possible event, and
-/// makes different random choices after that event.
+/// Finds a passing run that diverges from the failing run as late as possible. The two runs are
+/// identical up to some event, and make different random choices after it.
 ///
-/// Each point of `curve` gives an event, and the fraction of reruns that still fail if they make
-/// new random choices after it. The events are evenly spaced.
+/// `curve` holds the results of such reruns for a series of evenly spaced events. For each event,
+/// it gives the fraction of the reruns that diverged there and still failed.
 pub(super) fn by_last_passing_branch(
     failing: &Failing,
     curve: &[Likelihood],
@@ -156,9 +158,10 @@ pub(super) fn by_last_passing_branch(
     let try_branch = |event, salt| try_passing_branch(failing, event, salt);
     let can_pass = |it: &Likelihood| it.share.failed < it.share.of;
     let last = curve.iter().rposition(can_pass)?;
-    // A rerun replays the failing run up to some event and then continues with a new seed. Bisect
-    // to find the latest event from which a rerun can still pass. That event lies between
-    // `curve[last]`, the last sample with a passing rerun, and the next sample.
+    // A rerun replays the failing run up to some event and then continues with a new seed. `curve`
+    // holds the results of such reruns at sampled events, and `curve[last]` is the last sample at
+    // which a rerun passed. Bisect between that sample and the next one, to find the latest event
+    // from which a rerun can still pass.
     let mut passing_event = curve[last].event;
     let mut failing_event = curve.get(last + 1).map_or(failing.events, |it| it.event);
     while passing_event + 1 < failing_event {
@@ -182,7 +185,8 @@ pub(super) fn by_last_passing_branch(
 }
 
 /// Minimizes `edits` by delta debugging. Each edit overrides one random choice, and together the
-/// edits make the failing run pass. Groups of edits are removed as long as the run still passes.
+/// edits turn the failing run into a passing one. This function keeps removing groups of edits, as
+/// long as the run still passes without them.
 fn minimize_edits(failing: &Failing, edits: Edits) -> Edits {
     let passes = |edits: &[(Decision, u64)]| {
         let edits = edits.iter().copied().collect();
@@ -209,7 +213,8 @@ fn minimize_edits(failing: &Failing, edits: Edits) -> Edits {
     kept.into_iter().collect()
 }
 
-/// Counts the overridden random choices in `edits` by category, as a phrase for the failure report.
+/// Summarizes `edits`, the random choices that were overridden, for the failure report. The summary
+/// gives the number of choices in each category.
 fn describe(edits: &Edits) -> String {
     let category_of = |purpose: u64| {
         let known = SOURCES.iter().find(|(_, purposes)| {
@@ -236,8 +241,9 @@ fn describe(edits: &Edits) -> String {
     counts.collect::<Vec<_>>().join(" and ")
 }
 
-/// Finds a passing run by removing one of the faults that the failure needs, trying the latest
-/// fault first. This is the fallback when no change of random choices makes the run pass.
+/// Searches for a passing run by removing one fault at a time from the failing run. Only faults
+/// that the failure may depend on are tried, latest first. This search is the fallback if changing
+/// the run's random choices does not make it pass.
 pub(super) fn by_removing_fault(failing: &Failing, faults: &[Necessity]) -> Option<Nearest> {
     let plan = &failing.case.options.plan;
     let mut needed: Vec<_> = (0..plan.len())

@@ -19,18 +19,18 @@ use crate::run::{Failure, failure_of};
 use crate::world::{StepKind, World};
 use crate::{budget, decisions};
 
-/// The maximum number of inspections per replay. An inspection checks the state of all members, and
-/// the inspections are spaced evenly over the simulation steps that remain to be searched. Each
-/// replay therefore narrows the search by about this factor.
+/// The maximum number of times that one replay of a failing run checks the state of all members.
+/// The checks are spaced evenly over the range of steps in which the state might first have become
+/// invalid. Each replay therefore shrinks that range by about this factor.
 const INSPECTIONS: u64 = 16;
 
-/// The point at which a failing run first went wrong. This is the simulation step that made a
-/// member's state invalid. If there is no such step, it is the point at which the failure was
+/// The point at which a failing run first went wrong. Normally this is the simulation step that
+/// made a member's state invalid. If no step did, it is the point at which the failure was
 /// detected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The number of the simulation event at which the run first went wrong. That event either made
-    /// a member's state invalid or, if no event did, is the one at which the run failed.
+    /// The number of the simulation event that first made a member's state invalid. If no event did
+    /// so, this is the number of the event at which the run failed.
     pub event: u64,
     /// The kind of step, such as a WAL append, that the simulator was executing when the run first
     /// went wrong.
@@ -47,15 +47,16 @@ pub struct Origin {
 /// made after a single step of the simulation.
 struct Inspection {
     step: u64,
-    /// The number of the step's first event.
+    /// The sequence number of the first event that occurred in the simulation step `step`.
     event: u64,
     step_kind: StepKind,
     damaged: Vec<(MemberId, Failure)>,
 }
 
 impl Origin {
-    /// Replays `case` to find the point at which it first went wrong. Returns `None` if the run
-    /// passes.
+    /// Replays `case` to find the simulation step that first made a member's state invalid. If
+    /// there is no such step, returns the point at which the failure was detected. Returns `None`
+    /// if the run passes.
     pub fn find(case: &Case) -> Option<Self> {
         let (mut steps, mut step_kind) = (0_u64, StepKind::Other);
         let (failure, event) = run_while(case, |world| {
@@ -85,17 +86,17 @@ impl Origin {
         format!("{intro} at event {event}, {step_kind}: {damage}")
     }
 
-    /// Returns whether the two failing runs probably hit the same bug. That is assumed if they
-    /// first went wrong in the same kind of simulator step (such as a WAL append), with equivalent
-    /// failures.
+    /// Returns whether two failing runs probably hit the same bug. This requires that both runs
+    /// first went wrong in the same kind of simulator step, such as a WAL append, and that the
+    /// failures in those steps are equivalent.
     pub fn is_like(&self, other: &Self) -> bool {
         self.occasion == other.occasion && self.damage.is_equivalent(&other.damage)
     }
 }
 
-/// Finds the earliest simulation step that made a member's state invalid. Only a member whose state
-/// then stays invalid through `step` counts. Returns `None` if the state of every member is valid
-/// after `step`.
+/// Finds the simulation step at which a member's state first became invalid. Considers only the
+/// members whose state is still invalid after step number `step`. Returns `None` if there is no
+/// such member.
 fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
     let last = inspect(case, &[step]).pop();
     let mut earliest = last.filter(|it| !it.damaged.is_empty())?;
@@ -104,9 +105,10 @@ fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
         let stride = (earliest.step - last_clean_step).div_ceil(INSPECTIONS);
         let steps = (last_clean_step + stride..earliest.step).step_by(stride as usize);
         for mut earlier in inspect(case, &steps.collect::<Vec<_>>()).into_iter().rev() {
-            // `earliest` is the earliest invalid step found so far, and `earlier` comes before it.
-            // Ignore a member whose state is invalid at `earlier` but valid again at `earliest`,
-            // because a problem that was repaired did not cause the failure.
+            // This loop walks backward in time. `earliest` is the earliest step found so far at
+            // which some member's state is invalid, and `earlier` is a step before it. If a
+            // member's state is invalid at `earlier` but valid again at `earliest`, ignore that
+            // member. Its problem was repaired, and so did not cause the failure.
             let is_still_damaged =
                 |member: &MemberId| earliest.damaged.iter().any(|(it, _)| it == member);
             earlier
@@ -147,8 +149,8 @@ fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspection> {
     inspected
 }
 
-/// Returns each member whose WAL, checkpoint or in-memory state is invalid, with the check that
-/// failed.
+/// Checks each member's WAL, checkpoint and in-memory state. Returns the members that fail a check,
+/// each paired with its failure.
 fn damaged_members(world: &mut World) -> Vec<(MemberId, Failure)> {
     let damaged = world.members().into_iter().filter_map(|member| {
         let damage = failure_of(|| world.inspect(member).err())?;

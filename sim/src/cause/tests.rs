@@ -51,9 +51,9 @@ fn reseeding_changes_only_later_events() {
     let (fresh, edits) = traces(&Edits::new(), Some(Resample { events, salt: 5 }));
     assert_eq!(plain[..300], fresh[..300]);
     assert_ne!(plain, fresh);
-    // The run above took its random choices from a new seed, starting at event 300, and `edits`
-    // records those choices. Replaying them as overrides, without the new seed, must produce the
-    // same events.
+    // The run `fresh` switched to a new seed at event 300, and `edits` records the random choices
+    // that resulted. A run with the original seed must produce the same events if `edits` overrides
+    // its choices.
     assert_eq!(traces(&edits, None).0, fresh);
 }
 

@@ -92,8 +92,8 @@ pub fn explain(cause: &Cause, minimized: &Failing, faults_before: usize) -> Stri
     if !cause.faults.is_empty() {
         text += &fault_table(cause);
     }
-    // Omit the chart of the failure probability if that probability never rises sharply, because
-    // the chart would then show nothing useful.
+    // Show the chart of the failure probability only if that probability rises sharply at some
+    // event. Otherwise the chart would show nothing useful.
     if cause.deciding().is_none() {
         return text;
     }

@@ -1,5 +1,6 @@
-//! Checks peer URLs against the committed Raft log. The URLs that a member stores and passes to its
-//! peer transport must be a function of its applied index.
+//! Checks peer URLs against the committed Raft log. A member stores the URLs of its peers and
+//! passes them to its transport. Those URLs must be determined only by the entries that the member
+//! has applied.
 
 use std::collections::BTreeMap;
 
@@ -42,9 +43,9 @@ impl Addresses {
         }
     }
 
-    /// Applies a conf change to `urls`. Returns `None` if the change leaves `urls` as it is. For
-    /// example, a promotion changes no URL, and a change is ignored if it uses another member's
-    /// URL.
+    /// Applies a Raft configuration change to `urls`, which holds each member's peer URLs. Returns
+    /// `None` if `urls` is unaffected. That is the case for a learner promotion, for example, and
+    /// for a change that is ignored because another member already has one of its URLs.
     fn apply_change(&mut self, urls: &mut Urls, change: &ConfChange) -> Option<()> {
         let member = MemberId(change.node_id);
         if change.kind() == Ok(ConfChangeType::ConfChangeRemoveNode) {
@@ -70,8 +71,8 @@ impl Addresses {
         found.expect("index 0 always has an entry").1
     }
 
-    /// Checks the peer URLs that `member` passed to its transport at applied index `applied`. They
-    /// must cover every member except `member` itself.
+    /// Checks the peer URLs that `member` passed to its transport at applied index `applied`. The
+    /// transport must get the URLs of all other members, but not those of `member` itself.
     pub fn check_transport(
         &self,
         facts: &mut Facts,

@@ -16,8 +16,8 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_commitment::*;
 
 /// Checks Raft's commit rule for `member`, which is the first member to reach the commit index
-/// `now.committed`. The member must have been the leader, and the entry at that index must be from
-/// the term in which it was the leader. `before` is the member's previously observed state.
+/// `now.committed`. The member must be the leader, or have been the leader in `before`, its
+/// previously observed state. The entry at the commit index must be from that leader's own term.
 pub fn check_first_commit(
     facts: &mut Facts,
     member: MemberId,
@@ -25,8 +25,8 @@ pub fn check_first_commit(
     before: Position,
     now: Position,
 ) -> Result<(), Violation> {
-    // The member may have been leader when it advanced the commit index, and have stepped down
-    // since. In that case, use its term from `before`.
+    // Find the term in which the member was leader. It might have advanced the commit index as
+    // leader and then stepped down. In that case, take the term from its previous state, `before`.
     let leader_term = match (before.leads, now.leads) {
         (_, true) => Some(now.term),
         (true, false) => Some(before.term),

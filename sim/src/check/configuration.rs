@@ -1,5 +1,6 @@
-//! Checks each member's Raft configuration (the voters and learners that it uses for quorums)
-//! against the membership that the committed log produces at the member's applied index.
+//! Checks each member's Raft configuration, which is the set of voters and learners that the member
+//! uses. The configuration must equal the membership that results from applying the committed log
+//! up to the member's applied index.
 
 use std::collections::BTreeSet;
 

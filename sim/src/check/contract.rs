@@ -1,9 +1,10 @@
-//! Checks two guarantees to clients: a request executes at most once, and it fails only with an
-//! error that is valid for it.
+//! Checks two guarantees to clients: a request executes at most once, and a failed request returns
+//! an appropriate error.
 //!
-//! For errors, this module checks only that the kind of request can return the error, and that a
-//! timeout is not reported early. If the error comes from applying a Raft entry, the
-//! linearizability checker also verifies that the reference model returns the same error.
+//! This module verifies only two things about an error: that this kind of request can return it,
+//! and that a timeout is not reported too early. The linearizability checker does a stricter check
+//! for an error that comes from applying a Raft entry: the reference model must return the same
+//! error.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -42,15 +43,16 @@ pub enum RequestCategory {
     Other,
 }
 
-/// Checks that no request at Raft index `from` or later was committed twice.
+/// Checks that no request was committed twice. Only the requests at Raft index `from` or later are
+/// checked.
 ///
 /// Two entries with the same request ID and payload are not always duplicates. After a restart, a
 /// member can reuse an ID that is no longer in its Raft log. The payload can repeat too, because a
 /// member proposes the same few requests at every startup.
 ///
-/// The check therefore ignores entries that the member's log no longer held when the member
-/// assigned the ID. `log_start_of` takes a request ID, and returns the first index of that log at
-/// that time.
+/// The check therefore ignores a matching entry that had already left the member's log when the ID
+/// was assigned. `log_start_of(id)` returns the index at which the member's log started when the
+/// member assigned `id`.
 pub fn check_once(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -161,9 +163,9 @@ mod tests {
             results.push(check_once(&mut facts, &ledger, index, |_| 0).is_ok());
         }
         assert_eq!(results, [true, true, true, false]);
-        // Entries 1 and 4 have the same request ID and payload. That is allowed if the proposing
-        // member's log started at index 2. Without entry 1, the member could not know that the ID
-        // had already been used.
+        // Entries 1 and 4 have the same request ID and payload. Now suppose that the log of the
+        // member that proposed entry 4 started at index 2. That member did not have entry 1, so it
+        // could not know that the ID had been used. The check must then pass.
         check_once(&mut facts, &ledger, 4, |_| 2).unwrap();
     }
 

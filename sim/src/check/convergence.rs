@@ -23,15 +23,16 @@ pub struct FinalState {
     pub compacted: i64,
     /// The `HashKV` result at `revision`.
     pub hash: u32,
-    /// An earlier revision and its `HashKV` result, if available.
+    /// A revision halfway between `compacted` and `revision`, and the `HashKV` result at that
+    /// revision. `None` if there is no such revision whose hash can be compared across members.
     pub earlier: Option<(i64, u32)>,
     /// The alarms that the member reports.
     pub alarms: Vec<AlarmMember>,
 }
 
-/// Called when the cluster makes no progress although all faults have ended. Checks that the stall
-/// is justified: at most half of the members have intact disks, so no quorum can hold the whole
-/// Raft log.
+/// Checks that a stall is justified. Call this function when the cluster makes no progress although
+/// all faults have ended. The stall is justified only if at most half of the members have intact
+/// disks, because then no quorum can hold the whole Raft log.
 pub fn check_stall_is_justified(
     facts: &mut Facts,
     intact: usize,

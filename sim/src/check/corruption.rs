@@ -1,8 +1,8 @@
-//! Checks corruption detection: members with corrupted data are identified, and no healthy member
-//! is blamed.
+//! Checks the cluster's corruption detection. The cluster must identify members with corrupted
+//! data, and must never report a healthy member as corrupt.
 //!
-//! The simulator records which members it corrupted. With that ground truth, it can recognize both
-//! false alarms and corruption that a hash comparison should have found.
+//! The simulator records which members it corrupted. This checker can therefore recognize both
+//! false alarms and corruption that a hash comparison missed.
 
 use std::collections::BTreeSet;
 
@@ -65,18 +65,20 @@ impl Corruption {
         })
     }
 
-    /// Returns whether at least half of the voters are corrupted. That can happen because a
-    /// corrupted member passes its data to others in snapshots. The corruption check trusts the
-    /// majority's hash, so it might then blame a healthy member.
+    /// Returns whether at least half of the voters are corrupted. Corruption can spread that far
+    /// because a corrupted member sends its data to others in snapshots. In this situation, the
+    /// leader's corruption check might blame a healthy member, because the check trusts the
+    /// majority's hash.
     fn at_least_half_corrupted(&self, voters: usize) -> bool {
         2 * self.corrupted.len() >= voters
     }
 
     /// Checks that a CORRUPT alarm for `member` is justified.
     ///
-    /// `id` is the ID of the request that raised the alarm. Its top 16 bits identify the member
-    /// that proposed the alarm. If the proposer itself is corrupted, an alarm for a healthy member
-    /// is accepted, because etcd's leader trusts its own data.
+    /// `id` is the ID of the request that raised the alarm. The top 16 bits of `id` identify the
+    /// member that proposed the alarm. If the proposer's own data is corrupted, this check allows
+    /// the alarm to blame a healthy member. etcd can do the same, because its leader assumes that
+    /// its own data is correct.
     pub fn on_alarm(
         &self,
         facts: &mut Facts,
@@ -114,8 +116,8 @@ mod tests {
     use super::*;
     use crate::check::fixtures::*;
 
-    /// Runs the checker on a corruption report in which member A claims that the revision of
-    /// `member` is ahead of the leader's.
+    /// Runs the checker on a corruption report from member A. The report claims that `member` has a
+    /// higher revision than the leader.
     fn report(corruption: &Corruption, voters: usize, member: MemberId) -> Result<(), Violation> {
         let (newest, leader) = (Revision(9), Revision(8));
         let kind = FindingKind::AheadOfLeader { newest, leader };

@@ -14,7 +14,7 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_durability::*;
 use crate::disk::SimDisk;
 
-/// Checks that the Raft entry of request `id` is synced on a quorum at the moment when the client
+/// Checks that the Raft entry of request `id` is already durable on a quorum when the client
 /// receives the response.
 pub fn on_ack(facts: &mut Facts, raft: &Raft, ledger: &Ledger, id: u64) -> Result<(), Violation> {
     for &index in ledger.indexes_of(id) {
@@ -57,15 +57,16 @@ pub fn check_recovered(
             show::member(member)
         )
     })?;
-    // A snapshot can survive a crash even if it was not yet reported as synced. If the snapshot's
-    // term differs from the term of the synced entry at the same index, the snapshot correctly
-    // replaces the whole log. No entries are then left to compare.
+    // A snapshot can survive a crash even before it is reported as synced. The synced log might
+    // have an entry with a different term at the snapshot's index. In that case, the snapshot
+    // correctly replaces the whole log, and no entries are left to compare.
     let base_term = durable.term(found.base);
     if base_term.is_some_and(|term| term != found.base_term) {
         return Ok(());
     }
-    // An unsynced write may survive a crash, and may have truncated the log to append entries of a
-    // newer term. Compare only the entries before that truncation.
+    // A write that was not synced can survive a crash. Such a write may have truncated synced
+    // entries and replaced them with entries of a newer term. Compare only the entries before the
+    // first replaced one.
     let replaces = |it: &&Entry| durable.term(it.index).is_none_or(|term| term < it.term);
     let first_replacement = found.entries.iter().find(replaces);
     let truncated_at = first_replacement.map_or(u64::MAX, |entry| entry.index);
@@ -183,7 +184,8 @@ mod tests {
     use crate::disk::DiskFaults;
     use crate::random::{Purpose, Stream};
 
-    /// Returns WAL write number `number`, which holds one entry whose index is also `number`.
+    /// Returns a WAL write with one entry. `number` is both the write's sequence number and the
+    /// entry's index.
     fn write(number: u64) -> Write {
         wal_write(number, &[(number, 1)], Some(hard_state(1, 1)))
     }

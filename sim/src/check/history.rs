@@ -1,10 +1,10 @@
-//! Records the operations that clients run on registers, which are keys that no other workload
-//! writes. Uses this history to test the black-box linearizability checker.
+//! Tests the black-box linearizability checker on a history recorded during the run. The history
+//! holds the client operations on *registers*, a set of keys reserved for one workload.
 //!
 //! The black-box checker ([`crate::history`]) sees only requests and responses, never the Raft log.
 //! At the end of a run, it checks two histories: the real one, and a copy in which one response is
-//! falsified. Both histories are also compared with the committed Raft log. If a history matches
-//! the log, the black-box checker must not reject that history.
+//! falsified. This module also compares both histories with the committed Raft log. If a history
+//! matches the log, the black-box checker must not reject that history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,25 +24,29 @@ use crate::history::{
 };
 use crate::random::Stream;
 
-/// The outcome of testing the black-box linearizability checker on a copy of the client history in
-/// which one response was falsified.
+/// The result of a self-test of the black-box linearizability checker. The test copies the client
+/// history, falsifies one response in the copy, and runs the checker on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TamperVerdict {
     /// The falsified history contradicts the committed Raft log, and the black-box checker rejects
     /// it.
     Seen,
     /// The falsified history contradicts the committed Raft log, but is still linearizable. The
-    /// black-box linearizability checker sees only the history, so it accepts it.
+    /// black-box linearizability checker does not see the Raft log, so the checker accepts the
+    /// history.
     Explained,
-    /// The falsified history still matches the committed Raft log.
+    /// The change to the response was harmless: the history is still consistent with the committed
+    /// Raft log.
     Harmless,
     /// The history contains no response that could be altered, so the checker was not tested.
     Nothing,
 }
 
 /// Checks `history` in two ways: against the committed Raft log, and with the black-box
-/// linearizability checker. Then tests the checks themselves: falsifies one response in a copy of
-/// the history, runs both checks on the copy, and returns that outcome.
+/// linearizability checker.
+///
+/// Then tests whether these two checks can detect an error, by falsifying one response in a copy of
+/// the history. The returned verdict tells which checks rejected the copy.
 pub fn check(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -114,7 +118,7 @@ fn compare_verdicts(
 ///
 /// - Each response matches the reference model at the response's revision.
 /// - Revisions respect real-time order.
-/// - Every change to a key that the history uses was made by an operation in the history.
+/// - Only the history's own operations changed the keys that appear in the history.
 fn check_against_log(ledger: &Ledger, history: &History) -> Result<(), String> {
     check_changes_have_writers(ledger, history, &revision_floors(history)?)?;
     for (number, operation) in history.0.iter().enumerate() {
@@ -124,9 +128,10 @@ fn check_against_log(ledger: &Ledger, history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns a lower bound on the revision of each operation. The bound is the highest revision among
-/// all operations that finished before that operation started. Fails if any operation returned a
-/// revision below its bound, or if a write returned exactly its bound.
+/// Returns a lower bound on the revision of each operation. An operation's bound is the highest
+/// revision among the operations that finished before it started. Fails if an operation's revision
+/// is below its bound. Also fails if a write's revision equals its bound, because a write must
+/// create a new revision.
 fn revision_floors(history: &History) -> Result<Vec<i64>, String> {
     let mut times = Vec::new();
     for (number, operation) in history.0.iter().enumerate() {
@@ -158,13 +163,14 @@ fn revision_floors(history: &History) -> Result<Vec<i64>, String> {
     Ok(floors)
 }
 
-/// Checks that every committed change to a key in `history` was made by some operation in
-/// `history`. That operation must be one of the following:
+/// Checks that no key changed without a client writing it. For each key that `history` mentions,
+/// every committed change must come from an operation in `history`. That operation must be one of
+/// the following:
 ///
 /// - A completed write that returned the change's revision.
-/// - A matching write that received no response. The change's revision must then be higher than
-///   every revision that had been returned when the write started. `floors` holds that lower bound
-///   for each operation.
+/// - A write that got no response, but that would make the same change. The change's revision must
+///   then exceed the write's entry in `floors`, which is the highest revision that any operation
+///   had returned when the write started.
 fn check_changes_have_writers(
     ledger: &Ledger,
     history: &History,
@@ -199,9 +205,11 @@ fn check_changes_have_writers(
         }
         let is_known = if change.deleted {
             // Match this deletion with a delete request that received no response. Each request can
-            // explain only one deletion, so it is removed from the list. Any request that started
-            // early enough will do: changes come in revision order, so such a request also started
-            // early enough for all later changes.
+            // explain only one deletion, so remove the matched request from the list.
+            //
+            // The request must have started before the deletion's revision. If several requests
+            // qualify, the choice does not matter: this loop visits changes in revision order, so
+            // all of them also qualify for every later deletion.
             let floors = deletions.entry(key).or_default();
             let fits = floors.iter().position(|floor| *floor < revision);
             fits.map(|index| floors.swap_remove(index)).is_some()
@@ -446,8 +454,9 @@ impl Recorder {
         assert!(before.is_none(), "one pending operation per client");
     }
 
-    /// Records that the client's pending operation has returned or timed out. If the client
-    /// received a response, `attach_response` adds it to the operation.
+    /// Records that the client's pending operation has returned or timed out. `attach_response`
+    /// must return the operation with the client's response added, or unchanged if there was no
+    /// response.
     pub fn on_return(&mut self, client: u64, attach_response: impl FnOnce(Operation) -> Operation) {
         if let Some(operation) = self.pending.remove(&client) {
             self.history.0.push(attach_response(operation));

@@ -29,9 +29,9 @@ pub fn check_step(
     })
 }
 
-/// Checks an `entry` that a leader appends while its applied index is `applied`. If the entry is a
-/// membership change, it must not use joint consensus, and `log` must hold no earlier membership
-/// change that the leader has yet to apply.
+/// Checks an `entry` that the leader is appending to its `log`. `applied` is the leader's applied
+/// index. A membership change must not use joint consensus, and the leader must already have
+/// applied all earlier membership changes. Other entries always pass.
 pub fn check_proposed(
     facts: &mut Facts,
     leader: MemberId,

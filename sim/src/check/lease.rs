@@ -1,9 +1,10 @@
-//! Checks lease safety and liveness: a lease never expires early, eventually expires, deletes its
-//! keys atomically, and cannot be renewed afterward.
+//! Checks the safety and liveness of leases. A lease must not expire early, but must expire
+//! eventually. Its keys must then be deleted atomically, and later renewals must fail.
 //!
-//! A lease must last for its TTL from the arrival of the last acknowledged grant or renewal. The
-//! leader measures the TTL on its own clock, which may run fast, so the fastest clock in the run
-//! sets the lower bound. A client may revoke a lease at any time.
+//! A lease must last for its TTL, counted from the time at which the last acknowledged grant or
+//! renewal request reached a member. The leader measures the TTL on its own clock, which can run
+//! fast. The checker therefore computes the minimum lifetime with the fastest clock in the run. A
+//! client is allowed to revoke a lease at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +37,8 @@ pub struct Leases {
     revoke_requested: BTreeSet<i64>,
     /// The ID of each lease that expired or was revoked, keyed by the Raft index of its revocation.
     ended_at: BTreeMap<u64, i64>,
-    /// The rate of the fastest clock so far, in parts per million.
+    /// The highest clock speed that any member has had so far. A value of 1,000,000 means that the
+    /// clock does not drift.
     rate_max: u64,
     /// The last committed index that this checker has processed.
     processed_index: u64,
@@ -44,9 +46,9 @@ pub struct Leases {
     elected_ns: Vec<u64>,
     /// Whether lease checkpointing is enabled.
     has_checkpoints: bool,
-    /// The election timeout, or `None` to disable the check that a lease does not expire late. That
-    /// check uses the timeout to compute a strict expiry deadline. The deadline holds only if lease
-    /// checkpointing is enabled and the run has no faults other than leadership transfers.
+    /// The election timeout, from which the checker computes a strict deadline for each lease's
+    /// expiry. `None` disables that check. The deadline is valid only if lease checkpointing is
+    /// enabled and the run's only faults are leadership transfers.
     stable_election_ns: Option<u64>,
 }
 
@@ -56,8 +58,9 @@ struct TrackedLease {
     /// The time at which the latest acknowledged grant or renewal request reached a member, or 0 if
     /// none was acknowledged. The lease must last for its TTL from this time.
     acknowledged_from_ns: u64,
-    /// The time at which the lease was granted or a renewal request last arrived at a member. Every
-    /// renewal request counts, even without a response, because it might have extended the lease.
+    /// The time of the lease's grant, or the time at which the latest renewal request reached a
+    /// member. Even a renewal that got no response counts, because it might have extended the
+    /// lease.
     extended_ns: u64,
     ended_ns: Option<u64>,
 }
@@ -92,9 +95,9 @@ impl Default for Leases {
 impl Leases {
     /// Creates the checker for a cluster with lease checkpointing.
     ///
-    /// `election_ns` is the election timeout. If it is `Some`, the checker applies a stricter limit
-    /// on how late a lease may expire. That limit holds only if leadership transfers are the run's
-    /// only faults, so pass `None` for all other runs.
+    /// If leadership transfers are the run's only faults, pass the election timeout as
+    /// `election_ns`. The checker then enforces a stricter deadline for the expiry of each lease.
+    /// For all other runs, pass `None`, because that deadline does not hold in them.
     pub fn with_checkpoints(election_ns: Option<u64>) -> Self {
         Self {
             has_checkpoints: true,
@@ -108,8 +111,9 @@ impl Leases {
         self.elected_ns.push(now_ns);
     }
 
-    /// Records the speed of a member's monotonic clock, where a `rate` of 1,000,000 means no drift.
-    /// Only the highest rate is kept.
+    /// Records the speed of a member's monotonic clock. A `rate` of 1,000,000 means no drift. The
+    /// checker keeps only the highest rate of any member, because the fastest clock determines how
+    /// early a lease can expire.
     pub fn on_rate(&mut self, rate: u64) {
         self.rate_max = self.rate_max.max(rate);
     }
@@ -184,8 +188,9 @@ impl Leases {
         self.check_not_early(facts, lease, &tracked, now_ns)
     }
 
-    /// Checks that a lease did not expire late. With lease checkpoints, a new leader must resume
-    /// from the checkpointed remaining TTL instead of the full TTL.
+    /// Checks that a lease did not expire late. If lease checkpoints are enabled, leaders
+    /// periodically replicate each lease's remaining TTL. A new leader must then continue from that
+    /// remaining TTL, and must not restart the full TTL.
     fn check_not_late(
         &self,
         facts: &mut Facts,
@@ -199,9 +204,9 @@ impl Leases {
         let is_earlier = |at_ns: &u64| *at_ns < tracked.extended_ns;
         let since = &self.elected_ns[self.elected_ns.partition_point(is_earlier)..];
         // A new leader restores the remaining TTL from the last lease checkpoint. Each leader
-        // change therefore extends the lease by the time between the previous leader's last lease
-        // checkpoint and the change. The leader that handled the last renewal may not have written
-        // a lease checkpoint yet, so `first_ns` allows a whole checkpoint interval for that leader.
+        // change therefore extends the lease by the time that has passed since that checkpoint. The
+        // leader that handled the last renewal might not have checkpointed the lease at all, so
+        // `first_ns` allows a whole checkpoint interval for the first leader change.
         let uncheckpointed = since.windows(2).map(|terms| {
             let tenure_ns = (terms[1] - terms[0]).saturating_sub(EXPIRY_DELAY_NS_MAX);
             tenure_ns % CHECKPOINT_INTERVAL_NS
@@ -229,8 +234,9 @@ impl Leases {
         tracked: &TrackedLease,
         ended_ns: u64,
     ) -> Result<(), Violation> {
-        // Compute the earliest valid expiry from the fastest clock rate seen in the whole run,
-        // because a clock may speed up after the grant or renewal was acknowledged.
+        // A member's clock can speed up after the grant or renewal was acknowledged, which makes
+        // the lease expire sooner. So compute the earliest valid expiry with the fastest clock rate
+        // of the whole run.
         let deadline_ns =
             tracked.acknowledged_from_ns + true_duration_ns(tracked.ttl, self.rate_max);
         let is_promised = tracked.acknowledged_from_ns > 0;
@@ -253,8 +259,8 @@ impl Leases {
         self.on_promise(facts, promise)
     }
 
-    /// Checks and records an acknowledged renewal. The lease must have existed when the request
-    /// arrived.
+    /// Checks and records a lease renewal that a member acknowledged. The lease must not have
+    /// expired or been revoked before the renewal request arrived.
     pub fn on_renewed(&mut self, facts: &mut Facts, promise: Promise) -> Result<(), Violation> {
         let ended_ns = self.leases.get(&promise.lease).and_then(|it| it.ended_ns);
         let is_alive = ended_ns.is_none_or(|ended_ns| promise.came_ns <= ended_ns);
@@ -299,8 +305,8 @@ impl Leases {
         Ok(())
     }
 
-    /// Checks that no lease outlives its deadline in a cluster that has been healthy, with one
-    /// leader, since `since_ns`. Returns whether all leases have expired or been revoked.
+    /// Checks that no lease is overdue for expiration. The cluster must have been healthy, with a
+    /// single leader, since `since_ns`. Returns whether all leases have expired or been revoked.
     pub fn check_all_expire(
         &self,
         facts: &mut Facts,
@@ -340,16 +346,18 @@ impl Leases {
         Some(tracked.ended_ns.is_some())
     }
 
-    /// Returns the longest TTL of any live lease, in nanoseconds of simulation time. Members'
-    /// clocks drift, so the conversion assumes the slowest possible clock.
+    /// Returns the longest TTL of any live lease, converted to nanoseconds of simulation time.
+    /// Members' clocks drift, so the result is the time that the TTL takes to elapse on the slowest
+    /// possible clock.
     pub fn longest_ns(&self) -> u64 {
         let live = self.leases.values().filter(|it| it.ended_ns.is_none());
         let longest = live.map(|tracked| true_duration_ns(tracked.ttl, RATE_MIN));
         longest.max().unwrap_or(0)
     }
 
-    /// Checks each lease revocation that a member applied at an index in `before + 1..=applied`.
-    /// The revocation must delete exactly the lease's keys, in one revision.
+    /// Checks the lease revocations that a member applied at the Raft indexes
+    /// `before + 1..=applied`. Each revocation must delete all keys attached to the lease and no
+    /// other keys, in a single revision.
     pub fn check_keys(
         &self,
         facts: &mut Facts,
@@ -451,9 +459,10 @@ mod tests {
             leases.follow(&mut Facts::new(), at_ns, &ledger).is_ok()
         };
         // The TTL is 30 minutes, and the leader changes at minutes 6, 12, 18 and 24. The remaining
-        // TTL is checkpointed every 5 minutes, so the leader changes delay the expiry by only a few
-        // minutes in total. The checker therefore accepts expiry at minute 38. It rejects expiry at
-        // minute 54 (24 + 30), which means that the last leader restarted the full TTL.
+        // TTL is checkpointed every 5 minutes, so the leader changes should delay the expiry by
+        // only a few minutes in total. The checker must therefore accept an expiry at minute 38. It
+        // must reject an expiry at minute 54 (24 + 30), because that would mean that the last
+        // leader reset the lease to its full TTL.
         assert!(ended(38 * MINUTE) && !ended(54 * MINUTE));
     }
 

@@ -1,5 +1,6 @@
-//! Checks responses to `LeaseLeases` and `LeaseTimeToLive`. A response includes every lease that
-//! existed throughout the request, and no lease that was gone before the request arrived.
+//! Checks responses to `LeaseLeases` and `LeaseTimeToLive`. A response must report every lease that
+//! existed for the whole duration of the request. It must not report a lease that was gone before
+//! the request arrived.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +14,12 @@ use super::state::everything;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_lease_queries::*;
 
-/// Checks `reported`, the lease IDs that a member returned for a query. The query covers the lease
-/// `queried_id`, or all leases if that is `None`. `arrival_index` was the last committed Raft index
-/// when the query arrived.
+/// Checks `reported`, the lease IDs that a member returned for a query. The list must neither omit
+/// an existing lease nor include a nonexistent one. A lease that was granted or revoked after the
+/// query arrived may be either present or absent.
+///
+/// The query covers the lease `queried_id`, or all leases if `queried_id` is `None`.
+/// `arrival_index` is the commit index at the time when the query arrived.
 pub fn check_listed(
     facts: &mut Facts,
     ledger: &Ledger,

@@ -79,8 +79,8 @@ impl Ledger {
         self.get(index).expect("the index is committed")
     }
 
-    /// Returns the reference model with all committed entries applied. It can also be read at every
-    /// earlier revision.
+    /// Returns the reference model with all committed entries applied. The model also keeps its
+    /// history, so it can be read at any earlier revision.
     pub fn model(&self) -> &Model {
         &self.model
     }

@@ -27,8 +27,9 @@ pub fn is_apply_error(error: &RequestError) -> bool {
         )
 }
 
-/// Checks the response to the write request `id` against the result of applying its Raft entry to
-/// the reference model. `arrival_index` is the last committed index when the request arrived.
+/// Checks the response to the write request `id`. The response must match the result that the
+/// reference model gave for the request's Raft entry. `arrival_index` is the last committed index
+/// when the request arrived.
 pub fn on_write(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -41,8 +42,8 @@ pub fn on_write(
     }
     let indexes = ledger.indexes_of(id);
     let applied = |index: &u64| ledger.at(*index).applied.as_ref().map(|(_, result)| result);
-    // A member whose clock moved backward can reuse a request ID. Only an entry that was committed
-    // after the request arrived can belong to this request.
+    // Several entries can have this request ID, because a member whose clock moved backward can
+    // reuse an ID. Consider only the entries that were committed after this request arrived.
     let fits = |index: &u64| *index > arrival_index && applied(index) == Some(result);
     facts.expect("linearizable.write", indexes.iter().any(fits), || {
         let outcome = show::outcome(result);
@@ -93,8 +94,8 @@ pub struct Read<'a> {
     pub compacted: i64,
 }
 
-/// Checks a range response against the reference model. The read must have been served at
-/// `floor_revision` or later.
+/// Checks a range response against the reference model. Also checks that the read is not stale: the
+/// store's revision must have been at least `floor_revision` when it served the read.
 pub fn on_read(
     facts: &mut Facts,
     property: &'static str,
@@ -121,9 +122,10 @@ pub struct ObservedRead<'a> {
     pub compacted: i64,
 }
 
-/// Checks the response to a range request or read-only transaction against the reference model in
-/// `ledger`. The read must contain only committed data. `floor_revision` is the lowest revision at
-/// which the member was allowed to serve the read.
+/// Checks the response to a range request or read-only transaction. The response must contain only
+/// committed data, and must match the reference model, which `ledger` builds from the committed
+/// Raft log. `floor_revision` is the lowest revision at which the member was allowed to serve the
+/// read.
 pub fn on_observed_read(
     facts: &mut Facts,
     property: &'static str,

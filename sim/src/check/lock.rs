@@ -22,7 +22,8 @@ use crate::model::in_range;
 pub struct LockAcquisition {
     /// The name under which the run's statistics count this acquisition, such as "lock taken".
     pub kind: &'static str,
-    /// The key prefix of the lock or election. Its last byte must not be `0xff`.
+    /// The key prefix of the lock or election. The checker increments the prefix's last byte to get
+    /// the end of the key range, so that byte must not be `0xff`.
     pub prefix: Bytes,
     /// The holder's key.
     pub key: Bytes,
@@ -33,13 +34,14 @@ pub struct LockAcquisition {
     pub revision: i64,
 }
 
-/// The most recent holder of each lock or election, keyed by prefix.
+/// The most recent holder of each lock or election. The map key is the key prefix that names the
+/// lock or election.
 #[derive(Debug, Default)]
 pub struct Locks(BTreeMap<Bytes, (u64, LockAcquisition)>);
 
 impl Locks {
-    /// Checks that `client` was the only holder when it acquired the lock, and records it as the
-    /// holder.
+    /// Checks that no other client held the lock when `client` acquired it. Then records `client`
+    /// as the holder.
     pub fn on_acquired(
         &mut self,
         facts: &mut Facts,
@@ -85,8 +87,8 @@ impl Locks {
             && (&earlier.key, earlier.created) != (&acquisition.key, acquisition.created)
         {
             // Responses can arrive out of revision order, so sort the two holders by the revision
-            // at which they acquired the lock. The first holder's key must be gone when the second
-            // acquires it.
+            // at which they acquired the lock. The first holder's key must be gone by the time that
+            // the second holder acquires the lock.
             let (first, second) = if earlier.revision <= acquisition.revision {
                 (earlier, acquisition)
             } else {

@@ -1,5 +1,5 @@
-//! Derives the cluster membership and its quorums from the committed Raft log, and checks that the
-//! member list of each member matches the membership at its applied index.
+//! Derives the cluster membership and its quorums from the committed Raft log. Checks that each
+//! member reports the membership that the log implies at that member's applied index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -122,9 +122,9 @@ impl MembershipHistory {
 
     /// Returns the membership that a member should report at applied index `applied`.
     ///
-    /// This differs from [`Self::at`] only within the first entries of the Raft log, which add the
-    /// initial members one at a time, in ID order. A member that joins later receives these entries
-    /// from the leader, so it may have applied only some of them.
+    /// The result differs from [`Self::at`] only at the start of the Raft log. The first entries
+    /// add the initial members one at a time, in ID order. A member that joins later receives those
+    /// entries from the leader, so for a while it might know only some of the initial members.
     pub fn known_at(&self, applied: u64) -> Members {
         let initial = &self.at(0).voters;
         let applied_count = usize::try_from(applied).unwrap_or(usize::MAX);

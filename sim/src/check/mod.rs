@@ -73,13 +73,14 @@ impl Violation {
         }
     }
 
-    /// Prefixes the message with `summary`. Reports group failures by the first words of their
-    /// message, so `summary` determines this violation's group.
+    /// Prefixes the violation's message with `summary`. In a report, failures are grouped by the
+    /// first words of their message, so `summary` determines this violation's group.
     pub(crate) fn with_summary(self, summary: &str) -> Self {
         Self::new(self.property, format!("{summary}: {}", self.detail))
     }
 
-    /// Appends, in parentheses, context that only the caller of a checker knows.
+    /// Appends `context` to the violation's description, in parentheses. The caller of a checker
+    /// uses this to add details that the checker does not know.
     pub(crate) fn with_context(self, context: &str) -> Self {
         Self::new(self.property, format!("{} ({context})", self.detail))
     }
@@ -97,8 +98,8 @@ impl Facts {
         Self([0; PROPERTIES.len()])
     }
 
-    /// Counts one check of `property`, and returns a violation with the message `detail` unless
-    /// `holds` is true.
+    /// Counts one check of `property`. If `holds` is false, returns a violation with the message
+    /// that `detail` produces.
     #[inline]
     pub fn expect(
         &mut self,

@@ -5,11 +5,12 @@ use quorate_core::types::MemberId;
 
 use super::{Facts, Violation, show};
 
-/// The percentage of the leader's log that a learner needs before promotion.
+/// A learner can be promoted only once it has replicated this percentage of the leader's log.
 const READY_PERCENT: u64 = 90;
 
-/// Checks a promotion that `leader` has accepted. `leader_index` is a lower bound on the leader's
-/// synced index, and `learner_index` is the highest index that the learner has ever synced.
+/// Checks that `learner` had caught up when `leader` accepted its promotion to voter.
+/// `leader_index` is a lower bound on the last log index that the leader had fsynced.
+/// `learner_index` is the highest log index that the learner has ever fsynced.
 pub fn check_accepted(
     facts: &mut Facts,
     leader: MemberId,

@@ -16,8 +16,9 @@ impl Property {
         ALL
     }
 
-    /// Looks up a property by its ID. Returns `None` for an unknown ID, and for the IDs under which
-    /// panics and failed test assertions are reported.
+    /// Looks up a property by its ID. Returns `None` if no property has that ID. Panics and failed
+    /// test assertions are reported with IDs too, but they are not properties, so their IDs also
+    /// give `None`.
     pub fn find(id: &str) -> Option<&'static Self> {
         ALL.iter().find(|property| property.id == id)
     }
@@ -38,8 +39,9 @@ impl Property {
     }
 }
 
-/// The ID and description of every property. [`Violation`](super::Violation) and
-/// [`Facts`](super::Facts) use the same IDs.
+/// The ID and description of every property that the simulator checks. A
+/// [`Violation`](super::Violation) names its property by one of these IDs, and so do the check
+/// counters in [`Facts`](super::Facts).
 pub const PROPERTIES: &[(&str, &str)] = &{
     let mut rows = [("", ""); ALL.len()];
     let mut row = 0;

@@ -1,7 +1,9 @@
-//! Compile-time perfect hash from a property ID to its index in [`PROPERTIES`].
+//! Maps a property ID to its index in [`PROPERTIES`], with a perfect hash table that is built at
+//! compile time.
 //!
-//! A run performs millions of checks, and each looks up its property to increment a counter.
-//! Property IDs are constants, so the compiler can evaluate most of each lookup.
+//! The lookup must be fast: a run performs millions of checks, and each check looks up its property
+//! to increment a counter. Property IDs are constants, so the compiler can do most of the work of
+//! each lookup.
 
 use super::PROPERTIES;
 

@@ -100,12 +100,12 @@ impl CheckpointIndexes {
     }
 }
 
-/// Checks that a WAL purge deleted neither too few nor too many segments. The oldest remaining
-/// segment must still be needed, and the purge must not have deleted any entry at or after
-/// `before`.
+/// Checks that a WAL purge deleted the right number of segments. The member requested a purge of
+/// the entries below index `before`. The entries from `before` on must all still be in the WAL, and
+/// the oldest remaining segment must still be needed.
 ///
-/// The member asked to purge the entries below the index `before`, and `removed` is the number of
-/// segments that were deleted. `segment_starts` holds the first index of each remaining segment.
+/// `removed` is the number of deleted segments. `segment_starts` holds the first index of each
+/// remaining segment.
 pub fn check_purged(
     facts: &mut Facts,
     member: MemberId,

@@ -25,7 +25,8 @@ pub struct QuotaUsage {
     pub quota_bytes: u64,
     /// The database size when the request arrived at the member.
     pub came_bytes: u64,
-    /// A lower bound on the database size when the member applied the request, if known.
+    /// A lower bound on how large the database was when the member applied the request. `None` if
+    /// no bound is known.
     pub applied_bytes: Option<u64>,
 }
 

@@ -1,15 +1,16 @@
-//! Checks the ReadIndex protocol: a linearizable read or lease renewal is served only after a
-//! quorum has confirmed the leader since the request arrived.
+//! Checks the ReadIndex protocol. A member may serve a linearizable read or a lease renewal only
+//! after a quorum has confirmed the leader. That confirmation must happen after the request
+//! arrived.
 //!
-//! Other checkers verify the response itself, but a deposed leader that skips the confirmation
-//! usually returns the right data by luck. This checker uses the simulator's global clock to verify
-//! two rules instead:
+//! Other checkers verify the response itself. But if a deposed leader skips the confirmation, it
+//! usually still returns the right data by luck. This checker therefore uses the simulator's global
+//! clock to verify two rules:
 //!
-//! - A leader that receives the request directly from a client needs heartbeat responses from a
-//!   quorum, all sent after the request arrived.
-//! - No member may serve the request in a term that a newer leader had already superseded when the
-//!   request arrived. A quorum that had elected the newer leader would not have confirmed the old
-//!   one.
+//! - If the leader receives the request directly from a client, it needs heartbeat responses from a
+//!   quorum. All of them must have been sent after the request arrived.
+//! - A member must not serve the request in a term if a later term already had a leader when the
+//!   request arrived. The quorum that elected the new leader would not have confirmed the old
+//!   leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +26,8 @@ const ANY_REQUEST: &str = "a linearizable read or lease renewal";
 /// Tracks the heartbeat responses that each leader has received.
 #[derive(Debug, Default)]
 pub struct Confirmations {
-    /// The term and send time (ns) of the newest delivered heartbeat response, keyed by (leader,
-    /// follower).
+    /// For each (leader, follower) pair, the newest heartbeat response that has reached the leader,
+    /// as (term, send time in nanoseconds).
     heartbeat_acks: BTreeMap<(MemberId, MemberId), (u64, u64)>,
     /// The members that have sent a ReadIndex heartbeat.
     read_index_senders: BTreeSet<MemberId>,
@@ -65,8 +66,8 @@ impl Confirmations {
         self.check_request(facts, history, leader, ANY_REQUEST, term, arrived_ns)
     }
 
-    /// Like [`Self::check`], but a violation's message uses the text `request` to name the kind of
-    /// request.
+    /// Like [`Self::check`], but takes the kind of request as the text `request`. That text is used
+    /// only in the violation message.
     pub(crate) fn check_request(
         &self,
         facts: &mut Facts,
@@ -108,7 +109,8 @@ pub fn check_not_deposed(
     check_term(facts, member, ANY_REQUEST, term, (newest_leader_term, None))
 }
 
-/// Like [`check_not_deposed`], but the violation message names the kind of request and the newer
+/// Checks that `member` does not serve a request in a term that a newer leader has superseded.
+/// Unlike with [`check_not_deposed`], the violation message names the kind of request and the newer
 /// leader.
 pub(crate) fn check_term(
     facts: &mut Facts,
@@ -161,8 +163,8 @@ mod tests {
         let early = check(&confirmations, 5, 101).unwrap_err();
         assert_eq!(early.property, "raft.confirmed");
         check(&confirmations, 6, 90).unwrap_err();
-        // A response from the older term 4 must not replace the one from term 5, even though it was
-        // sent later. Only the response sent at time 100 counts.
+        // Deliver a second heartbeat response, which is sent later (at time 200) but has the older
+        // term 4. It must not replace the response from term 5, which was sent at time 100.
         response.term = 4;
         confirmations.on_delivery(&response, 200);
         check(&confirmations, 5, 90).unwrap();

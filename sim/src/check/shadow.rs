@@ -1,9 +1,10 @@
-//! Shadow copies of each member's in-memory and durable Raft log, which the checkers rebuild from
-//! the member's WAL writes.
+//! Shadow copies of each member's Raft log, which the checkers build from the member's WAL writes.
 //!
-//! A write enters the in-memory copy when the Raft state machine emits it, and the durable copy
-//! when the I/O layer reports it as synced. When a write installs a snapshot, the copy is replaced
-//! with the committed entries that the snapshot covers, so a copy always starts at index 1.
+//! There are two copies per member. The in-memory copy includes a write as soon as the Raft state
+//! machine emits the write. The durable copy includes the write once it has been synced to disk.
+//!
+//! Both copies always start at index 1. When a write installs a snapshot, a copy's entries are
+//! replaced with all the committed entries that the snapshot covers.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,13 +27,14 @@ pub struct Shadow {
     pub hard_state: HardState,
     /// For each term, the highest log index that was durable while the member was in that term.
     ///
-    /// The current log is not enough to validate an acknowledgment. A member can append entries,
-    /// truncate them in a later term, and make both writes durable with one fsync. The member is
-    /// still allowed to acknowledge the append after that fsync: to the leader, this looks like an
-    /// acknowledgment that the network delayed.
+    /// The checker needs this history to verify that a follower acknowledges only durable entries.
+    /// The follower's current log is not enough. For example, a follower can append entries,
+    /// truncate them in a later term, and make both writes durable with one fsync. It is still
+    /// allowed to acknowledge the append after that fsync, because the leader cannot tell this from
+    /// an acknowledgment that the network delayed.
     max_index_by_term: BTreeMap<u64, u64>,
-    /// The durable WAL writes that raised the term and may also have truncated the Raft log,
-    /// removing entries from earlier terms.
+    /// The durable WAL writes that both raised the member's term and wrote entries. Such a write
+    /// might have overwritten entries from earlier terms.
     truncations: Vec<Truncation>,
     /// The WAL writes that are not yet durable. If a write installs a snapshot, the second element
     /// holds the Raft entries that the snapshot covers.
@@ -42,10 +44,11 @@ pub struct Shadow {
     pub write_last: WriteNumber,
 }
 
-/// A WAL write that raised the member's term and overwrote its log from `first_index` onward. It is
-/// possible that the member accepted other entries at those indexes during the terms
-/// `old_term..new_term`, and that a newer leader replaced those entries before they reached the
-/// disk.
+/// A WAL write that raised the member's term and overwrote its log from `first_index` onward.
+///
+/// During the terms `old_term..new_term`, the member might have accepted other entries at those
+/// indexes. The disk would show no trace of those entries if a newer leader replaced them before
+/// they were written.
 #[derive(Clone, Copy, Debug)]
 struct Truncation {
     /// The term that was stored on disk before the WAL write.
@@ -75,8 +78,8 @@ impl ShadowLog {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Appends `entries`, first truncating the log at the index of the first one. Returns `false`
-    /// if this would leave a gap.
+    /// Appends `entries`, replacing all existing entries from the first new entry's index onward.
+    /// Returns `false` if the log would have a gap.
     pub fn append(&mut self, entries: &[Entry]) -> bool {
         let Some(first) = entries.first() else {
             return true;
@@ -148,21 +151,23 @@ impl Shadow {
         }
     }
 
-    /// Returns whether the member is allowed to acknowledge an append up to `index` in `term`. That
-    /// requires one of two conditions: the member's log has been durable up to `index`, or a later
-    /// term has truncated the appended entries.
+    /// Returns whether the member is allowed to acknowledge an append from `term` that ends at
+    /// `index`. The acknowledgment is allowed in two cases:
+    ///
+    /// - The member's log is durable up to `index`, or was durable up to `index` during `term`.
+    /// - The leader of a later term has overwritten the appended entries.
     pub fn has_reached(&self, term: u64, index: u64) -> bool {
         if term == self.hard_state.term {
             return self.durable.last() >= index;
         }
         let is_past = term < self.hard_state.term;
         let reached = self.max_index_by_term.get(&term).copied().unwrap_or(0);
-        // The member may still have an acknowledgment queued for entries that a newer leader
-        // truncated before they reached the disk. Allow such an acknowledgment only if a single WAL
-        // write did both of these:
+        // A newer leader can truncate entries before they reach this member's disk. The member
+        // might still have an acknowledgment of those entries waiting to be sent. Allow such an
+        // acknowledgment only if a single WAL write did both of the following:
         //
-        // - It raised the member's term above `term`.
-        // - It overwrote the log at or before `index`.
+        // - The write raised the member's term above `term`.
+        // - The write overwrote the log at or before `index`.
         let was_truncated =
             |it: &Truncation| (it.old_term..it.new_term).contains(&term) && it.first_index <= index;
         is_past
@@ -220,9 +225,9 @@ mod tests {
         assert!(!shadow.emit(&write(4, &[(5, 3)]), None), "a gap");
     }
 
-    /// Returns a [`Shadow`] in which one fsync covered two WAL writes. The first write, in term 1,
-    /// holds entries 1 to 3. The second write, in term 2, holds the entries in `second`, given as
-    /// `(index, term)`.
+    /// Returns a [`Shadow`], the checker's copy of a member's log, after two WAL writes that were
+    /// synced by one fsync. The first write, in term 1, holds entries 1 to 3. The second write, in
+    /// term 2, holds the entries in `second`, given as `(index, term)`.
     fn in_one_sync(second: &[(u64, u64)]) -> Shadow {
         let mut shadow = emitted(&[(1, &[(1, 1), (2, 1), (3, 1)]), (2, second)]);
         assert!(!shadow.has_reached(1, 3), "not synced yet");
@@ -240,16 +245,16 @@ mod tests {
 
     #[test]
     fn entries_truncated_before_being_written_may_be_acknowledged() {
-        // Suppose that entries 2 to 4 arrived in term 1, but the leader of term 3 truncated them
-        // before they were written. They appear in no WAL write, yet acknowledging them in a term
-        // before 3 is allowed.
+        // In this first case, a member receives entries 2 to 4 in term 1. The leader of term 3
+        // truncates them before the member writes them to its WAL. The member may still acknowledge
+        // those entries in a term before 3.
         let mut shadow = emitted(&[(1, &[(1, 1)]), (3, &[(2, 3)])]);
         shadow.written(WriteNumber(2));
         assert!(shadow.has_reached(1, 4) && shadow.has_reached(2, 3));
         assert!(!shadow.has_reached(3, 3), "not durable in the current term");
-        // In this second case, one WAL write raises the term and a separate write appends entry 2.
-        // These writes give no evidence that entries of term 1 were truncated, so the member must
-        // not acknowledge entry 4 in term 1.
+        // Now split the last WAL write in two: one write raises the term, and the next appends
+        // entry 2. Neither write shows that entries of term 1 were truncated. So the checker must
+        // not allow the member to acknowledge entry 4 in term 1.
         let mut shadow = emitted(&[(1, &[(1, 1)]), (3, &[]), (3, &[(2, 3)])]);
         shadow.written(WriteNumber(3));
         assert!(!shadow.has_reached(1, 4), "entry 4 was never written");

@@ -1,11 +1,13 @@
-//! Formats members, keys, responses and differences for violation messages.
+//! Formats members, keys, responses and differences for the messages that describe property
+//! violations.
 //!
 //! The wording of these messages matters, because other code parses them:
 //!
-//! - The `evidence` module finds related trace events by looking for member names and for phrases
-//!   such as `index 7`, `term 2` and `key "a"`.
-//! - `Failure::signature` groups failures by the first five lowercase words outside brackets. Text
-//!   that varies between runs must therefore come after those words, or in parentheses.
+//! - The `evidence` module searches a message for member names and for phrases such as `index 7`,
+//!   `term 2` and `key "a"`. It uses them to find the related events of the run.
+//! - `Failure::signature` groups failures by the first five lowercase words of the message,
+//!   ignoring any text in parentheses, brackets or braces. Text that varies between runs must
+//!   therefore come after those words, or be in parentheses.
 
 use std::fmt::{Debug, Display};
 
@@ -18,7 +20,8 @@ use quorate_proto::raftpb::HardState;
 
 use crate::record::summary;
 
-/// The maximum number of items that [`list`] shows. It replaces the rest with a count.
+/// The maximum number of items that [`list`] shows. For any further items, it shows only how many
+/// there are.
 const ITEMS_MAX: usize = 8;
 
 /// Formats a member's name: `m1`, `m2` and so on for the initial members, and `member#` with a

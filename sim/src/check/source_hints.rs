@@ -3,7 +3,8 @@
 
 pub use crate::compat::check_source_hints::*;
 
-/// Source files and directories, keyed by a prefix of the property ID. The first matching row wins.
+/// Maps a prefix of a property ID to the source files and directories that implement the property.
+/// The first matching row applies.
 const SOURCE_PATHS: &[(&str, &[&str])] = &[
     (
         "raft.confirmed",

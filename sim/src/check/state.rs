@@ -68,8 +68,9 @@ pub fn check_content(
     })
 }
 
-/// Checks that a member's MVCC history holds every key version that compaction must keep, at the
-/// right revision. Older versions may also be present, because a compaction may be in progress.
+/// Checks that a member's MVCC history holds every key version that compaction must keep, and that
+/// each version has the right revision. The history is allowed to hold older versions too, because
+/// a compaction might still be removing them.
 pub fn check_history(
     facts: &mut Facts,
     ledger: &Ledger,
@@ -126,9 +127,10 @@ pub(super) fn show_row(row: &Row) -> String {
     format!("the {kind} of key {key} at revision {}", row.main)
 }
 
-/// Returns a suffix for a failure message that compares `row` with `change`. If they are different
-/// puts of the same key, the message may describe them identically, so the suffix names the first
-/// differing field, in parentheses. In all other cases the suffix is empty.
+/// Returns a suffix for a failure message about a mismatch between the stored `row` and the
+/// expected `change`. Two different puts of the same key can look identical in that message. For
+/// such puts, the suffix names the first field that differs, in parentheses. In all other cases,
+/// the suffix is empty.
 pub(super) fn row_difference(row: &Row, change: &Change) -> String {
     let kv = KeyValue::decode(row.key_value.clone()).unwrap_or_default();
     let is_same_put = kv.key == change.kv.key && !row.tombstone && !change.deleted;
@@ -139,9 +141,9 @@ pub(super) fn row_difference(row: &Row, change: &Change) -> String {
 }
 
 impl Hashes {
-    /// Computes a member's `HashKV` at `revision` and checks it against earlier results from any
-    /// member. Returns `None` if the store does not have that revision, for example after a
-    /// compaction.
+    /// Computes a member's `HashKV` at `revision`, and compares it with the results that were
+    /// computed earlier on this or any other member. Returns `None` if the store does not have that
+    /// revision, for example after a compaction.
     pub fn check(
         &mut self,
         facts: &mut Facts,

@@ -15,12 +15,12 @@ pub struct Voter {
     pub id: MemberId,
     /// Whether the voter has published its name to the cluster.
     pub has_started: bool,
-    /// Whether the member that handles the request is connected to this voter, even if the
-    /// connection was only just established. Always true if the voter is the handling member
-    /// itself.
+    /// Whether the member that handles the request has a connection to this voter. Unlike
+    /// `is_connected`, this does not require the connection to have been up for a minimum time.
+    /// Always true if this voter is the member that handles the request.
     pub is_linked: bool,
-    /// Whether the connection to this voter has been up long enough for the voter to count as
-    /// healthy.
+    /// Whether the member that handles the request has been connected to this voter long enough to
+    /// count the voter as healthy. This is stricter than `is_linked`.
     pub is_connected: bool,
 }
 
@@ -31,8 +31,8 @@ pub fn expected_rejection(change: &MembersChange, voters: &[Voter]) -> Option<Re
     let (started, connected) = (count(|it| it.has_started), count(|it| it.is_connected));
     let quorum_after_add = quorum(voters.len() + 1);
     let (too_few_started, too_few_connected) = match change {
-        // A single-member cluster may always grow, because the second member cannot start before it
-        // is added.
+        // Adding a member to a single-member cluster is always allowed. The new member cannot start
+        // before it is added, so the usual quorum check would keep the cluster from ever growing.
         MembersChange::Add(_) if voters.len() == 1 && started == 1 => return None,
         MembersChange::Add(new) => (
             !new.is_learner && started < quorum_after_add,
@@ -97,8 +97,9 @@ mod tests {
     use super::*;
     use crate::check::fixtures::*;
 
-    /// Returns `count` voters, with IDs from 1. The first `started` of them have `has_started` set,
-    /// the first `linked` have `is_linked` set, and the first `connected` have `is_connected` set.
+    /// Returns `count` voters, with IDs from 1. The first `started` of them have started. The first
+    /// `linked` have an open connection to the member that handles the request, and the first
+    /// `connected` have had that connection for long enough to count as healthy.
     fn voters(count: u64, started: u64, linked: u64, connected: u64) -> Vec<Voter> {
         let voter = |number| Voter {
             id: MemberId(number),

@@ -15,9 +15,9 @@ use super::{Facts, Violation, show};
 pub use crate::compat::check_watch::*;
 use crate::model::{Change, in_range};
 
-/// Prefixes of violation messages. Two checks share them, so that the failures of both are grouped
-/// together. One checks the events in a watch response, and the other checks the revision at which
-/// the member will continue the watch.
+/// This constant and `SKIPS` are prefixes of violation messages. Two checks use the same prefixes,
+/// so that their failures are grouped together. The first check covers the events in a watch
+/// response. The second covers the revision at which the member will continue the watch.
 const GOES_BACK: &str = "a watch went back to an earlier revision";
 const SKIPS: &str = "a watch skipped an event";
 
@@ -32,8 +32,9 @@ pub struct WatchChecker {
     pub prev_kv: bool,
     /// Whether deletions are filtered out.
     pub no_delete: bool,
-    /// The next revision that the client needs. Each event at an earlier revision was either
-    /// delivered or not requested. The value is 0 until the server reports the start revision.
+    /// The next revision that the client needs. Every event at an earlier revision was either
+    /// delivered or is one that the watch did not ask for. This field is 0 until the server reports
+    /// the start revision.
     pub next: i64,
 }
 
@@ -91,9 +92,9 @@ impl WatchChecker {
         Ok(WatchOutcome::Going)
     }
 
-    /// Checks a member's internal position in this watch: if the member continues to deliver from
-    /// revision `cursor`, the client must neither miss an event nor receive one twice.
-    /// `start_revision` is the revision that the client requested.
+    /// Checks `cursor`, the revision from which a member will continue to deliver events for this
+    /// watch. Continuing from that revision must neither skip an event nor repeat one.
+    /// `start_revision` is the start revision that the client requested.
     pub fn check_cursor(
         &self,
         facts: &mut Facts,
@@ -201,12 +202,13 @@ impl WatchChecker {
         Ok(())
     }
 
-    /// Returns whether `change` was removed by compaction and is missing from `events`. Such an
-    /// omission is valid.
+    /// Returns whether `change` is missing from `events` and was removed by compaction. A watch is
+    /// allowed to omit such a change.
     ///
-    /// Searching `events` for `change` is not enough, because two deletions of one key in the same
-    /// revision look identical. The method instead counts the events with that key and revision:
-    /// `change` is missing if `events` has fewer of them than the reference model still expects.
+    /// Two deletions of one key in the same revision look identical, so finding a matching event
+    /// proves nothing. The method therefore counts the events that have the key and revision of
+    /// `change`. The change is missing if `events` has fewer such events than the reference model
+    /// still expects.
     fn is_omitted(&self, ledger: &Ledger, change: &Change, events: &[Event]) -> bool {
         if !is_compacted_away(ledger, change) {
             return false;
@@ -267,9 +269,9 @@ impl WatchChecker {
     }
 }
 
-/// Checks that a watch response is at most `bytes_max` bytes long, as required if the watch has
-/// fragmentation enabled. A response with a single event is exempt. The size includes the header
-/// fields that the server adds.
+/// Checks that a watch response is at most `bytes_max` bytes long. This limit applies to watches
+/// that have fragmentation enabled, except for a response with only one event. The measured size
+/// includes the response header fields that the server adds.
 pub fn check_length(
     facts: &mut Facts,
     response: &pb::WatchResponse,
@@ -327,12 +329,16 @@ mod tests {
         ledger_of([put("a", ""), put("b", ""), put("a", "")])
     }
 
-    /// Returns a committed Raft log that puts `a` at revision 2, then deletes, puts and deletes `a`
-    /// in one transaction at revision 3, and finally compacts to revision 3.
+    /// Returns a committed Raft log with three entries:
+    ///
+    /// - Revision 2 puts `a`.
+    /// - Revision 3 is one transaction that deletes `a`, puts it, and deletes it again.
+    /// - The last entry compacts the store to revision 3.
     fn compacted_ledger() -> Ledger {
-        // etcd rejects a transaction that puts and deletes the same key. To bypass that check, the
-        // deletes use the range end `\0`, which means "all keys from `a` on". The check compares
-        // `\0` literally, finds that it sorts before `a`, and treats the range as empty.
+        // etcd's duplicate-key check normally rejects a transaction that puts and deletes the same
+        // key. These deletes bypass the check by using the range end `\0`, which means "all keys
+        // from `a` on". The check mistakes `\0` for an ordinary key that sorts before `a`, so it
+        // sees an empty range.
         let operations = [delete("a", "\0"), put("a", ""), delete("a", "\0")];
         ledger_of([put("a", ""), txn(&[], &operations, &[]), compact(3)])
     }
@@ -400,9 +406,9 @@ mod tests {
         };
         deliver_events(&[deletion(), event("a", 3, 3, 1), deletion()]).unwrap();
         deliver_events(&[deletion()]).unwrap();
-        // At the compact revision, one transaction deleted the key, put it and deleted it again.
-        // Compaction keeps the last of these changes, so omitting the final deletion is a
-        // violation. Delivering three deletions is a violation too.
+        // In this history, one transaction deleted the key, put it and deleted it again, all at the
+        // compact revision. Compaction keeps the final deletion, so a watch must deliver it. A
+        // watch must not deliver three deletions either, because only two happened.
         assert!(deliver_events(&[event("a", 3, 3, 1)]).is_err());
         assert!(deliver_events(&[deletion(), deletion(), deletion()]).is_err());
     }

@@ -1,5 +1,7 @@
-//! Implements `museum --causes` and `museum --groups`. Both inject known bugs, and measure how
-//! accurately the simulator finds the cause of a failure, or groups failures by cause.
+//! Implements two commands that test the simulator's failure analysis by injecting known bugs:
+//!
+//! - `museum --causes` measures how accurately the simulator finds the cause of a failure.
+//! - `museum --groups` measures how accurately it groups failures by cause.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -16,13 +18,14 @@ use super::{artifacts, emit, exit_code};
 
 /// The approximate CPU time allowed for minimizing one failing run.
 const SHRINK_LIMIT: Duration = Duration::from_secs(60);
-/// The tolerance for root-cause analysis, in events. The analysis names the event at which a
-/// failure originated. That result counts as correct if the injected bug triggered at most this
-/// many events earlier or later.
+/// The tolerance of the test for root-cause analysis. The analysis names the simulation event at
+/// which a failure originated. That result counts as correct if it is within this many events of
+/// the event at which the injected bug triggered.
 const DISTANCE_MAX: u64 = 10;
 
-/// `museum --groups` groups the failures of injected bugs by their cause. The command passes only
-/// if at least this percentage of the failures is in the correct group.
+/// The pass threshold for `museum --groups`. That command injects known bugs, and groups the
+/// resulting failures by diagnosed cause. At least this percentage of the failures must be in the
+/// correct group.
 const CORRECT_PERCENT_MIN: usize = 95;
 
 struct Row<'a> {

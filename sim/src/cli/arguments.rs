@@ -9,9 +9,10 @@ use super::case_source::CaseSource;
 
 /// The default seeds when no scenario is given.
 const DEFAULT_SEEDS: Range<u64> = 0..1000;
-/// The default seeds for each scenario. A scenario can require that certain faults and situations
-/// occur with at least one seed. An unmet requirement counts as a failure only if the number of
-/// seeds that ran is at least the length of this range.
+/// The default seeds for each scenario.
+///
+/// A scenario can list faults and situations that must occur in at least one of its runs. If fewer
+/// seeds were run than this range contains, an unmet requirement is not reported as a failure.
 pub(crate) const SCENARIO_SEEDS: Range<u64> = 0..20;
 
 /// The arguments that select a single run.

@@ -106,19 +106,21 @@ pub(super) fn describe_minimized(seed: &str, events_before: u64, minimized: &Fai
     )
 }
 
-/// Returns the summary for the top of a failure report. Use this function for a minimized run whose
-/// cause has not been analyzed. `file` is the scenario file that reproduces the run.
+/// Returns the summary for the top of a failure report. Use this function if the run has been
+/// minimized, but the cause of its failure has not been analyzed. `file` is the scenario file that
+/// reproduces the run.
 pub(super) fn headline_of(minimized: &Failing, file: &Path) -> Headline {
     let (_, record) = record(|| run_case(&minimized.case, u64::MAX));
     let command = CaseSource::repro_file(minimized.case.seed, &file.display().to_string());
     Headline::new(&minimized.failure, &record, command)
 }
 
-/// Reruns `seed`, and returns the failing run for the shrinker to minimize. Returns `None` if the
+/// Reruns `seed`, and returns a failing run for the shrinker to minimize. Returns `None` if the
 /// seed passes.
 ///
-/// The run's settings are first adjusted to values that a scenario file can express. Also returns
-/// `None` if the failure cannot be reproduced with the adjusted settings.
+/// The returned run uses only settings that a scenario file can express, so its settings and seed
+/// can differ from the original. Also returns `None` if the failure does not recur with those
+/// settings.
 pub(super) fn reproduce(source: &CaseSource, seed: u64) -> Option<Failing> {
     let failure = source.run(seed, false).failure?;
     Failing::find(source.case(seed), &failure)
@@ -198,7 +200,8 @@ fn {function}() {{
 }
 
 /// Writes the minimized scenario file and its regression test to `directory`, and returns the path
-/// of the scenario file. Both can be written before the cause of the failure has been analyzed.
+/// of the scenario file. Neither file depends on the analysis of the failure's cause, so this
+/// function can run before that analysis.
 pub(super) fn write_minimized(directory: &Path, minimized: &Failing) -> io::Result<PathBuf> {
     fs::create_dir_all(directory)?;
     let name = name(minimized);

@@ -14,8 +14,8 @@ use quorate_sim::run::{Failure, SeedReport};
 
 use super::case_source::CaseSource;
 
-/// The CPU time after which a run is reported as hung. A run that terminates takes less than this,
-/// even on a slow machine.
+/// The CPU time after which a run is reported as hung. Even on a slow machine, a run that is not
+/// hung finishes sooner.
 const HANG_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often the watchdog checks for hung runs.
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,14 +57,15 @@ impl CpuTimer {
     }
 }
 
-/// A set of runs: each element of `sources` is run with a range of seeds. A source turns a seed
-/// into a test case. It is a scenario file, a fully random configuration, or the standard benchmark
-/// configuration.
+/// A set of simulation runs: one run for each combination of a source and a seed. A source turns a
+/// seed into a test case. There are three kinds of source: a scenario file, a fully random
+/// configuration, and the standard benchmark configuration.
 pub(crate) struct Batch<'a> {
     pub(crate) sources: &'a [CaseSource],
     /// The seeds to run for each element of `sources`.
     pub(crate) seeds: Range<u64>,
-    /// Whether a scenario whose file contains `seed = N` runs only that seed instead of `seeds`.
+    /// Whether to honor `seed = N` in a scenario file. If this is true, such a scenario runs only
+    /// seed `N`, and `seeds` is ignored for it.
     pub(crate) uses_pinned_seeds: bool,
     /// The number of worker threads.
     pub(crate) jobs: usize,
@@ -174,8 +175,8 @@ impl Batch<'_> {
         std::process::exit(1);
     }
 
-    /// Maps a run's position in the batch, `number`, to a pair: the index of its scenario or
-    /// configuration in `sources`, and its seed.
+    /// Takes `number`, the position of a run in the batch. Returns the index in `sources` of the
+    /// run's scenario or configuration, and the run's seed.
     fn locate(&self, number: usize) -> (usize, u64) {
         let (mut source, mut offset) = (0, number);
         while offset >= self.count(source) {

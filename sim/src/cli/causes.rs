@@ -112,8 +112,8 @@ fn origins(failures: &[Failed<'_>]) -> Vec<(usize, Origin)> {
         .collect()
 }
 
-/// Shrinks a failing run, analyzes its cause, and writes its scenario, regression test, text report
-/// and HTML report.
+/// Minimizes a failing run and analyzes the cause of the failure. Writes a scenario file, a
+/// regression test, a text report and an HTML report to `out`.
 fn analyze_failure(failed: &Failed<'_>, out: &Path, events_max: u64) -> AnalysisResult {
     let (source, seed) = (failed.source, failed.seed);
     if interrupt::is_requested() {

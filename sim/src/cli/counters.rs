@@ -1,6 +1,6 @@
-//! Display labels for the simulator's event counters. Unclear counter names get a label instead of
-//! being renamed, because the names are part of the library's public API and the `points` module
-//! refers to them.
+//! Display labels for the simulator's event counters. Some counters have unclear names, and this
+//! module gives them readable labels. The counters cannot simply be renamed, because their names
+//! are part of the library's public API and are used in the `points` module.
 
 use quorate_sim::cause::fault_label;
 

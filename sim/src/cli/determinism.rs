@@ -10,7 +10,7 @@ use super::case_source::{bug_argument, cargo_run};
 use super::output::{count, emit, verdict};
 use super::{CommandResult, exit_code};
 
-/// A seed whose two runs produced different traces.
+/// A seed that is not deterministic: running it twice produced two different sequences of events.
 struct Difference {
     seed: u64,
     /// The command-line argument that selects the run's configuration, with a leading space: a
@@ -33,7 +33,8 @@ pub(crate) fn check(arguments: &RunArguments) -> CommandResult {
     Ok(exit_code(differing.is_empty()))
 }
 
-/// Runs all seeds in two child processes, and returns the seeds whose trace hashes differ.
+/// Runs every seed twice, once in each of two child processes. Returns the seeds for which the two
+/// runs have different event hashes.
 fn compare(arguments: &RunArguments, runs: u64) -> io::Result<Vec<Difference>> {
     let seeds = arguments.range();
     let seeds = format!("{}..{}", seeds.start, seeds.end);
@@ -61,7 +62,8 @@ fn compare(arguments: &RunArguments, runs: u64) -> io::Result<Vec<Difference>> {
     Ok(differing)
 }
 
-/// Returns the command that runs this binary with `args` and the currently injected bug.
+/// Returns a command that runs this binary with `args`. If a bug is injected in this process, the
+/// command injects the same bug.
 fn child_command(args: &[&str]) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(args).args(bug_argument().split_whitespace());
@@ -78,8 +80,8 @@ fn run_twice(args: &[&str]) -> io::Result<[String; 2]> {
 }
 
 /// Parses the output of `run --hashes` into sorted `((argument, seed), hash)` tuples. `argument` is
-/// the command-line argument that selected the run's configuration: a scenario file, or
-/// `--standard` for the fixed benchmark configuration. It is empty for a random configuration.
+/// the command-line argument that selected the run's configuration. It is the path of a scenario
+/// file, or `--standard` for the benchmark configuration, or empty for a random configuration.
 fn sorted_lines(text: &str) -> Vec<((String, u64), String)> {
     let parse = |line: &str| {
         let (seed, rest) = line.split_once(' ')?;
@@ -92,7 +94,7 @@ fn sorted_lines(text: &str) -> Vec<((String, u64), String)> {
     lines
 }
 
-/// Runs `seed` twice and captures the trace of each run, which has one line per simulation event.
+/// Runs `seed` twice, and compares the two traces. A trace has one line per simulation event.
 /// Returns the first pair of lines that differ.
 fn first_difference(seed: u64, argument: &str) -> io::Result<String> {
     let seed = seed.to_string();

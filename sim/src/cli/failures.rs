@@ -23,12 +23,14 @@ pub(super) struct Failed<'a> {
     pub(super) failure: Failure,
 }
 
-/// A group of failures with the same cause or property, which share one report.
+/// A group of failed runs that share one report, because they have the same cause or violate the
+/// same property.
 pub(super) struct Finding<'a> {
     pub(super) headline: Headline,
     /// The violated property as a sentence.
     pub(super) rule: &'static str,
-    /// The text of the "Minimized:" line: how much the run was shrunk, or why it was not.
+    /// The text of the report's "Minimized:" line. It says how much the failing run was shrunk, or
+    /// why the run was not shrunk.
     pub(super) minimized: String,
     /// The directory that contains the reports, or the error from writing them.
     pub(super) directory: Result<PathBuf, String>,
@@ -36,9 +38,9 @@ pub(super) struct Finding<'a> {
 }
 
 impl<'a> Finding<'a> {
-    /// Creates a `Finding` (a group of failures that share one report) from the failing `seeds`.
-    /// Writes the report files for the first seed, without minimizing its run. `reason` tells the
-    /// user why the run was not minimized.
+    /// Creates a `Finding` for `seeds`, a group of failing runs that share one report. Writes the
+    /// report files for the first run as it is, without first reducing it to a minimal failing
+    /// case. `reason` tells the user why that step was skipped.
     pub(super) fn unanalyzed(seeds: Vec<&'a Failed<'a>>, out: &Path, reason: &str) -> Self {
         let first = seeds[0];
         let (headline, directory) = artifacts::write_initial_report(out, first);
@@ -84,7 +86,8 @@ impl<'a> Finding<'a> {
 }
 
 /// Groups the failures by violated property and returns one [`Finding`] per group, the largest
-/// group first. The runs are not minimized, and `reason` tells the user why.
+/// group first. This function does not minimize the failing runs. `reason` is the text that tells
+/// the user why minimization was skipped.
 pub(super) fn by_property<'a>(
     failures: impl Iterator<Item = &'a Failed<'a>>,
     out: &Path,
@@ -103,7 +106,8 @@ pub(super) fn by_property<'a>(
     groups.into_iter().map(finding).collect()
 }
 
-/// Prints the findings, each followed by a blank line.
+/// Prints a report for each group of failures in `findings`. Unless `is_verbose` is set, only the
+/// first `FULL_REPORTS_MAX` groups get a full report, and the others get one line each.
 pub(super) fn print(findings: &[Finding<'_>], is_verbose: bool) {
     let full = match is_verbose {
         true => findings.len(),

@@ -15,9 +15,9 @@ use super::CommandResult;
 use super::arguments::find_one;
 use super::case_source::CaseSource;
 
-/// The size of the `Work::Register` workload, as (number of clients, number of keys). If a run has
-/// no such workload, one of this size is added, because no other workload records a history that
-/// can be exported.
+/// The size of the `Work::Register` workload, as (number of clients, number of keys). Only this
+/// workload records a client history that can be exported. If a run does not include the workload,
+/// it is added with this size.
 const REGISTER_WORKLOAD: (u64, u64) = (3, 2);
 
 #[derive(Debug, clap::Args)]

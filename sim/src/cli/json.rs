@@ -46,8 +46,8 @@ pub(crate) fn seed_line(
     line.to_string()
 }
 
-/// Returns one line of JSON that summarizes all runs from `source`. A source is either one scenario
-/// or a generator of runs that use no scenario.
+/// Returns one line of JSON that summarizes all runs from `source`. A source is a scenario file,
+/// the generator of random runs, or the fixed benchmark configuration.
 pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
     let faults = summary.faults().filter(|(_, count)| *count > 0);
     let line = json!({

@@ -107,9 +107,9 @@ impl Row<'_> {
         self.searches.iter().all(is_caught)
     }
 
-    /// Returns a percentile, over all searches for this bug, of the number of seeds that a search
-    /// tried until one failed. A search that gave up without a failure ranks last. Returns `None`
-    /// if the percentile falls on such a search.
+    /// Returns a percentile of the number of seeds that were needed to catch this bug. Each search
+    /// for a failing seed provides one sample. A search that gave up counts as needing infinitely
+    /// many seeds. Returns `None` if the percentile is infinite.
     fn seeds_percentile(&self, percent: usize) -> Option<u64> {
         let needed = |result: &SearchResult| result.catch.as_ref().map_or(u64::MAX, |it| it.seeds);
         let mut needed: Vec<_> = self.searches.iter().map(needed).collect();

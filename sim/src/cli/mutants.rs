@@ -2,10 +2,13 @@
 //! `quorate-mutants`. Each line on stdin names one simulation run: a seed and an optional scenario.
 //! The worker prints one line of JSON per run.
 //!
-//! A mutant is a small change to the core's code that can be enabled at run time. With a mutant
-//! enabled, the worker accepts no more input after the first failing run. The worker repeats that
-//! run and continues past the violation, to list the other properties that detect the mutant. With
-//! no mutant enabled, each result lists the mutants that would affect the run.
+//! A mutant is a small change to `quorate-core` that can be enabled at run time. The worker has two
+//! modes:
+//!
+//! - If a mutant is enabled, the worker stops reading input after the first failing run. It then
+//!   repeats that run without stopping at the first violation, to list the other properties that
+//!   the mutant violates.
+//! - If no mutant is enabled, each result lists the mutants that would affect the run.
 
 use std::io::BufRead as _;
 use std::process::ExitCode;
@@ -19,8 +22,9 @@ use serde_json::json;
 use super::arguments::find_one;
 use super::{CommandResult, emit};
 
-/// To find further violations, a failing run is repeated without stopping at the first one. The
-/// repeated run is limited to this factor times the number of events in the failing run.
+/// A failing run is repeated to look for further violations, and the repeat continues past the
+/// first violation. The repeat's event limit is this factor times the number of events in the
+/// original run.
 const EVENTS_FACTOR: u64 = 4;
 /// The lower bound on the event limit when a failing run is repeated. It applies if the failing run
 /// was very short.

@@ -17,19 +17,21 @@ use super::batch::{Batch, FinishedRun};
 use super::case_source::CaseSource;
 use super::output::{count, emit, list, number};
 
-/// The minimum number of random seeds for the coverage check. A batch of runs with at least this
-/// many fails if some property was never checked, or if some kind of fault was never injected.
+/// The minimum number of random seeds that a batch must run for its coverage to be checked. The
+/// coverage check fails the batch if some property was never checked, or if some kind of fault was
+/// never injected.
 const COVERAGE_SEEDS_MIN: u64 = 200;
 
-/// The aggregated results of a batch.
+/// The aggregated results of a batch of simulator runs.
 pub(crate) struct Report<'a> {
     batch: &'a Batch<'a>,
     /// One summary per scenario or configuration, in the order of `Batch::sources`.
     summaries: Vec<Summary>,
 }
 
-/// The totals over all seeds of one configuration. A configuration is a scenario, the random
-/// configuration, or the benchmark configuration that `--standard` selects.
+/// The totals over all seeds that ran with one configuration. The configuration comes from a
+/// scenario file, is chosen randomly for each seed, or is the fixed benchmark configuration
+/// (`--standard`).
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) seeds: u64,
@@ -42,8 +44,8 @@ pub(crate) struct Summary {
     pub(crate) counts: BTreeMap<&'static str, u64>,
     /// The seeds that failed.
     pub(crate) failures: BTreeSet<u64>,
-    /// The coverage gaps: descriptions of the faults, checks and situations that were required to
-    /// occur in some seed, but occurred in none.
+    /// The gaps in coverage. Each string describes a fault, check or situation that at least one
+    /// run had to reach, but that no run reached.
     pub(crate) unmet: Vec<String>,
     /// Whether so few seeds ran that gaps in coverage are to be expected. If so, the gaps in
     /// `unmet` do not fail the batch.
@@ -147,8 +149,8 @@ impl<'a> Report<'a> {
         if summary.seeds < seeds {
             return;
         }
-        // A fault or situation that the runs must cover has to occur with only one of the seeds.
-        // Coverage gaps can therefore be determined only now, after the last seed has run.
+        // A required fault or situation counts as covered if it occurs with at least one seed.
+        // Missing coverage can therefore be determined only now, after the last seed has run.
         summary.unmet = match &self.batch.sources[finished.source] {
             CaseSource::Random => summary.random_coverage_gaps(),
             CaseSource::Scenario(scenario) if summary.failures.is_empty() => {
@@ -198,8 +200,9 @@ impl<'a> Report<'a> {
         );
     }
 
-    /// Prints the verdict and the totals for a batch of runs that violated no property. The batch
-    /// can still fail, if its runs never tested a required case.
+    /// Prints the verdict and the totals for a batch of runs that violated no property. The verdict
+    /// can still be a failure, if no run exercised one of the cases that the batch is required to
+    /// cover.
     pub(crate) fn print_summary(&self, elapsed: Duration, skipped: &[(String, String)]) {
         let total = self.total();
         let seeds = count(total.seeds, "seed");
@@ -286,9 +289,9 @@ impl<'a> Report<'a> {
         self.print_gaps(false);
     }
 
-    /// Prints the coverage gaps. A gap is a fault or situation that is required to occur, but did
-    /// not occur with any seed. If `tolerated` is true, prints only the gaps that are allowed
-    /// because too few seeds ran. Otherwise, prints only the gaps that fail the batch.
+    /// Prints the coverage gaps. A gap is a fault or situation that had to occur in at least one
+    /// run, but never did. A gap is tolerated if too few seeds were run, and is an error otherwise.
+    /// `tolerated` selects which of these two kinds to print.
     pub(crate) fn print_gaps(&self, tolerated: bool) {
         for (index, summary) in self.summaries.iter().enumerate() {
             if summary.has_few_seeds != tolerated {
@@ -365,8 +368,9 @@ mod tests {
                 cpu_time: None,
             });
         }
-        // The scenario requires a leader change, but no run had one. The summary always lists that
-        // requirement as unmet. The batch fails because of it only if enough seeds ran.
+        // The scenario requires a leader change, but no run had one. The summary lists that
+        // requirement as unmet for any number of seeds. An unmet requirement fails the batch only
+        // if enough seeds ran.
         assert_eq!(report.summaries[0].unmet.len(), 1);
         report.passed()
     }

@@ -18,8 +18,8 @@ use super::real::Real;
 use super::report::Report;
 use super::{CommandResult, RunArguments, artifacts, causes, emit, exit_code, json, tables};
 
-/// Report files are written immediately for this many failures. Each later failure is only listed,
-/// unless no earlier failure violated the same property.
+/// The first `REPORTS_MAX` failures each get a report file as soon as they occur. A later failure
+/// gets one only if it is the first violation of its property. All other failures are only listed.
 const REPORTS_MAX: usize = 20;
 
 #[derive(Debug, clap::Args)]
@@ -107,8 +107,8 @@ impl Run {
         Ok(exit_code(report.passed()))
     }
 
-    /// Returns the number of events that may be simulated to minimize (shrink) a failing run, or
-    /// `None` with `--no-shrink`.
+    /// Returns the budget for minimizing (shrinking) a failing run, as a number of simulated
+    /// events. Returns `None` if `--no-shrink` is set.
     fn shrink_budget(&self) -> Option<u64> {
         (!self.no_shrink).then(|| budget::events_in(self.shrink_limit))
     }
@@ -147,9 +147,9 @@ impl Run {
     }
 }
 
-/// Writes a failure's report files right away, so that they exist even if the batch is interrupted.
-/// With `is_announced`, also prints a one-line notice. The notice goes to stderr, because stdout
-/// must start with the final report.
+/// Writes the report files for one failed seed right away, so that they exist even if the remaining
+/// seeds are interrupted. If `is_announced` is true, also prints a one-line notice. The notice goes
+/// to stderr, because nothing may precede the final report on stdout.
 fn report_immediately(out: &Path, failed: &Failed<'_>, is_announced: bool) -> Headline {
     let (headline, directory) = artifacts::write_initial_report(out, failed);
     let seed = failed.source.describe(failed.seed);
@@ -173,8 +173,8 @@ fn print_details(report: &Report<'_>, skipped: &[(String, String)]) {
     tables::print(report);
 }
 
-/// Prints the command that reproduces a failure, if there is one. Scripts rely on the last line of
-/// the output containing only this command.
+/// Prints the command that reproduces a failure, unless `command` is `None`. Scripts expect the
+/// last line of the output to contain this command and nothing else.
 fn print_last_line(command: Option<String>) {
     if let Some(command) = command {
         emit(format_args!("To reproduce:\n{command}"));

@@ -11,9 +11,9 @@ use super::report::{Report, Summary};
 /// The width at which lists wrap.
 const WIDTH: usize = 118;
 
-/// Prints how many faults were injected and how many property checks were made, separately for each
-/// scenario and for the runs without a scenario. If any scenarios ran, then prints a table with one
-/// row per scenario.
+/// Prints the numbers of injected faults and of property checks. Each scenario gets its own totals,
+/// and the runs without a scenario share one set of totals. The output ends with a table that has
+/// one row per scenario, unless no scenario ran.
 pub(crate) fn print(report: &Report<'_>) {
     let mut scenarios = Vec::new();
     for (source, summary) in report.summaries() {

@@ -39,8 +39,8 @@ pub const HELP: &str = "\
  runs   run N                             list the runs of this session; switch to run N
  help   quit";
 
-/// Text for the `runs` command. It is "original" for the first run. For any other run, it names the
-/// earlier run that was replayed and the random choice that was changed.
+/// One simulation run that the debugger has recorded: either the original run, or a rerun in which
+/// a random choice was changed.
 struct RecordedRun {
     /// The description that the debugger's `runs` command shows. It is "original" for the first
     /// run. For a rerun, it names the run that was repeated and the random choice that was changed.

@@ -6,7 +6,8 @@ use crate::record::history::MemberState;
 use crate::record::summary::truncate;
 use crate::record::{EventIndex, Record};
 
-/// Lists `count` events before and after event `at`, which is marked with `>`.
+/// Lists event `at`, with up to `count` events before it and up to `count` events after it. The
+/// line of event `at` is marked with `>`.
 pub(super) fn around(record: &Record, at: EventIndex, count: usize) -> String {
     let first = at.saturating_sub(count);
     let last = (at + count).min(record.events.len() - 1);

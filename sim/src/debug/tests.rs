@@ -72,8 +72,9 @@ fn changed_choice_forks_the_run_at_that_point() {
     let is_client = |choice: &crate::record::RandomChoice| {
         choice.purpose == Purpose::Client as u64 && choice.after > 1000
     };
-    // A client's delay between requests takes two consecutive random choices: an order of
-    // magnitude, then the exact delay. The `+ 1` selects the second choice.
+    // A client samples its delay between requests with two consecutive random choices. The first
+    // picks the order of magnitude, and the second picks the exact delay. The `+ 1` selects the
+    // second choice.
     let number = choices.iter().position(is_client).unwrap() + 1;
     let choice = choices[number];
     let is_high = choice.value > u64::MAX / 2;
@@ -91,9 +92,10 @@ fn changed_choice_forks_the_run_at_that_point() {
         "{output}"
     );
     assert_ne!(session.report().hash, hash);
-    // The two runs must have the same events up to the random choice that was changed. The text of
-    // a few events can still differ, because the text for a sent message also says whether the
-    // message is lost later in the run.
+    // `before` and `after` are the event descriptions of the original run and of the rerun with one
+    // random choice changed. They must match up to that choice, with a few exceptions. The
+    // description of a sent message also says whether the message is lost later, and the changed
+    // choice can affect that.
     let after = texts(&session);
     let same = after.iter().zip(&before).filter(|(a, b)| a == b).count();
     assert!(same + 5 > before.len(), "{same} of {}", before.len());

@@ -19,7 +19,8 @@ pub(super) struct Content {
     durable: Vec<u8>,
     /// Sectors of `current` that were written since the last sync.
     dirty: SectorSet,
-    /// The correct contents of each corrupted sector of `durable`, by sector number.
+    /// The corrupted sectors of `durable`, keyed by sector number. Each entry holds the contents
+    /// that the sector should have.
     corrupted: BTreeMap<usize, CorruptSector>,
     /// The number of syncs that wrote at least one sector.
     syncs: u64,
@@ -174,7 +175,7 @@ impl Content {
         }
     }
 
-    /// Records that a durable sector is corrupted, along with its correct contents.
+    /// Marks `sector` as corrupted on disk, and saves its correct contents.
     fn mark_corrupted(&mut self, sector: usize, correct_durable: Vec<u8>, cause: CorruptionCause) {
         let corrupt = CorruptSector {
             correct_cached: correct_durable.clone(),
@@ -209,9 +210,9 @@ impl Content {
         }
     }
 
-    /// Extends the file with zeros. If the file was truncated and has not been synced since, its
-    /// old bytes may still be on disk in the added range. That part of the range is marked dirty,
-    /// so that the next sync overwrites the old bytes.
+    /// Extends the file with zeros. After a truncation that has not been synced, the disk can still
+    /// hold old bytes in the added range. The part of the range that overlaps those bytes is marked
+    /// dirty, so that the next sync overwrites them with zeros.
     fn grow(&mut self, length: usize) {
         let old_length = self.current.len();
         self.current.resize(length, 0);
@@ -290,9 +291,10 @@ impl Content {
         }
     }
 
-    /// Applies the write of the bytes `start..end` to `correct_cached`, the uncorrupted copy that
-    /// is kept for each corrupted sector. A later repair restores the sector from that copy, and
-    /// would otherwise lose the write.
+    /// Copies the newly written bytes `start..end` into `correct_cached` for each corrupted sector
+    /// that they overlap. `correct_cached` holds the sector's uncorrupted contents. A later repair
+    /// restores the sector from those contents, so without this copy the repair would undo the
+    /// write.
     fn update_correct_cached(&mut self, start: usize, end: usize) {
         let sectors = start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES);
         for (sector, corrupt) in self.corrupted.range_mut(sectors) {
@@ -306,11 +308,12 @@ impl Content {
         }
     }
 
-    /// Called when a sector is written to durable storage. If the sector is marked as corrupted,
-    /// updates the record of its correct contents (`correct_durable`).
+    /// Updates a sector's corruption record when the sector is written to durable storage. Does
+    /// nothing unless the sector is marked as corrupted.
     ///
-    /// The mark is removed if the bytes being written are the correct contents, or if the
-    /// corruption was a torn write from a power loss.
+    /// Updates `correct_durable`, the bytes that the sector would hold without the corruption. Then
+    /// removes the corruption mark if the bytes being written are correct, or if the corruption was
+    /// a torn write from a power loss.
     fn update_correct_durable(&mut self, sector: usize, start: usize, end: usize) {
         let Some(corrupt) = self.corrupted.get_mut(&sector) else {
             return;
@@ -338,8 +341,8 @@ impl Content {
         }
     }
 
-    /// Returns the byte range of a dirty sector from its first to its last changed byte, compared
-    /// with the durable content. Returns `None` if fewer than two bytes changed, because such a
+    /// Compares a dirty sector with its durable content, and returns the range from the first
+    /// changed byte to the last. Returns `None` if fewer than two bytes changed, because such a
     /// write cannot be torn.
     fn changed_bytes(&self, sector: usize) -> Option<Range<usize>> {
         let start = sector * SECTOR_BYTES;
@@ -357,9 +360,10 @@ impl Content {
     /// subset of the unsynced sectors reaches the disk intact. Each of the others is torn with
     /// probability `torn_ppm`, in parts per million.
     pub(super) fn lose_power(&mut self, stream: &mut Stream, torn_ppm: u32) -> u64 {
-        // Recovery cannot detect a lost or misdirected write in the last sync of a WAL file, so the
-        // simulator undoes such a fault with `repair`. That method restores every sector in
-        // `self.corrupted`, so the other corrupted sectors are set aside while it runs.
+        // If a write was lost or misdirected in the last sync of a WAL file, recovery could not
+        // detect it, so undo that fault. `repair` restores every sector in `self.corrupted`. The
+        // other corrupted sectors must stay corrupted, so take them out of that map while `repair`
+        // runs.
         let last = if self.is_wal { self.syncs } else { u64::MAX };
         let (undetectable, detectable) = std::mem::take(&mut self.corrupted)
             .into_iter()

@@ -27,8 +27,8 @@ struct Directory {
     durable: BTreeMap<String, Inode>,
 }
 
-/// One atomic create, rename or remove: a power loss keeps all of its directory entry updates or
-/// none.
+/// One atomic directory operation: a create, rename or remove. The operation can update several
+/// directory entries. After a power loss, either all of those updates have survived or none has.
 #[derive(Clone, Debug)]
 struct Change {
     /// The updated entries as (directory, name, new inode). An inode of `None` removes the name.
@@ -241,8 +241,8 @@ impl Tree {
         }
     }
 
-    /// Frees the inodes that no current, durable or pending directory entry refers to. Call this
-    /// only when no file is open.
+    /// Frees the inodes that no directory entry refers to. This considers the current entries, the
+    /// durable entries and the entries in unsynced changes. Call this only when no file is open.
     pub(super) fn drop_unlinked(&mut self) {
         let mut linked = BTreeSet::from([ROOT]);
         for item in self.items.values() {
@@ -256,7 +256,7 @@ impl Tree {
         self.items.retain(|inode, _| linked.contains(inode));
     }
 
-    /// Splits `path` into the inode of its parent directory and its last component.
+    /// Returns the inode of the parent directory of `path`, and the last component of `path`.
     fn split_path<'a>(&self, path: &'a str) -> Option<(Inode, &'a str)> {
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
         let parent = self.find(parent)?;
@@ -289,7 +289,8 @@ impl Tree {
         }
     }
 
-    /// Returns the inodes that are reachable from the root through the current directory entries.
+    /// Returns the inodes that are reachable from the root directory. Directory changes count even
+    /// if they are not durable yet.
     fn reachable(&self) -> BTreeSet<Inode> {
         let mut reached = BTreeSet::from([ROOT]);
         let mut stack = vec![ROOT];

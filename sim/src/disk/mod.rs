@@ -55,7 +55,8 @@ struct DiskState {
     faults: DiskFaults,
     /// The sequence number of the machine's current process, incremented by each crash.
     process: u64,
-    /// The number of operations that will complete before power is cut, if a crash point is set.
+    /// The number of disk operations that will still complete before the simulator cuts the power.
+    /// `None` if no such power cut is scheduled.
     crash_point: Option<u64>,
     /// Whether power was cut because the `crash_point` countdown ran out. All operations fail until
     /// `lose_power` is called.
@@ -70,8 +71,9 @@ struct DiskState {
 /// Fault settings for a [`SimDisk`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskFaults {
-    /// The probability that a power loss tears an unsynced sector instead of discarding it, in
-    /// parts per million.
+    /// The probability, in parts per million, that a power loss leaves an unsynced sector partly
+    /// written (torn). It applies to the sectors whose new content would otherwise be lost
+    /// completely.
     pub torn_ppm: u32,
     /// The disk's capacity in bytes, or `None` for no limit.
     pub capacity_bytes: Option<u64>,
@@ -96,12 +98,13 @@ pub struct DiskCounts {
     pub misdirected: u64,
     /// Sectors that a power loss left partially written.
     pub torn: u64,
-    /// Crash points reached, that is, power losses in the middle of an operation.
+    /// Power losses that were injected in the middle of a disk operation.
     pub fuses_blown: u64,
 }
 
 impl DiskCounts {
-    /// Returns each fault counter with its name in the run's statistics.
+    /// Returns the disk fault counters as (name, count) pairs. The run's statistics use these
+    /// names.
     pub fn kinds(&self) -> [(&'static str, u64); 7] {
         [
             ("sync failed", self.syncs_failed),
@@ -197,14 +200,16 @@ impl SimDisk {
         self.crash()
     }
 
-    /// Sets a crash point: after `operations` more mutating operations, power is lost in the middle
-    /// of the next one.
+    /// Schedules a power loss. The next `operations` mutating operations run normally, and power is
+    /// lost in the middle of the operation after them.
     pub fn set_crash_point(&self, operations: u64) {
         self.state.borrow_mut().crash_point = Some(operations);
     }
 
-    /// Returns whether power was cut at the operation chosen with [`Self::set_crash_point`]. All
-    /// operations then fail until [`Self::lose_power`] is called.
+    /// Returns whether the disk has reached the crash point that was set with
+    /// [`Self::set_crash_point`], and so has no power. All operations then fail until the caller
+    /// completes the simulated power loss with [`Self::lose_power`], which also turns the disk back
+    /// on.
     pub fn is_powered_off(&self) -> bool {
         self.state.borrow().is_powered_off
     }
@@ -296,8 +301,8 @@ impl SimDisk {
         self.state.borrow().tree.bytes_used() as u64
     }
 
-    /// Returns a copy of this disk that holds only the synced data and injects no faults. In the
-    /// copy, corrupted sectors have their correct contents again.
+    /// Returns a copy of this disk that holds only the synced data. The copy injects no faults, and
+    /// sectors that were corrupted on this disk hold their original contents.
     pub fn durable_copy(&self) -> Self {
         self.durable_copy_of("")
     }

@@ -1,9 +1,10 @@
-//! Text encoding of a test case: a seed, plus the overrides with which the shrinker has simplified
-//! a failing run. For example:
+//! Text encoding of a test case. A case is a seed plus optional overrides. The shrinker, which
+//! minimizes failing runs, adds overrides to make a run simpler. For example:
 //!
 //! - `7` is seed 7 without overrides.
-//! - `7,faults=3+9,plain=network,rounds=2` is seed 7 with only the random faults 3 and 9, with a
-//!   fixed network latency, and with the test parameter `rounds` set to 2.
+//! - `7,faults=3+9,plain=network,rounds=2` is seed 7 with three overrides. Of the random faults,
+//!   only numbers 3 and 9 are injected. The network latency is fixed. The test parameter `rounds`
+//!   is 2.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -43,8 +44,10 @@ impl From<u64> for Case {
     }
 }
 
-/// Returns whether `name` is valid as the name of a test parameter. A `Case` is encoded as text
-/// such as `7,faults=3+9,rounds=2`, so the name must not contain a separator or be a reserved word.
+/// Returns whether `name` is valid as the name of a test parameter. The name appears in the text
+/// form of a `Case`, as `rounds` does in `7,faults=3+9,rounds=2`. The name therefore must not
+/// contain a separator such as `,` or `=`, and must not be one of the reserved words `faults` and
+/// `plain`.
 pub(super) fn is_valid_name(name: &str) -> bool {
     let is_word = |character: char| character.is_ascii_alphanumeric() || "_-.".contains(character);
     !name.is_empty() && name.chars().all(is_word) && name != FAULTS_KEY && name != PLAIN_KEY

@@ -64,7 +64,8 @@ fn cluster_with_leader(seed: u64) -> Cluster {
     cluster
 }
 
-/// Like [`check`], but passes the seed to `test`, which creates its own clusters.
+/// Like [`check`], but `test` receives the seed instead of a running cluster, and must create its
+/// own clusters.
 pub fn check_seeds(name: &str, seeds: impl IntoIterator<Item = u64>, test: impl Fn(u64)) {
     catch_panics();
     let test = Test { name, run: &test };

@@ -119,8 +119,9 @@ impl Client {
         self.member.set((self.member.get() + 1) % members);
     }
 
-    /// Sends a request, failing over between members until one responds or the attempts run out.
-    /// After an unknown outcome, only an idempotent request is retried.
+    /// Sends a request, and fails over to other members until one responds or the attempts run out.
+    /// If an attempt might have taken effect, the request is retried only if `is_idempotent` is
+    /// set.
     pub(super) async fn call(&self, request: ClientRequest, is_idempotent: bool) -> CallResult {
         let members = self.state.borrow().members.len();
         let mut last_error = Error::NotSent;
@@ -128,9 +129,9 @@ impl Client {
             match self.send(request.clone()).await {
                 Err(Error::NotSent) => {}
                 Err(Error::Unknown) if is_idempotent => last_error = Error::Unknown,
-                // The request may have taken effect, so it is not retried. Still switch members for
-                // the next call: this member may have been removed without knowing it, and would
-                // never respond.
+                // The request may have taken effect, so do not retry it. Switch to another member
+                // for the next call anyway. The current member may have been removed from the
+                // cluster without knowing it, in which case it would never respond.
                 Err(Error::Unknown) => {
                     self.switch_member();
                     return Err(Error::Unknown);

@@ -5,9 +5,11 @@ use std::ops::Range;
 
 use super::case::Case;
 
-/// Environment variable that selects the run to reproduce. For a test that uses `embedded::check`,
-/// its value is `NAME:CASE`: the name passed to `check`, then a seed with optional overrides. For a
-/// test that calls `Cluster::new` itself, its value is just the seed.
+/// The environment variable that selects the run to reproduce. Its format depends on the test:
+///
+/// - If the test calls `embedded::check`, the format is `NAME:CASE`. `NAME` is the name passed to
+///   `check`, and `CASE` is a seed with optional overrides.
+/// - If the test calls `Cluster::new` directly, the value is just the seed.
 pub(super) const CASE: &str = "QUORATE_CASE";
 /// Environment variable that overrides the seeds of every test that uses `embedded::check`. Its
 /// value is a range such as `0..10000`.
@@ -23,9 +25,9 @@ pub(super) fn case(check_name: &str) -> Option<Case> {
     parsed.map(|case| case.unwrap_or_else(|error| panic!("{CASE}={text}: {error}")))
 }
 
-/// Returns whether the environment variable `QUORATE_CASE` is set to just `seed`. A user sets it
-/// this way to get an HTML report from a test that calls `Cluster::new` directly instead of using
-/// `embedded::check`.
+/// Returns whether the environment variable `QUORATE_CASE` holds the number `seed` and nothing
+/// else. This is how a user requests an HTML report from a test that calls `Cluster::new` directly
+/// instead of using `embedded::check`.
 pub(super) fn wants_report(seed: u64) -> bool {
     env::var(CASE).is_ok_and(|text| text.parse() == Ok(seed))
 }

@@ -12,13 +12,13 @@ use crate::record::{EventKind, EventLocation};
 
 /// Mean duration of a fault that targets a member.
 const MEAN_DURATION_NS: u64 = 500_000_000;
-/// A fault that pauses one of the test's async tasks lasts this many times longer than a fault on a
-/// member, so that a lease can expire during the pause.
+/// The duration of a pause of one of the test's async tasks, as a multiple of the duration of a
+/// fault on a member. The pause is longer so that a lease can expire during it.
 const TASK_PAUSE_FACTOR: u64 = 4;
 
-/// The highest fault ID for partitions that a test creates itself, with `Cluster::partition`. Each
-/// member that is cut off gets its own fault ID, which reports need. These IDs count down from this
-/// value, so they never collide with the IDs of random faults.
+/// The first fault ID for partitions that a test creates with `Cluster::partition`. Failure reports
+/// need a separate fault ID for each member that is cut off. The IDs count down from this value, so
+/// they never collide with the IDs of random faults.
 const SCRIPTED_FAULT_ID_MAX: usize = usize::MAX;
 
 /// A random fault and its target.
@@ -39,8 +39,8 @@ enum Kind {
 }
 
 impl Kind {
-    /// Returns the name of this fault kind. Kinds that also exist in scenario files have the same
-    /// name there.
+    /// Returns the name of this fault kind. If scenario files support the same kind of fault, this
+    /// is the name that they use.
     fn name(self) -> &'static str {
         match self {
             Self::Crash => "crash",
@@ -53,8 +53,9 @@ impl Kind {
 }
 
 impl Cluster {
-    /// Starts injecting random crashes and power losses, at a mean interval of `every`. Each member
-    /// restarts after a random delay, and these faults never take down a majority.
+    /// Starts injecting random crashes and power losses, at a mean interval of `every`. An affected
+    /// member restarts after a random delay. These faults never take down a majority of the members
+    /// at once.
     pub fn inject_crashes(&mut self, every: Duration) {
         self.start_random_faults(every, false);
     }
@@ -105,7 +106,8 @@ impl State {
         }
     }
 
-    /// Heals all partitions that the test created. Random partition faults stay in effect.
+    /// Heals the network partitions that the test created explicitly. Partitions that the simulator
+    /// injected at random stay in effect.
     pub(super) fn heal(&mut self) {
         self.cut_links.clear();
         for member in std::mem::take(&mut self.partitioned) {
@@ -123,9 +125,12 @@ impl State {
         }
     }
 
-    /// Samples the next random fault and schedules the one after it. The sampled fault is skipped
-    /// if the shrinker has disabled it, if its target is already faulty, or if it would leave no
-    /// healthy majority.
+    /// Samples a random fault, injects it, and schedules the next injection. The fault is skipped
+    /// in three cases:
+    ///
+    /// - The fault was disabled in order to minimize a failing run.
+    /// - The fault's target is already faulty.
+    /// - The fault would leave the cluster without a healthy majority.
     pub(super) fn inject_next_fault(&mut self) {
         if self.fault_interval.is_none() {
             return;

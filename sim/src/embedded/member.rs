@@ -54,8 +54,8 @@ pub(super) struct Process {
     pub(super) node: Node,
     replica: Replica<SimDisk>,
     pub(super) watch_hub: Hub,
-    /// Compresses every value in the store, regardless of size, so that small tests exercise
-    /// compression.
+    /// The store's value compressor. It is configured to compress values of any size, so that tests
+    /// with little data also exercise compression.
     compressor: Compressor,
     inbox: Vec<Input>,
     /// Virtual time at which `node` is next scheduled to process its inputs, if any.
@@ -64,8 +64,9 @@ pub(super) struct Process {
     /// Whether a WAL batch has been appended and is waiting for its fsync.
     is_syncing: bool,
     ids: RequestIds,
-    /// Client requests that await a response, by request ID. Each value holds the call's key in
-    /// `State::calls` and, for a read, the range to serve once ReadIndex completes.
+    /// The client requests that await a response, by request ID. The `u64` identifies the request's
+    /// entry in `State::calls`. A read also stores its range request, which is served once
+    /// ReadIndex completes.
     pending: BTreeMap<Ticket, (u64, Option<pb::RangeRequest>)>,
     /// Wakers of the watches that are waiting for a response from this member.
     pub(super) watchers: Vec<Waker>,
@@ -85,7 +86,7 @@ impl Member {
         }
     }
 
-    /// Returns the process of a member that must be running.
+    /// Returns the member's process. Panics if the member is not running.
     pub(super) fn process_mut(&mut self) -> &mut Process {
         self.process.as_mut().expect("the member is running")
     }

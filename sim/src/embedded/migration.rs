@@ -1,5 +1,6 @@
-//! Tests of migration from etcd. etcd 3.4 and 3.5 can leave a wrong member list in their `db` file.
-//! Each test restarts a simulated member on such a file, and checks that the list is repaired.
+//! Tests of migration from etcd. Versions 3.4 and 3.5 of etcd can leave a wrong member list in the
+//! `db` file. Each test restarts a simulated member with such a file, and checks that the member
+//! repairs the list.
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use super::{Cluster, Options};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Returns a cluster that grew from one member to three by adding and promoting learners, as
-/// kubeadm does.
+/// Returns a cluster that has grown from one member to three. Each new member joined as a learner
+/// and was then promoted, which is how kubeadm adds members.
 fn cluster_grown_through_learners(seed: u64) -> Cluster {
     let options = Options {
         members: 1,
@@ -88,9 +89,9 @@ fn assert_membership_is_repaired(change: fn(&mut Contents, MemberId)) {
             "seed {seed}: the leaders are {isolated:?}"
         );
 
-        // Heal the partition, then cut member 0's power at growing intervals. The power losses
-        // occur before, during and after the checkpoint that replaces the member's faulty `db`
-        // file.
+        // Heal the partition, then cut member 0's power at growing intervals. Member 0 will write a
+        // new checkpoint to replace the `db` file that this test altered above. The power losses
+        // occur before, during and after that write.
         cluster.heal();
         for round in 1..8 {
             cluster.run_for(round * SECOND / 25);

@@ -156,8 +156,8 @@ pub struct Cluster {
     tasks: Tasks,
 }
 
-/// The simulation state that the cluster shares with its clients. The futures of spawned tasks are
-/// stored separately, in `Cluster::tasks`, because they borrow this state while they are polled.
+/// The simulation state that the cluster shares with its clients. A spawned task borrows this state
+/// while the task is polled, so the tasks themselves are stored outside it, in `Cluster::tasks`.
 struct State {
     seed: u64,
     options: Options,
@@ -229,7 +229,7 @@ enum Event {
     Boot(usize),
     /// A Raft message reaches its receiver.
     Deliver(Route, Bytes),
-    /// A snapshot reaches its receiver.
+    /// A snapshot arrives at the member that it was sent to.
     Snapshot(Box<SnapshotTransfer>),
     /// An event inside a member's process: (member index, incarnation, event). The incarnation
     /// tells this process apart from the member's earlier and later processes.
@@ -237,7 +237,8 @@ enum Event {
     /// A client request reaches a member: (member index, call ID, request). The call ID identifies
     /// the call's entry in `State::calls`.
     Call(usize, u64, ClientRequest),
-    /// A call completes, because its response arrives or its timeout or timer expires.
+    /// A call completes. Either its response has arrived, it has timed out, or it was a `sleep`
+    /// whose timer has expired.
     Complete { slot: u64, result: CallResult },
     /// The next random fault is due.
     Fault,
@@ -431,13 +432,14 @@ impl Cluster {
         self.state.borrow_mut().heal();
     }
 
-    /// Returns a number from `range`, chosen from the seed, for a test parameter such as the number
-    /// of workers, rounds or keys. The same name yields the same number throughout a run. [`check`]
-    /// shrinks a failing test by retrying it with smaller numbers.
+    /// Returns a random number from `range` for the test parameter `name`, such as the number of
+    /// workers, rounds or keys. The number is derived from the seed, and is the same for every call
+    /// with that name in a run. If the test fails, [`check`] minimizes it by retrying with smaller
+    /// numbers.
     ///
     /// # Panics
-    /// Panics if the range is empty, or if the name is empty, is reserved (`faults`, `plain`) or
-    /// has characters other than ASCII letters, digits, `_`, `-` and `.`.
+    /// Panics if the range is empty or the name is invalid. A name must consist of one or more
+    /// ASCII letters, digits, `_`, `-` or `.`. The names `faults` and `plain` are reserved.
     #[track_caller]
     pub fn draw(&self, name: &str, range: RangeInclusive<u64>) -> u64 {
         assert!(
@@ -493,8 +495,8 @@ impl State {
         }
     }
 
-    /// Sends a client request to a member and starts its timeout. Returns the slot number under
-    /// which `self.calls` will hold the result.
+    /// Sends a client request to a member, and starts the request's timeout. Returns the number
+    /// under which the result will be stored in `self.calls`.
     fn begin_call(&mut self, client: usize, member: usize, request: ClientRequest) -> u64 {
         let slot = self.open_slot();
         self.record_operation_start(client, slot, member, &request);

@@ -23,12 +23,13 @@ const LATE_DELAY_FACTOR: u32 = 2;
 #[derive(Debug, Default)]
 pub(super) struct RecordingState {
     is_enabled: bool,
-    /// Whether this cluster started the recording itself. It does so if a report was requested for
-    /// a test that calls `Cluster::new` directly instead of using `embedded::check`.
+    /// Whether this cluster started recording events itself, instead of relying on
+    /// `embedded::check` to do so. That happens if a test calls `Cluster::new` directly, and the
+    /// environment variable `QUORATE_CASE` requests a report for the test's seed.
     is_standalone: bool,
     /// Number of simulation events processed so far.
     pub(super) events: u64,
-    /// Maps each call's key in `State::calls` to the number of the client that made the call.
+    /// The number of the client that made each call. The map uses the same keys as `State::calls`.
     call_clients: BTreeMap<u64, usize>,
     watches: usize,
     members: BTreeMap<usize, MemberProgress>,
@@ -46,9 +47,10 @@ struct MemberProgress {
 impl RecordingState {
     /// Creates the recording state for a new cluster.
     ///
-    /// Also starts recording events for an HTML report if the user has requested one, by setting
-    /// the environment variable `QUORATE_CASE` to `seed`. This applies only to tests that do not
-    /// run under `embedded::check`.
+    /// Also starts recording events for an HTML report if both conditions hold:
+    ///
+    /// - The environment variable `QUORATE_CASE` is set to `seed`.
+    /// - The test is not running under `embedded::check`.
     pub(super) fn new(seed: u64) -> Self {
         let is_standalone = !trial::is_active() && environment::wants_report(seed);
         if is_standalone {
@@ -129,8 +131,9 @@ impl State {
         }
     }
 
-    /// Discards the events recorded so far and registers this cluster's members. If a test creates
-    /// several clusters, the report therefore shows only the last one.
+    /// Starts a new recording for this cluster, and adds the cluster's members to it. All earlier
+    /// events are discarded, so if a test creates several clusters, the report shows only the last
+    /// one.
     pub(super) fn record_start(&self) {
         if !self.recording.is_enabled {
             return;
@@ -211,7 +214,8 @@ impl State {
         record::add(|record| record.record_write(write, event));
     }
 
-    /// Records that a member's WAL writes up to `number` are durable.
+    /// Records that a member's WAL writes are durable, up to and including the write with sequence
+    /// number `number`.
     pub(super) fn record_write_completion(&mut self, member_index: usize, number: u64) {
         if !self.recording.is_enabled {
             return;
@@ -254,9 +258,9 @@ impl State {
             leads: process.node.is_leader(),
         };
         let before = std::mem::replace(&mut progress.position, position);
-        // `state.last` is tracked from WAL writes, so it misses the entries that a restart
-        // recovered from disk. The Raft log reaches at least the commit index, so use that as a
-        // lower bound.
+        // `state.last`, the last log index, is updated from WAL writes, so it does not reflect
+        // entries that were recovered from disk at a restart. The last log index is never below the
+        // commit index, so use the commit index as a lower bound.
         let last = progress.state.last.max(status.committed.0);
         progress.state = MemberState {
             term: position.term,

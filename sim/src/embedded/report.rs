@@ -51,8 +51,8 @@ impl Report<'_> {
         });
         let findings = Findings {
             origin: None,
-            // `case.faults` is `None` until the shrinker has found which faults the failure needs,
-            // so list no faults before then.
+            // List the faults only if the shrinker has determined which faults are needed to
+            // reproduce the failure. Otherwise `case.faults` is `None`.
             faults: match self.minimized.case.faults {
                 Some(_) => faults.collect(),
                 None => Vec::new(),
@@ -86,15 +86,16 @@ impl Report<'_> {
             stats,
             failure,
         } = self.minimized;
-        // Remove the "panicked at FILE:LINE" prefix from the evidence line, because the "Where to
-        // look" line already shows that location.
+        // The failure report shows the panic location on its "Where to look" line. To avoid
+        // repeating the location, remove the "panicked at FILE:LINE" prefix from the description of
+        // the failure.
         let mut headline = Headline::new(failure, self.record, command(self.name, case));
         let prefix = format!("panicked at {} ", failure.signature());
         if let Some(rest) = headline.evidence.strip_prefix(&prefix) {
             headline.evidence = rest.to_owned();
         }
-        // `case.faults` is set once the shrinker has removed the unnecessary random faults. The
-        // faults that this run still injected are then the ones that the failure needs.
+        // `case.faults` is `Some` only after the shrinker has removed the unnecessary random
+        // faults. In that case, the failure needs every fault that this run injected.
         if case.faults.is_some() {
             let faults: Vec<_> = stats.faults.values().map(String::as_str).collect();
             headline.faults = match faults.is_empty() {
@@ -125,8 +126,8 @@ impl Report<'_> {
             let event = &self.record.events[event_index];
             match event.what {
                 EventKind::FaultBegins(..) | EventKind::FaultEnds(_) => true,
-                // Show the start of a request only if the request never completed. Otherwise, the
-                // line for its completion already describes it.
+                // Show the start of a request only if the request never completed. A completed
+                // request is already described by the line for its completion.
                 EventKind::Begins(operation) => self.record.operations[operation].ended.is_none(),
                 _ => matches!(
                     event.place,

@@ -111,8 +111,8 @@ impl Shrinker<'_> {
         }
         for name in parameters.keys() {
             // Binary search for the smallest value of this parameter at which the test still fails.
-            // The test fails at `failed` and does not fail at `passed`. Values in between are
-            // untested.
+            // `failed` is the smallest value known to fail. `passed` is the largest value known not
+            // to fail, if there is one.
             let Some(&(mut failed, min)) = failing.stats.parameters.get(name) else {
                 continue;
             };

@@ -25,8 +25,8 @@ struct Task {
     status: Rc<TaskStatus>,
 }
 
-/// The part of a task's state that the executor shares with other code. Fault injection uses it,
-/// and so does the code that records events for reports.
+/// The status flags of a spawned task. The executor shares them with the code that injects faults,
+/// and with the code that records events for reports.
 #[derive(Default)]
 pub(super) struct TaskStatus {
     /// Whether the test has paused the task.
@@ -35,8 +35,8 @@ pub(super) struct TaskStatus {
     pub(super) is_stalled: Cell<bool>,
     pub(super) is_polled: Cell<bool>,
     pub(super) is_finished: Cell<bool>,
-    /// The number that identifies the `Client` through which the task last sent a request. Reports
-    /// show the task's pauses among that client's events.
+    /// The number of the `Client` that the task last used to send a request. When the task is
+    /// paused, reports list the pause as an event of that client.
     pub(super) client: Cell<Option<usize>>,
 }
 

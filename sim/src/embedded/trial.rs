@@ -46,8 +46,8 @@ pub(super) struct TrialStats {
     pub(super) now_ns: u64,
 }
 
-/// Runs `test` and catches any panic. `case` can override the run's random choices, such as which
-/// faults are injected. The run is aborted after `events_max` events.
+/// Runs `test` and catches any panic. `case` can override the random choices of the simulation,
+/// such as which faults are injected. The test is aborted after `events_max` simulation events.
 pub(super) fn run(
     case: &Case,
     events_max: u64,
@@ -73,8 +73,9 @@ pub(super) fn is_active() -> bool {
     TRIAL.with_borrow(Option::is_some)
 }
 
-/// Counts a new simulated cluster in the current test run. Each cluster numbers its randomly
-/// injected faults from its own range of IDs. Returns the first ID of that range.
+/// Registers a new simulated cluster with the current test run. Returns the first ID that the
+/// cluster can assign to a random fault. Each cluster in the run gets a separate range of fault
+/// IDs.
 pub(super) fn on_cluster() -> u64 {
     TRIAL.with_borrow_mut(|trial| {
         trial.as_mut().map_or(1, |trial| {
@@ -84,7 +85,7 @@ pub(super) fn on_cluster() -> u64 {
     })
 }
 
-/// Counts a simulation event, and aborts the run if it exceeds its event limit.
+/// Counts a simulation event. Aborts the run once the count exceeds `events_max`.
 pub(super) fn on_event(now_ns: u64) {
     let is_exceeded = TRIAL.with_borrow_mut(|trial| {
         trial.as_mut().is_some_and(|trial| {
@@ -99,8 +100,8 @@ pub(super) fn on_event(now_ns: u64) {
     }
 }
 
-/// Returns whether the random fault with this ID may be injected, which is true unless the shrinker
-/// has disabled it for this run.
+/// Returns whether this run is allowed to inject the random fault with this ID. Every fault is
+/// allowed, unless test case minimization has disabled it.
 pub(super) fn allows(fault: u64) -> bool {
     TRIAL.with_borrow(|trial| {
         let faults = trial.as_ref().and_then(|trial| trial.case.faults.as_ref());
@@ -117,9 +118,9 @@ pub(super) fn on_fault(number: u64, description: String) {
     });
 }
 
-/// Returns the value to use for the test parameter `name`, and records that value. By default this
-/// is `value`, which was derived from the seed. If the current test case overrides the parameter,
-/// the override is used instead, clamped to `min..=max`.
+/// Returns the value of the test parameter `name`, and records it in the run's statistics. The
+/// result is normally `value`, which was derived from the seed. If the current test case overrides
+/// the parameter, the result is the override, clamped to `min..=max`.
 pub(super) fn on_draw(name: &str, (min, max): (u64, u64), value: u64) -> u64 {
     TRIAL.with_borrow_mut(|trial| {
         let Some(trial) = trial else { return value };

@@ -27,29 +27,31 @@ pub(super) struct Compiled {
     /// The key versions that some operation saw, but that no completed write created. They must
     /// come from writes that received no response.
     pub(super) observed: ObservedWrites,
-    /// The revisions that are known to be taken, as sorted, inclusive ranges. A revision is taken
-    /// if a completed write has it, or if some operation saw it as a key's mod revision. The
-    /// checker never assigns these revisions to a write whose effect no operation saw.
+    /// The revisions that are known to be in use, as sorted, inclusive ranges. They are the
+    /// revisions of all completed writes, and all mod revisions that any operation saw. When the
+    /// checker must choose a revision for a write whose effect was never seen, it avoids these
+    /// revisions.
     blocked: Vec<(i64, i64)>,
-    /// For each key ID, the number of the group in which the key is checked. No operation spans two
-    /// groups.
+    /// The group number of each key, indexed by key ID. No operation touches keys from two groups,
+    /// so each group is checked separately.
     pub(super) group_of: Vec<u32>,
     pub(super) groups: usize,
 }
 
-/// The key versions that clients observed but that no completed write explains, because no such
-/// write has their mod revision. These versions must come from writes that received no response.
+/// The key versions that clients read, but whose mod revision matches no acknowledged write. These
+/// versions must come from writes that received no response.
 #[derive(Debug, Default)]
 pub(super) struct ObservedWrites {
     /// Maps (key ID, mod revision) to the ID of the value that a read returned for that version of
     /// the key.
     pub(super) value_at: HashMap<(u32, i64), u32>,
-    /// The mod revisions with which reads returned a value, keyed by (key ID, value ID).
+    /// The inverse of `value_at`: maps (key ID, value ID) to the mod revisions of the observed key
+    /// versions that have this value.
     pub(super) revisions_of: HashMap<(u32, u32), Vec<i64>>,
     revisions: BTreeSet<i64>,
 }
 
-/// The request of an operation, with interned keys and values.
+/// The request part of a client operation, with its keys and values replaced by integer IDs.
 #[derive(Clone, Debug)]
 pub(super) struct CompiledRequest {
     /// The operation's index in the history.
@@ -81,7 +83,7 @@ pub(super) struct Completed {
     pub(super) revision: i64,
     pub(super) succeeded: bool,
     pub(super) writes: bool,
-    /// The result of each step in the branch that ran.
+    /// The results of the transaction branch that ran (`success` or `failure`), one per `Action`.
     pub(super) results: Vec<ActionResult>,
 }
 
@@ -105,8 +107,8 @@ pub(super) struct Indeterminate {
     /// no operation read or compared, so the linearizability checker treats them as
     /// interchangeable.
     pub(super) kind: u32,
-    /// Whether the write touches only one key, and no operation ever read or compared a value that
-    /// it wrote.
+    /// Whether this write touches only one key, and no operation read or compared any value that
+    /// this write stored.
     pub(super) is_unobserved: bool,
 }
 
@@ -155,7 +157,8 @@ impl Action {
         }
     }
 
-    /// Returns the value ID that a put writes, [`ABSENT`] for a delete, and `None` for a read.
+    /// Returns the ID of the value that this action writes. For a delete, the ID is [`ABSENT`].
+    /// Returns `None` for a read.
     pub(super) fn written_value(&self) -> Option<u32> {
         match self {
             Self::Put { value, .. } => Some(*value),
@@ -263,8 +266,9 @@ impl Compiled {
         Ok(())
     }
 
-    /// Returns the first revision after `revision` that is not known to be taken: no completed
-    /// write has it, and no operation saw it as a mod revision.
+    /// Returns the first revision after `revision` that could still belong to an unobserved write.
+    /// A revision is ruled out if a completed write has that revision, or if an operation saw it as
+    /// the mod revision of a key.
     pub(super) fn next_free_revision(&self, revision: i64) -> i64 {
         let next = revision + 1;
         let run = self.blocked.partition_point(|(_, last)| *last < next);
@@ -288,9 +292,9 @@ impl Compiled {
         let mut sets = UnionFind::new(self.keys.len());
         let completed = self.completed.iter().map(|it| &it.request);
         let indeterminate = self.indeterminate.iter().map(|it| &it.request);
-        // All keys in a range must share a group. To avoid visiting each range key by key, `joins`
-        // is a difference array: the sum of `joins[..=k]` is the number of ranges that contain both
-        // key `k` and key `k + 1`.
+        // All keys in a range must end up in the same group. Visiting every key of every range
+        // would be slow, so the ranges are recorded in the difference array `joins`. The sum of
+        // `joins[..=k]` is the number of ranges that contain both key `k` and key `k + 1`.
         let mut joins = vec![0_i64; self.keys.len() + 1];
         for request in completed.chain(indeterminate) {
             let ranges = request.key_ranges().filter(|keys| !keys.is_empty());
@@ -368,12 +372,12 @@ impl ObservedWrites {
     }
 }
 
-/// Sets two fields of each write that received no response:
+/// For each write in `indeterminate` (the writes that received no response), sets two fields:
 ///
-/// - `kind` is the ID of the write's equivalence class. Two writes are equivalent if they differ
-///   only in values that no operation read or compared.
+/// - `kind` is an ID that equivalent writes share. Two writes are equivalent if they are the same
+///   except for put values that no operation read or compared.
 /// - `is_unobserved` is true if the write touches a single key, and no operation read or compared
-///   the values that it puts.
+///   the values that the write puts.
 fn set_kinds(
     completed: &[Completed],
     indeterminate: &mut [Indeterminate],
@@ -429,7 +433,8 @@ fn consecutive_runs<'a>(numbers: impl Iterator<Item = &'a i64>) -> Vec<(i64, i64
     runs
 }
 
-/// Iterates over completed operations by end time, tracking the highest revision returned so far.
+/// Iterates over completed operations in the order of their end times. Remembers which of the
+/// operations visited so far has the highest revision in its response.
 struct FinishedCursor<'a> {
     by_end: std::iter::Peekable<std::vec::IntoIter<&'a Completed>>,
     highest: Option<&'a Completed>,

@@ -19,7 +19,8 @@ use super::{CompareCondition, History, Keys, Operation, OperationResponse, Step,
 /// treats a process as crashed after such an operation, so the client must continue under a new ID.
 const PROCESS_ID_STRIDE: u64 = 100_000;
 
-/// Formats a history as an EDN vector of Elle operations.
+/// Formats a client history as input for Elle, Jepsen's consistency checker. The result is a vector
+/// of operations in EDN, Clojure's data format.
 pub fn write_elle(history: &History) -> String {
     let key_index = KeyIndex::of(history);
     let mut events = Vec::new();

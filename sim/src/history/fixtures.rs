@@ -17,7 +17,8 @@ pub(crate) fn put(start_ns: u64, key: &str, value: &str, revision: i64) -> Opera
     put.with_response(start_ns + 5, revision, vec![StepResult::Put])
 }
 
-/// Returns a read at `revision` that found `key` with this `(value, mod revision)`.
+/// Returns a read of `key` that was served at `revision`. `found` holds the value and the mod
+/// revision that the read returned.
 pub(crate) fn read(start_ns: u64, key: &str, found: (&str, i64), revision: i64) -> Operation {
     let results = vec![got(&[(key, found.0, found.1)])];
     Operation::get(1, start_ns, key).with_response(start_ns + 5, revision, results)

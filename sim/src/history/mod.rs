@@ -1,22 +1,22 @@
 //! Black-box linearizability checker for client histories of a key-value store. It needs neither
 //! the server's Raft log nor the simulator.
 //!
-//! Each operation has a start time and, if it received a response, an end time, all on one clock.
-//! Like an etcd header, each response carries a revision: the one that a write created, or the one
-//! that a read was served from. An operation without a response is *indeterminate*: it may have
+//! Each operation has a start time and, if it received a response, an end time. All times come from
+//! one clock. As in etcd, each response carries a revision: the revision that a write created, or
+//! at which a read was served. An operation without a response is *indeterminate*: it may have
 //! taken effect at any time after it started, or never.
 //!
 //! The check has three stages:
 //!
-//! - Keys and values are replaced by integer IDs, and the keys are split into groups that no
-//!   operation spans.
+//! - Keys and values are replaced by integer IDs. The keys are split into groups so that each
+//!   operation touches only one group.
 //! - One pass over the completed operations checks that their revisions respect real-time order.
 //! - For each key group, a search decides which indeterminate writes took effect.
 //!
-//! Revisions fix the order of the completed operations, so only the indeterminate writes need a
-//! search. It uses Wing and Gong's algorithm with Lowe's memoization, keeping each reachable state
-//! once. An indeterminate write is assumed to have taken effect only if a response requires it, and
-//! only at a revision that no completed write has.
+//! Revisions determine the order of the completed operations, so only the indeterminate writes need
+//! a search. The search uses Wing and Gong's algorithm with Lowe's memoization, which stores each
+//! reachable state only once. It treats an indeterminate write as applied only if some response
+//! cannot be explained otherwise. It never gives such a write the revision of a completed write.
 
 mod compile;
 mod elle;
@@ -119,7 +119,7 @@ pub struct OperationResponse {
     pub results: Vec<StepResult>,
 }
 
-/// The result of one step of an operation.
+/// The result of one put, get or delete within a client operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepResult {
     /// The put succeeded.
@@ -258,7 +258,8 @@ impl Operation {
         }
     }
 
-    /// Attaches a response in which all comparisons held.
+    /// Adds a response to this operation. The response reports that all of the operation's
+    /// comparisons succeeded.
     pub fn with_response(mut self, ended_ns: u64, revision: i64, results: Vec<StepResult>) -> Self {
         self.answer = Some(OperationResponse {
             ended_ns,

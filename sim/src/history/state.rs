@@ -1,5 +1,6 @@
-//! One possible state of a group of keys during the linearizability search. Each state has an
-//! incremental Zobrist hash, which the search uses to drop duplicates.
+//! Represents one possible state of a group of keys during the search for a linearization. Each
+//! state has a Zobrist hash, which is updated incrementally when a key changes. The search uses the
+//! hash to drop duplicate states.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +16,12 @@ pub(super) struct KeyState {
     /// The revision of the key's last put or delete.
     pub(super) changed: i64,
     /// The last revision at which a response revealed the key's exact state. A write that got no
-    /// response may still have taken effect, but the linearizability search must place it after
-    /// this revision. An earlier position would contradict the state that was revealed.
+    /// response might still have taken effect. If the linearizability search assumes such a write
+    /// to this key, it must order the write after this revision, so as not to contradict the
+    /// revealed state.
     pub(super) observed: i64,
-    /// The transaction comparisons that were evaluated on the key since it was last read or
-    /// written, as (revision, condition, whether it held).
+    /// The transaction comparisons that have been evaluated on the key since the key was last read
+    /// or written. Each element is (revision, condition, whether the condition held).
     pub(super) comparisons: Vec<(i64, Condition, bool)>,
 }
 
@@ -65,15 +67,15 @@ impl State {
         self.hash ^= mix(u64::MAX, u64::from(write_id), revision as u64);
     }
 
-    /// Applies an acknowledged write to the key at `index`.
+    /// Updates the key at `index` for a write whose client received a successful response.
     pub(super) fn set(&mut self, index: usize, value: u32, revision: i64) {
         self.write(index, value, revision);
         self.keys[index].comparisons.clear();
     }
 
-    /// Assumes that a write with an unknown outcome took effect at `revision`, and sets the key at
-    /// `index` to `value`. Returns `false` if the write would change the result of a transaction's
-    /// comparison that was evaluated at or after `revision`.
+    /// Applies a write that received no response, on the assumption that it took effect at
+    /// `revision`. The write sets the key at `index` to `value`. Returns `false` if the assumption
+    /// contradicts the known result of a transaction that compared this key at or after `revision`.
     pub(super) fn set_assumed(&mut self, index: usize, value: u32, revision: i64) -> bool {
         self.write(index, value, revision);
         let key = &self.keys[index];

@@ -75,10 +75,10 @@ fn assumes_put_when_swap_started_too_late() {
     let stats = check(&[
         Operation::put(0, 10, "k", "lost"),
         put(20, "other", "a", 3),
-        // The delete below found `k` at revision 4, so one of the two writes without a response
-        // took effect before it. This compare-and-swap started after revision 3 was returned, so no
-        // revision before the delete is left for it. The write must therefore be the first put, at
-        // revision 2.
+        // Neither the first put nor this compare-and-swap gets a response. The delete below finds
+        // `k` at revision 4, so one of the two created `k` earlier. The compare-and-swap cannot
+        // have done so: it started after revision 3 was returned, and the delete has revision 4.
+        // The first put must therefore have taken effect, at revision 2.
         swap(30, "k", 0, "late"),
         Operation::delete(0, 40, "k").with_response(45, 4, vec![StepResult::Deleted(1)]),
     ]);
@@ -183,8 +183,8 @@ fn indeterminate_write_may_depend_on_another() {
         read(20, "k", ("c", 4), 4),
     ];
     assert_eq!(check(&chain).unwrap().unknown_seen, 2);
-    // The same history is not linearizable if a put of `j` has revision 3, because the put of `b`
-    // then cannot have the mod revision that the swap expects.
+    // Now add a put of `j` at revision 3. The put of `b` can no longer have revision 3, which the
+    // compare-and-swap expects, so the history is not linearizable.
     let no_free_revision = [
         put(0, "k", "a", 2),
         put(0, "j", "x", 3),
@@ -208,9 +208,10 @@ fn failed_comparison_reveals_indeterminate_write() {
     check(&history).unwrap();
     history[4] = read(30, "k", ("a", 2), 3);
     assert_eq!(violation(&history).0, 4);
-    // The put of `b` gets no response. The compare-and-swap expects mod revision 7, so it fails
-    // whether or not that put took effect. Only the later read shows that the put took effect, at
-    // revision 3. The checker must then still be able to order the put before the swap.
+    // The put of `b` gets no response, so its outcome is unknown. The compare-and-swap reveals
+    // nothing about the put: it expects mod revision 7, so it fails either way. Only the final read
+    // shows that the put took effect, at revision 3. The checker must accept this history by
+    // ordering the put before the compare-and-swap.
     let later = [
         put(0, "k", "a", 2),
         Operation::put(0, 1, "k", "b"),

@@ -153,9 +153,9 @@ impl Model {
         self.holds_at(compare, self.revision)
     }
 
-    /// Evaluates a transaction comparison at `revision`. A comparison on a range must hold for
-    /// every key in it. If no key exists, a value comparison always fails, and other comparisons
-    /// treat the version, revision or lease as zero.
+    /// Evaluates a transaction comparison at `revision`. A comparison on a key range must hold for
+    /// every key in the range. If the range contains no keys, a comparison of the value always
+    /// fails. Any other comparison then treats the version, revision or lease as zero.
     fn holds_at(&self, compare: &pb::Compare, revision: i64) -> bool {
         let kvs = self.range_at(&compare.key, &compare.range_end, revision);
         if kvs.is_empty() {

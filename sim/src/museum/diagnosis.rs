@@ -1,6 +1,6 @@
-//! Measures the accuracy of the simulator's root-cause analysis, by analyzing a failure that an
-//! injected bug caused. For an injected bug, the correct result is known: which faults the bug
-//! requires, and at which event the bug triggered.
+//! Measures the accuracy of the simulator's root-cause analysis. The analysis is run on a failure
+//! that an injected bug caused, because the correct result is then known. That result consists of
+//! the faults that the bug requires, and the event at which the bug triggered.
 
 use std::time::{Duration, Instant};
 
@@ -24,9 +24,9 @@ pub struct Diagnosis {
     /// The number of the simulation event at which the injected bug actually caused the failure, if
     /// known. The analysis is accurate if it blames this event.
     pub struck: Option<u64>,
-    /// The number of events in a run of the small scenario that was written specifically to expose
-    /// this bug, if there is such a scenario. It is the baseline for the length of the
-    /// automatically minimized run.
+    /// The number of events in a run of the small scenario that was written to expose this bug, or
+    /// `None` if the bug has no such scenario. The length of the automatically minimized run is
+    /// compared with this number.
     pub written: Option<u64>,
     /// The wall-clock durations of three phases: minimizing the run, finding the faults that the
     /// failure requires, and the rest of the analysis.
@@ -34,9 +34,9 @@ pub struct Diagnosis {
 }
 
 impl BugTarget {
-    /// Shrinks a failing run and analyzes the cause of the failure, with the bug injected on this
-    /// thread. Shrinking has a budget of `events_max` simulated events. Returns `None` if the
-    /// failure does not recur.
+    /// Shrinks a failing run and analyzes the cause of the failure. The bug is injected on the
+    /// current thread during both steps. Shrinking has a budget of `events_max` simulated events.
+    /// Returns `None` if the failure cannot be reproduced.
     pub fn diagnose(&self, detection: &Detection, events_max: u64) -> Option<Diagnosis> {
         self.with_bug(|| self.diagnose_injected(detection, events_max))
     }
@@ -79,11 +79,11 @@ impl BugTarget {
     }
 }
 
-/// Returns the number of the event at which the injected bug caused the failure.
+/// Returns the number of the simulation event at which the injected bug caused the failure.
 ///
-/// The buggy code can run many times, mostly without harm. Each execution is called a trigger. A
-/// binary search reruns the case with the bug disabled after N triggers, and finds the smallest N
-/// for which the run still fails. The Nth trigger is the cause.
+/// The buggy code can run many times, mostly without harm. Each execution is called a trigger. This
+/// function reruns the test case, and disables the bug after N triggers. A binary search finds the
+/// smallest N for which the run still fails. The Nth trigger is the cause.
 fn trigger_event(failing: &Failing) -> Option<u64> {
     let fails = |triggers_max: usize| {
         let run = || run_case(&failing.case, u64::MAX);
@@ -91,9 +91,9 @@ fn trigger_event(failing: &Failing) -> Option<u64> {
         (trial.fails_like(&failing.failure), triggers)
     };
     let (_, trigger_events) = fails(usize::MAX);
-    // Binary search for the number of times that the injected bug must trigger to cause the
-    // failure. Invariant: the run passes with a limit of `passing_limit` triggers, and fails with a
-    // limit of `failing_limit`.
+    // Use binary search to find how many times the injected bug must trigger before the run fails.
+    // Invariant: the run passes if the bug is allowed to trigger `passing_limit` times, and fails
+    // if it is allowed to trigger `failing_limit` times.
     let (mut passing_limit, mut failing_limit) = (0, trigger_events.len());
     while passing_limit + 1 < failing_limit {
         let middle = passing_limit + (failing_limit - passing_limit) / 2;
@@ -113,8 +113,8 @@ impl Diagnosis {
         self.before.1 as f64 / self.small.events.max(1) as f64
     }
 
-    /// Returns whether the root-cause analysis of the failure reported exactly the faults that are
-    /// known to be needed to trigger the injected bug.
+    /// Returns whether the root-cause analysis blamed the correct faults. They must be exactly the
+    /// faults that the injected bug is known to require.
     pub fn has_expected_faults(&self, bug_info: &BugInfo) -> bool {
         let (property, step_kind) = (&self.small.failure.checker, self.cause.origin.occasion);
         match_requirements(&self.cause.needed(), bug_info.bug, property, step_kind)

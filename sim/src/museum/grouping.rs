@@ -1,5 +1,5 @@
-//! Measures the accuracy of failure grouping. Ideally, each injected bug yields exactly one group,
-//! which contains no other bug's failures.
+//! Measures how accurately failures are grouped by cause. Ideally, all failures from one injected
+//! bug form one group, and no group mixes failures from different bugs.
 
 use quorate_core::museum::BugInfo;
 
@@ -16,9 +16,9 @@ pub struct Grouping {
 }
 
 impl Grouping {
-    /// Finds up to `failures` failing runs for each bug in `targets`. Then pools the failures of
-    /// all bugs, and groups them by diagnosed cause. Calls `on_progress` with the number of
-    /// failures found so far.
+    /// Finds failing runs for the injected bugs in `targets`, at most `failures` runs per bug. Then
+    /// groups the runs of all bugs together by their diagnosed cause. Calls `on_progress` with the
+    /// number of failing runs found so far.
     pub fn find(
         targets: &[BugTarget],
         failures: u64,
@@ -61,9 +61,10 @@ impl Grouping {
 
     /// Returns the number of failures that were put in the correct group.
     ///
-    /// Each group is attributed to the bug that caused most of the group's failures. Among the
-    /// groups attributed to a bug, the correct group is the one with the most failures from that
-    /// bug. Only that bug's failures in that group are counted.
+    /// Each group is labeled with the injected bug that caused the largest number of its failures.
+    /// If several groups have the same label, only the group with the most failures from that bug
+    /// keeps it. A failure is in the correct group if the group's label is the bug that caused the
+    /// failure.
     pub fn correct_count(&self) -> usize {
         let mut assigned = Vec::new();
         let mut groups: Vec<_> = (0..self.groups.len())

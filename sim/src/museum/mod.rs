@@ -19,7 +19,7 @@ pub use diagnosis::Diagnosis;
 pub use grouping::Grouping;
 pub use search::{BugTarget, Detection, SEARCH_SEED_STRIDE, Search, SearchResult};
 
-/// Parses a bug ID such as `B07`, or a bug name.
+/// Parses a bug name, or a bug ID such as `B07`.
 pub fn parse(name: &str) -> Result<Bug, String> {
     let found = museum::find(name).map(|bug_info| bug_info.bug);
     found.ok_or_else(|| "expected a bug ID from B01 to B40, or a bug name".to_owned())

@@ -34,8 +34,8 @@ const LAG: FaultKinds = &[
 /// Faults that change the cluster's membership.
 const MEMBERSHIP_CHANGE: FaultKinds = &["lost-disk", "replace-member"];
 
-/// A fault that must be injected for a bug to show, given as groups of fault kinds. A fault of any
-/// kind in any of the groups satisfies the requirement.
+/// A condition for an injected bug to cause a failure: the run must include a certain kind of
+/// fault. The acceptable fault kinds are listed in groups. One fault of any listed kind is enough.
 type Requirement = &'static [FaultKinds];
 
 /// A fault that loses unsynced writes: a power loss or a failed fsync.
@@ -45,8 +45,9 @@ const PAUSE: Requirement = &[&["pause", "suspend"]];
 /// A fault that makes a member miss entries, or makes the others elect a new leader.
 const ABSENCE: Requirement = &[LAG, RESTART, MEMBERSHIP_CHANGE];
 
-/// Returns the faults that `bug` requires to violate `property`. `step_kind` is the kind of
-/// simulation step in which the failure originated. The list is empty if the bug needs no fault.
+/// Returns the faults that a run needs before the injected `bug` can violate `property`. The list
+/// is empty if no fault is needed. `step_kind` says what the member was doing when the failure
+/// originated, such as starting or syncing its WAL.
 fn requirements(bug: Bug, property: &str, step_kind: StepKind) -> &'static [Requirement] {
     match bug {
         // This violation takes two faults: the failed fsync, which leaves data only in the page
@@ -54,9 +55,9 @@ fn requirements(bug: Bug, property: &str, step_kind: StepKind) -> &'static [Requ
         Bug::FailedSyncRepeated if property == "durable.recovered" => {
             &[&[&["failed-sync"]], UNSYNCED_LOSS]
         }
-        // This bug is usually detected after a restart, which takes a fault. It can also be
-        // detected without any fault when a member writes a checkpoint (`StepKind::Image`), because
-        // the simulator loads each new checkpoint to verify it.
+        // This bug usually shows only after a member restarts, and a restart requires a fault. No
+        // fault is required if the bug shows when a member writes a checkpoint (`StepKind::Image`),
+        // because the simulator loads each new checkpoint to verify it.
         Bug::RevisionFromRows if step_kind == StepKind::Image => &[],
         Bug::EarlierTermsCommitted
         | Bug::SnapshotsShareFile

@@ -1,4 +1,4 @@
-//! Searches for seeds that expose injected bugs, in parallel.
+//! Runs seeds in parallel to find the ones that expose injected bugs.
 
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,8 @@ use crate::scenario::{self, Scenario, ScenarioError};
 /// Each search tries consecutive seeds, beginning with its starting seed.
 pub const SEARCH_SEED_STRIDE: u64 = 1_000_000;
 
-/// The bugs that random runs rarely trigger. Each is paired with the name of a scenario that
-/// exposes it. The search for such a bug runs that scenario instead of random runs.
+/// The injected bugs that randomly generated runs rarely trigger, each with the name of a scenario
+/// file that does trigger it. To detect such a bug, the simulator runs that scenario instead.
 const SCENARIOS: &[(Bug, &str)] = &[
     (Bug::SingleVoterCommitsUnsynced, "single-member-power-loss"),
     (Bug::ReadContextUsedAgain, "reads-over-long-ways"),

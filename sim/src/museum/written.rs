@@ -1,6 +1,6 @@
-//! Small reference scenarios, each written to expose one injected bug. They are the baseline for
-//! the shrinker, which minimizes failing runs automatically: the number of events in a minimized
-//! run is compared with the number in the reference scenario for the same bug.
+//! Small scenarios that were each written to expose one injected bug. They serve as a baseline for
+//! the shrinker, which minimizes failing runs automatically. For each bug, the event count of the
+//! minimized run is compared with the event count of the scenario.
 
 use quorate_core::museum::BugInfo;
 

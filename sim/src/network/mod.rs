@@ -32,9 +32,10 @@ use quorate_proto::raftpb::{Message, MessageType};
 pub use crate::compat::network::*;
 use crate::random::{Purpose, Stream};
 
-/// The maximum for each of the two delays on a link with limited bandwidth: a message's queueing
-/// time and its transmission time. A message that would queue for longer is rejected. Without this
-/// maximum, a backlog could delay messages for minutes after the bandwidth limit is removed.
+/// The limit on a message's delay on a link with limited bandwidth. The limit applies separately to
+/// queueing and to transmission. A message that would queue for longer is rejected, and a longer
+/// transmission time is shortened to the limit. Without this limit, a backlog could delay messages
+/// for minutes after the link's full bandwidth is restored.
 const WAIT_NS_MAX: u64 = 1_000_000_000;
 
 /// The baseline network behavior for a run.
@@ -86,11 +87,12 @@ pub struct Delivery {
     pub number: u64,
     /// The simulation time at which the message was sent.
     pub sent_ns: u64,
-    /// The value of the link's connection reset counter when the message was sent. The message is
-    /// dropped if the connection has been reset since then.
+    /// The number of times that the link's connection had been reset when the message was sent. If
+    /// another reset occurs before delivery, the message is dropped.
     connection: u32,
-    /// The send queue in which the message takes up space: 1 for `MsgApp` and 0 for all other
-    /// messages. It is `None` for a duplicate, which takes up no space.
+    /// Which of the link's two send queues the message occupies: queue 1 for `MsgApp`, and queue 0
+    /// for all other messages. `None` for an extra copy that the network made of a message, because
+    /// a copy occupies no queue space.
     lane: Option<u8>,
 }
 
@@ -130,7 +132,8 @@ pub struct NetworkCounts {
     pub repeated: u64,
     /// Messages delivered before an earlier message in the same send queue.
     pub overtaken: u64,
-    /// Messages buffered by a cut link, for delivery after it heals.
+    /// Messages that were buffered during a network partition, for delivery after the partition
+    /// heals.
     pub held: u64,
     /// Messages rejected because their send queue was full.
     pub refused: u64,
@@ -174,8 +177,8 @@ pub struct Network {
 #[derive(Debug)]
 struct Link {
     stream: Stream,
-    /// The link's active faults. Each is paired with the index of the scheduled fault that caused
-    /// it, in the run's fault schedule.
+    /// The link's active faults, as `(index, fault)`. The index is the fault's position in the
+    /// run's fault schedule.
     faults: Vec<(usize, LinkFault)>,
     /// This field and the next three cache the combined effect of `faults`.
     is_cut: bool,
@@ -379,8 +382,8 @@ impl Network {
         !self.is_cut(one, other) && !self.is_cut(other, one)
     }
 
-    /// Ends the fault with index `fault` on every link that it affects. Returns the buffered
-    /// messages that can now be delivered.
+    /// Ends the fault with index `fault` on every link that it affects. Returns the messages that
+    /// were held back while their link was cut, and that can now be delivered.
     pub fn end_fault(&mut self, now_ns: u64, fault: usize) -> Vec<Delivery> {
         self.retain_faults(now_ns, |(by, _)| *by != fault)
     }

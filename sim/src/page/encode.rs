@@ -160,8 +160,8 @@ fn kinds<'r>(record: &'r Record, selected: &[EventIndex]) -> impl Iterator<Item 
     selected.iter().map(|it| &record.events[*it].what)
 }
 
-/// Encodes the messages that the selected events refer to, keyed by their index in
-/// `Record::messages`.
+/// Encodes the Raft messages that the selected events refer to. The key of the returned map is the
+/// message's index in `Record::messages`.
 fn messages(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> BTreeMap<usize, Value> {
     let used = kinds(record, selected).filter_map(|kind| match *kind {
         EventKind::Sends(position) | EventKind::Hears(position) => Some(position),
@@ -192,8 +192,8 @@ fn messages(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> BTreeMap
     used.into_iter().map(row).collect()
 }
 
-/// Encodes the operations that the selected events refer to, keyed by their index in
-/// `Record::operations`.
+/// Encodes the operations that the selected events refer to. The key of the returned map is the
+/// operation's index in `Record::operations`.
 fn operations(
     record: &Record,
     selected: &[EventIndex],
@@ -256,8 +256,8 @@ fn entries(record: &Record, selected: &[EventIndex], texts: &mut StringTable) ->
 }
 
 /// Encodes the time spans that the report's chart shows: faults, downtime, pauses and leadership.
-/// Each span is a tuple (lane, kind, start, end, label). A lane is a row of the chart, and times
-/// are in microseconds.
+/// Each span is a tuple (lane, kind, start, end, label), where `lane` is the chart row in which the
+/// span is drawn. Times are in microseconds.
 fn spans(record: &Record, lanes: &Lanes) -> Vec<Value> {
     let end_us = record.events.last().map_or(0, |event| event.at_ns / 1000);
     let mut spans = Vec::new();
@@ -354,10 +354,11 @@ fn status_spans(record: &Record, member: MemberId, end_us: u64) -> Vec<StatusSpa
     spans
 }
 
-/// Encodes each change of a member's state as a row of three columns:
+/// Encodes each change of a member's state for the HTML report. `selected` lists the events that
+/// the report shows. Each change becomes a tuple with three elements:
 ///
 /// - The position in `selected` of the first event at or after the change.
-/// - The lane in which the HTML report draws the member's events.
+/// - The member's lane, which is its row in the report's chart.
 /// - The new state.
 fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value> {
     let mut rows = Vec::new();
@@ -388,9 +389,9 @@ fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value>
                     it.compacted,
                 ])
             });
-            // The report includes only the events in `selected`, and shows a member's state only at
-            // those events. If the state changed several times between two of them, keep only the
-            // last change.
+            // The report shows a member's state only at the events in `selected`. If the state
+            // changed several times between two consecutive selected events, keep only the last
+            // change.
             if last == Some(position) {
                 rows.pop();
             }
@@ -401,9 +402,10 @@ fn states(record: &Record, selected: &[EventIndex], lanes: &Lanes) -> Vec<Value>
     rows
 }
 
-/// Encodes each change of a stored key as a row with these columns:
+/// Encodes the changes to the members' keys for the HTML report. Each change becomes a row with
+/// these columns:
 ///
-/// - The position in `selected` of the first event that shows the change.
+/// - The position in `selected` of the first event at which the change is visible.
 /// - The member's swimlane in the report's diagram.
 /// - The key.
 /// - The value, omitted for a deletion.

@@ -35,8 +35,7 @@ pub struct HtmlReport<'a> {
     pub title: &'a str,
     /// The command that reproduces the run.
     pub command: &'a str,
-    /// Text that describes the run's schedule: the parameters and faults that were chosen from its
-    /// seed.
+    /// A description of the parameters and faults that the run's seed selected.
     pub schedule: &'a str,
     /// The recorded run.
     pub record: &'a Record,
@@ -52,12 +51,12 @@ pub struct Findings<'a> {
     /// The event at which a member's state first became incorrect, if that happened before the
     /// failure was detected.
     pub origin: Option<&'a Origin>,
-    /// The faults that were injected in the run. Each records whether the failure depends on that
-    /// fault.
+    /// The faults that were injected in the run. Each element also records whether the failure
+    /// depends on that fault.
     pub faults: Vec<Fault>,
     /// The smallest scenario or test that fails in the same way, as source text.
     pub shrunk: Option<String>,
-    /// The most similar run that passes.
+    /// Of the reruns that passed, the one that is most similar to the failing run.
     pub other: Option<PassingRun<'a>>,
 }
 
@@ -77,7 +76,8 @@ pub enum FaultRole {
     Needed,
     /// The run still fails without the fault.
     NotNeeded,
-    /// The failure needs the fault, and also depends on its order relative to another fault.
+    /// The run passes without this fault. The failure also depends on whether this fault comes
+    /// before or after another fault.
     InThisOrder,
 }
 
@@ -86,13 +86,13 @@ pub enum FaultRole {
 pub struct PassingRun<'a> {
     /// A description of the change that makes the run pass.
     pub change: String,
-    /// The record of the passing run.
+    /// The recorded events and state changes of the passing run.
     pub record: &'a Record,
     /// The first event at which the two runs diverge, as (index in the failing run, index in the
     /// passing run). The deliberate difference that `change` describes does not count as a
     /// divergence.
     pub differs: Option<(usize, usize)>,
-    /// A description of the first state that differs between the two runs.
+    /// A description of the first difference in state between the failing run and the passing run.
     pub first_difference: String,
 }
 

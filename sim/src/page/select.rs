@@ -35,12 +35,12 @@ pub(super) fn select_events(record: &Record, marked: &[EventIndex]) -> Vec<Event
     selected
 }
 
-/// Ranks an event by relevance. If the report cannot hold all events, it keeps those with the
-/// lowest ranks.
+/// Ranks an event by relevance, where a lower rank is more relevant. If the HTML report cannot hold
+/// all events, the events with the highest ranks are dropped.
 ///
-/// The rank is the event's distance from the end of the run, weighted so that routine events such
-/// as heartbeats are dropped first. Events in `marked` have rank 0. The sending and the arrival of
-/// a message have the same rank.
+/// The rank is the event's distance from the end of the run. That distance is weighted so that
+/// routine events, such as heartbeats, are dropped first. Events in `marked` have rank 0. A
+/// message's send event and arrival event have the same rank.
 fn rank(record: &Record, event_index: EventIndex, marked: &[EventIndex]) -> usize {
     let age = |event_index: EventIndex| record.events.len() - event_index;
     if marked.contains(&event_index) {

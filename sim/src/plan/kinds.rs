@@ -16,8 +16,9 @@ pub const ALTERED: &str = "altered-data";
 /// runs never inject this fault; a scenario file must request it.
 pub const LOST_QUORUM: &str = "lost-quorum";
 
-/// Returns whether the fault or property `name` belongs to the test of recovery from quorum loss.
-/// That test runs only from scenario files, never in random runs.
+/// Returns whether `name`, the name of a fault or a property, belongs to the test that recovers a
+/// cluster after it has lost its quorum. Random runs never include that test; a scenario file must
+/// request it.
 pub fn is_recovery_test(name: &str) -> bool {
     name == LOST_QUORUM || name.starts_with("recover.")
 }
@@ -77,8 +78,8 @@ pub(crate) enum FaultDuration {
     /// The fault lasts until its end condition (`until`) is met. By default, the fault lasts until
     /// the end of the run's fault injection phase.
     Interval,
-    /// Like `Interval`, but for a fault that stops a member. In a scenario file, the
-    /// `restart_after` setting is another way to specify how long the member stays down.
+    /// Like `Interval`, but the fault keeps a member stopped while it lasts. A scenario file can
+    /// also give the duration of this kind of fault as `restart_after`.
     Downtime,
 }
 
@@ -141,8 +142,9 @@ const fn row(
     }
 }
 
-/// Builds the [`KindSpec`] of a fault kind without parameters. The arguments are the kind's name,
-/// its [`Kind`] variant, its duration, its frequency and `needs_process`.
+/// Builds the [`KindSpec`] for a kind of fault that takes no parameters, such as a crash. `$kind`,
+/// `$duration` and `$frequency` are enum variant names. `$needs_process` is `true` if the fault
+/// must be skipped when its target member is not running.
 macro_rules! plain {
     ($name:expr, $kind:ident, $duration:ident, $frequency:ident, $needs_process:literal) => {
         KindSpec {
@@ -163,7 +165,8 @@ macro_rules! plain {
 ///
 /// - The kind's name and its [`Kind`] variant.
 /// - The parameter's name in scenario files, its unit and its default.
-/// - The kind's duration, its frequency and `needs_process`.
+/// - The kind's `FaultDuration` and `Frequency` variants.
+/// - Whether the fault is skipped if its target member is not running.
 /// - An expression that samples the parameter in random runs.
 macro_rules! numbered {
     (

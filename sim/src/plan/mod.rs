@@ -1,8 +1,9 @@
 //! The fault plan: which faults a run injects, on which members, and when.
 //!
-//! The plan is a list that is generated before the run, from the seed or from a scenario. Each
-//! fault has its own random stream for choices that must wait until it is injected. Removing one
-//! fault therefore does not affect the others, which lets the shrinker edit a plan.
+//! The plan is a list of faults that is generated before the run, from the seed or from a scenario
+//! file. Some random choices can be made only when a fault is injected, and each fault has its own
+//! random number stream for those choices. Removing one fault therefore does not change the choices
+//! of the others, so faults can be removed to minimize a failing run.
 
 pub(crate) mod kinds;
 
@@ -93,8 +94,8 @@ pub enum Kind {
     /// Silently corrupts one key in the member's checkpoint (its `db` file). The file's checksums
     /// stay valid.
     Alter(Alteration),
-    /// Tests disaster recovery after a permanent loss of quorum. It works on copies of the disks,
-    /// so the run is unaffected.
+    /// Tests disaster recovery after a permanent loss of quorum. The test uses copies of the
+    /// members' disks, so the simulated cluster is unaffected.
     LoseQuorum,
     /// Makes the next sync silently drop one sector. The loss becomes visible after a power loss.
     LostWrite,
@@ -150,7 +151,7 @@ pub enum Alteration {
     Value,
     /// Changes the key's mod revision.
     Revision,
-    /// Removes the key's latest revision.
+    /// Removes the key's latest version from the stored history.
     Missing,
     /// Inserts a spurious key next to the chosen key.
     Extra,
@@ -171,8 +172,8 @@ pub enum Shape {
     Split(u64),
     /// Splits the members into two random groups.
     Halves,
-    /// Splits the members other than the target into two groups that cannot reach each other. Both
-    /// groups can still reach the target.
+    /// Splits the members into two groups that cannot reach each other. The fault's target member
+    /// belongs to neither group, and both groups can still reach it.
     Bridge,
     /// Isolates every member from all others.
     Shatter,
@@ -183,8 +184,8 @@ pub enum Shape {
 pub enum Direction {
     /// Blocks both directions.
     Both,
-    /// Blocks only outgoing messages: those sent from the fault target's side of the partition to
-    /// the other side.
+    /// Blocks only outbound messages: those sent across the partition from the side that contains
+    /// the fault's target member.
     Out,
     /// Blocks only inbound messages: those sent across the partition to the side that contains the
     /// fault's target member.
@@ -236,11 +237,12 @@ pub enum Relation {
     More,
 }
 
-/// The cluster, member or fault that a trigger condition inspects. Each operand ([`Term`]) of the
-/// condition can read the state of one subject.
+/// The cluster, member or fault whose state a condition reads. Conditions decide when a fault
+/// starts or ends. Each operand ([`Term`]) of a condition can read the state of one subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// The cluster as a whole, as defined by the committed Raft log.
+    /// The whole cluster. A condition on the cluster reads the state that results from the
+    /// committed Raft log.
     Cluster,
     /// The current leader.
     Leader,
@@ -252,7 +254,8 @@ pub enum Subject {
     TargetOf(usize),
 }
 
-/// A state variable that a fault's start or end condition can read.
+/// A part of the simulation's state, such as a member's term, that a condition can test. Conditions
+/// determine when a fault starts or ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants are standard Raft and MVCC terms")]
 pub enum Field {
@@ -296,7 +299,7 @@ pub struct Swarm {
 const LEADER_PPM: u32 = 350_000;
 
 impl Swarm {
-    /// Samples a fault mix, in which each fault kind is disabled with a probability of 50%.
+    /// Chooses a random mix of faults. Each fault kind has a 50% chance of being disabled.
     pub fn sample(stream: &mut Stream, election_ns: u64) -> Self {
         let weights = KINDS.iter().map(|kind| {
             let weight = match stream.chance(500_000) {
@@ -362,7 +365,8 @@ pub fn sample_kind(stream: &mut Stream, name: &str, members: u64, length_ns: u64
 }
 
 impl Trigger {
-    /// Returns the latest time at which the trigger fires.
+    /// Returns the time by which the trigger is certain to have fired. A trigger with a condition
+    /// can fire earlier.
     pub fn latest_ns(&self) -> u64 {
         match self {
             Self::At(at_ns) => *at_ns,

@@ -14,8 +14,8 @@ use super::{
 };
 
 impl Operation {
-    /// Creates the recording's entry for a request that `client` has just sent to `member`. The
-    /// request has not arrived yet.
+    /// Creates the `Operation` that records a request from `client` to `member`. The client has
+    /// just sent the request, and the member has not received it yet.
     pub(crate) fn new(client: EventLocation, member: MemberId, summary: summary::Summary) -> Self {
         Self {
             by: client,
@@ -80,8 +80,8 @@ impl Record {
         self.add_message(number, recorded);
     }
 
-    /// Records that a member queued a WAL write. Also stores a description of each Raft entry in
-    /// it, unless an earlier write already contained that entry.
+    /// Records that a member queued a WAL write. Also stores a description of each Raft entry that
+    /// appears for the first time in this write.
     pub(crate) fn record_write(&mut self, write: &boundary::Write, event: Event) {
         let recorded = Write {
             number: write.number.0,

@@ -1,8 +1,8 @@
-//! Versioned state of members, keys, leases and watchers, which can be queried as of any recorded
-//! event.
+//! The history of the state of members, keys, leases and watchers. The state can be queried as of
+//! any recorded event.
 //!
-//! Only changes are stored, so every lookup is a binary search, regardless of the direction in
-//! which the debugger moves.
+//! Only changes are stored, and every lookup is a binary search over them. A lookup therefore costs
+//! the same whether the simulator's debugger steps forward or backward.
 
 use std::collections::BTreeMap;
 

@@ -61,17 +61,20 @@ pub struct Record {
     pub histories: Histories,
     /// Latency in nanoseconds above which a message counts as late.
     pub late_ns: u64,
-    /// The requests and responses of the `register` workload, which are the input for black-box
-    /// linearizability checkers. No other workload uses that workload's keys.
+    /// The requests and responses of the workload named `register`. They are the input for
+    /// black-box linearizability checkers. That workload has its own keys, which no other workload
+    /// uses.
     pub registers: History,
     /// The run's random choices. Empty unless the run was wrapped in `decisions::record`.
     pub draws: Vec<RandomChoice>,
-    /// The simulator's text trace, which has one line per event number. The line at index `n`
-    /// belongs to event number `n + 1`.
+    /// The simulator's text log of the run, with one line per simulation event. Events are numbered
+    /// from 1, so `lines[0]` describes event 1.
     lines: Vec<Box<str>>,
-    /// Maps (sender, receiver, message number) to a position in `messages`. The next two fields
-    /// give positions in `operations`: one by (client, call number), the other by request ID
-    /// (ticket).
+    /// This field and the next two are lookup tables:
+    ///
+    /// - `message_indexes` maps (sender, receiver, message number) to an index in `messages`.
+    /// - `operation_indexes` maps (client, call number) to an index in `operations`.
+    /// - `ticket_operations` maps a request ID to an index in `operations`.
     message_indexes: BTreeMap<(MemberId, MemberId, u64), usize>,
     operation_indexes: BTreeMap<(EventLocation, u64), usize>,
     ticket_operations: BTreeMap<u64, usize>,
@@ -80,8 +83,8 @@ pub struct Record {
 /// One recorded event.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// Number of the line in the simulator's text trace that describes this event. Several events
-    /// can share a line.
+    /// The event's line number in the simulator's text log (the trace). Several events can share a
+    /// line.
     pub number: u64,
     /// Virtual time of the event, in nanoseconds.
     pub at_ns: u64,
@@ -96,7 +99,7 @@ pub struct Event {
 pub struct RandomChoice {
     /// The last event recorded before this choice.
     pub after: EventIndex,
-    /// The stream's `random::Purpose`, as a number.
+    /// The `random::Purpose` of the random number stream that supplied the value, as a number.
     pub purpose: u64,
     /// Identifies the member, client or network link that the random number stream belongs to.
     pub node: u64,
@@ -133,7 +136,7 @@ pub enum EventKind {
     Hears(usize),
     /// A member queues a WAL write.
     Wants(Write),
-    /// A member's WAL writes up to this write number have completed.
+    /// A member has completed all WAL writes up to the write with this sequence number.
     Written(u64),
     /// A member's term, commit index, applied index or leadership changes.
     Moves(Position),
@@ -356,7 +359,7 @@ impl Entries {
         run.map(|(.., term)| *term)
     }
 
-    /// Returns one (first index, last index, term) tuple per term.
+    /// Returns the entries grouped by term. Each tuple is (first index, last index, term).
     pub fn runs(&self) -> &[(u64, u64, u64)] {
         &self.0
     }

@@ -13,8 +13,8 @@ use crate::labels::{fault_label, is_fault};
 /// empty. If `kind` is not recognized, the description is `kind` itself.
 pub(crate) fn note(kind: &'static str, detail: u64) -> (&'static str, String) {
     let plain = |text| (text, String::new());
-    // Returns `text` together with the number `detail`, such as a log index. A `detail` of 0 is
-    // omitted, because a simulator passes 0 when it does not track the number.
+    // This closure pairs `text` with the formatted number `detail`, such as a log index. A `detail`
+    // of 0 means that the number is unknown, so it is omitted.
     let with = |text, unit: &str| match detail {
         0 => plain(text),
         _ => (text, format!("{unit} {detail}").trim_start().to_owned()),

@@ -1,5 +1,6 @@
-//! Finds all events of a recorded run that involve one request, Raft entry or key. For a write,
-//! they lead from the client through replication and the WAL to the response.
+//! Finds all events of a recorded run that involve one request, Raft entry or key. For a write
+//! request, these events show its path from the client, through replication and the WAL, to the
+//! response.
 
 use std::collections::BTreeSet;
 
@@ -91,7 +92,7 @@ impl Record {
                             steps.insert(event_index);
                         }
                         Some(_) if has_entry => {
-                            // The member overwrites the entry that we are following with an entry
+                            // The member overwrites the entry at (`index`, `term`) with an entry
                             // from another term.
                             has_entry = false;
                             steps.insert(event_index);

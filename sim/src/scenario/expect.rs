@@ -27,7 +27,7 @@ pub struct Expectations {
     pub faults: Vec<&'static str>,
 }
 
-/// The coverage that a scenario actually reached, summed over the runs of all its seeds.
+/// The coverage that a scenario reached, summed over all seeds that it was run with.
 #[derive(Clone, Copy, Debug)]
 pub struct ObservedCoverage<'a> {
     /// How many times each property was checked.

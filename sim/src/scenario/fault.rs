@@ -11,9 +11,9 @@ use crate::units::{Number, Unit};
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;
 
-/// A parsed `[[fault]]` table of a scenario file. Its values can still be ranges or `one_of` lists,
-/// from which each seed later picks concrete values. References to other faults are indexes into
-/// the file's list of faults.
+/// A parsed `[[fault]]` table of a scenario file. A setting can be a range or a `one_of` list,
+/// whose concrete value is chosen later from the run's seed. A reference to another fault is stored
+/// as that fault's index in the file.
 #[derive(Clone, Debug)]
 pub(super) struct FaultSpec {
     pub(super) id: String,
@@ -60,9 +60,9 @@ pub(super) enum Until {
 /// The parts of a scenario that are needed to validate a fault.
 pub(super) struct FaultContext<'a> {
     pub(super) names: Names<'a>,
-    /// The maximum duration, for any seed, of the phase in which the workload runs and faults are
-    /// injected. A fault that cannot start within this time is rejected, because it would never
-    /// occur.
+    /// The longest time for which the workload runs and faults are injected. The actual duration
+    /// can vary by seed. Validation rejects a fault that cannot start before this limit, because
+    /// that fault would never occur.
     pub(super) safety_ns: i64,
 }
 
@@ -92,8 +92,9 @@ impl FaultSpec {
         };
         let node = read_node(&mut table, kind_spec, &context.names)?;
         let from = read_from(&mut table, context)?;
-        // The `until` condition may refer to this fault itself, as in `ID.target.last > 20`, so add
-        // this fault's ID to the names that the condition can use.
+        // Add this fault's ID to the names that its `until` condition can use, because the
+        // condition is allowed to refer to the fault itself. For example, `ID.target.last > 20`
+        // tests the last log index of the member that the fault `ID` targets.
         let mut faults = context.names.faults.to_vec();
         faults.push(id.clone());
         let names = Names {

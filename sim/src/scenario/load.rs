@@ -28,7 +28,7 @@ pub(super) struct LoadSpec {
 
 #[derive(Clone, Debug)]
 enum Pace {
-    /// Operations per second for the whole group.
+    /// The total number of operations per second, across all clients in the group.
     Rate(Number),
     /// Think time between a client's operations, in nanoseconds.
     Pause(Number),
@@ -103,8 +103,9 @@ impl LoadSpec {
         })
     }
 
-    /// Builds the group of clients that this table of the scenario file describes, for one seed.
-    /// Each setting is sampled from its own random stream, named `{name}.{setting}`.
+    /// Builds the group of clients for one seed, as described by this TOML table of the scenario
+    /// file. Each setting is sampled from a separate random number stream, whose name is
+    /// `{name}.{setting}`.
     pub(super) fn group(&self, sampler: Sampler, name: &str) -> Group {
         let sample = |key: &str, number: &Number| sampler.number(&format!("{name}.{key}"), number);
         let mut work = self.work.clone();

@@ -60,11 +60,11 @@ pub struct Scenario {
     pub file: String,
     /// The file's opening comment, which describes what the scenario tests.
     pub about: String,
-    /// If set, `cargo sim` skips this scenario, and the string gives the reason. `cargo sim`
-    /// simulates Raft and the store, as opposed to the whole server.
+    /// The reason that `cargo sim` must skip this scenario, if any. That command simulates only
+    /// Raft and the store, not the whole server.
     pub skipped_in_simulation: Option<String>,
-    /// The reason that `cargo sim-shell`, which simulates the whole server, must skip this
-    /// scenario, if any.
+    /// If set, `cargo sim-shell` skips this scenario, and the string gives the reason.
+    /// `cargo sim-shell` simulates the whole server.
     pub skipped_in_shell: Option<String>,
     /// The seed to run unless the command line specifies seeds.
     pub seed: Option<u64>,
@@ -83,9 +83,9 @@ pub struct Scenario {
 pub struct ResolvedScenario {
     /// The options of the run.
     pub options: Options,
-    /// IDs of the scenario's faults that do not occur with this seed. A fault is absent if the
-    /// random choice based on its probability `p` excluded it, or if it refers to another absent
-    /// fault.
+    /// The IDs of the faults that the scenario defines, but that are not injected with this seed. A
+    /// fault with a probability `p` can be left out at random. A fault that refers to a left-out
+    /// fault is left out too.
     pub absent: Vec<String>,
 }
 

@@ -14,13 +14,13 @@ use crate::units::{Number, Unit};
 
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;
-/// The timeout that stands for "no limit". In a scenario file, a fault can wait for a `when`
-/// condition to start or end. This timeout applies to such a wait if the file sets no `at_most`
-/// limit. No run lasts this long, so the timeout never expires.
+/// A timeout that is longer than any run, and therefore means "no limit". A fault in a scenario
+/// file can wait for a `when` condition before the fault starts or ends. This value is the timeout
+/// of that wait if the file does not set `at_most`.
 pub(super) const FOREVER_NS: i64 = 30 * 24 * 3600 * SECOND;
 
-/// The `[swarm]` table of a scenario, which adds randomly generated faults to those in its
-/// `[[fault]]` tables.
+/// The `[swarm]` table of a scenario file. The table configures randomly generated faults, which
+/// are injected in addition to the faults in the file's `[[fault]]` tables.
 #[derive(Clone, Debug)]
 pub(super) struct SwarmSpec {
     pub(super) kinds: Vec<&'static str>,
@@ -60,17 +60,18 @@ impl SwarmSpec {
     }
 }
 
-/// Returns the concrete faults to inject for one seed, and the IDs of the faults that are omitted.
-/// A fault is included with its probability `p`, but is always omitted if it refers to an omitted
-/// fault.
+/// Decides which of a scenario's faults to inject for one seed. Returns the faults to inject, and
+/// the IDs of the omitted faults. Each fault is included with the probability that its `p` setting
+/// gives. A fault that refers to an omitted fault is always omitted too.
 pub(super) fn plan(
     faults: &[FaultSpec],
     sampler: Sampler,
     safety_ns: u64,
 ) -> (Vec<Fault>, Vec<String>) {
     let (mut plan, mut absent) = (Vec::new(), Vec::new());
-    // For each `[[fault]]` table, the index in `plan` of the fault's first repetition, or `None` if
-    // this seed omits the fault.
+    // One element for each `[[fault]]` table of the scenario file. A table can add its fault to the
+    // schedule `plan` several times, and the element is the index of the first occurrence. The
+    // element is `None` if the fault is omitted for this seed.
     let mut plan_indexes = Vec::new();
     for spec in faults {
         let name = format!("fault.{}", spec.id);
@@ -88,10 +89,11 @@ pub(super) fn plan(
 }
 
 impl FaultSpec {
-    /// Appends each repetition of this fault to `plan`, the list of faults to inject.
+    /// Appends one entry per repetition of this fault to `plan`, the list of faults to inject.
     ///
-    /// A scenario can define a fault relative to another fault, and the run's seed can omit that
-    /// other fault. In that case, appends nothing and returns `None`.
+    /// This fault can refer to another fault, for example to target the same member. With some
+    /// seeds, that other fault is left out of the run. This method then appends nothing and returns
+    /// `None`.
     fn add(
         &self,
         sampler: Sampler,
@@ -110,9 +112,9 @@ impl FaultSpec {
             };
             let previous = (round > 0).then(|| plan.len() + added.len() - 1);
             let from = self.from(sampler, &name, plan_indexes, previous, shift_ns)?;
-            // The `until` condition may refer to this fault itself, but `plan_indexes` covers only
-            // the earlier faults. Append the index that this repetition of the fault will have in
-            // the fault schedule `plan`.
+            // The `until` condition can refer to this fault itself, but `plan_indexes` lists only
+            // the earlier faults. So append `own_index`, the position that the fault being built
+            // will have in the fault schedule (`plan`).
             let own_index = Some(plan.len() + added.len());
             let with_own: Vec<_> = plan_indexes.iter().copied().chain([own_index]).collect();
             let until = self.until(sampler, &name, &with_own, &from, safety_ns)?;
@@ -151,8 +153,8 @@ impl FaultSpec {
     ) -> Option<Trigger> {
         let name = format!("{name}.from");
         Some(match &self.from {
-            // The first repetition of a fault starts at a time that is sampled from `at`. Each
-            // later repetition starts `shift_ns` after the first repetition.
+            // A fault can repeat. Its first occurrence starts at a time that is sampled from `at`.
+            // For a later occurrence, `shift_ns` is the offset from that first start time.
             Start::At(at) if previous.is_none() => Trigger::At(sampler.number(&name, at) as u64),
             Start::At(at) => {
                 let first = sampler.number(&format!("fault.{}.from", self.id), at);
@@ -254,10 +256,10 @@ fn has_ended(fault: usize) -> Comparison {
     }
 }
 
-/// Returns a copy of `predicate` with its references to faults renumbered. The parser identifies a
-/// fault by its position in the scenario file. The copy uses the fault's position in the list of
-/// injected faults instead. The two positions can differ, because a run can repeat or omit faults.
-/// Returns `None` if `predicate` refers to an omitted fault.
+/// Returns a copy of `predicate` with its fault references renumbered. `predicate` refers to a
+/// fault by its position in the scenario file, and the copy refers to it by its position in this
+/// run's list of faults. The positions can differ because a run can repeat or omit faults. Returns
+/// `None` if `predicate` refers to an omitted fault.
 fn remap_faults(predicate: &Predicate, plan_indexes: &[Option<usize>]) -> Option<Predicate> {
     let mut predicate = predicate.clone();
     for comparison in &mut predicate.comparisons {

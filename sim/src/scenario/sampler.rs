@@ -7,7 +7,8 @@
 use crate::random::{Purpose, Stream};
 use crate::units::Number;
 
-/// A non-empty list of alternatives for the seed to choose from. A fixed value has one element.
+/// A nonempty list of alternatives, one of which is chosen from the seed. A setting with a fixed
+/// value is a list of one element.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Choice<T>(pub(super) Vec<T>);
 

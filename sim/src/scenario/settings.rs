@@ -33,8 +33,8 @@ pub(super) enum Base {
     /// Like `Steady`, but the storage thresholds are fixed at high values, so that a run never
     /// splits a message, writes a checkpoint or evicts entries from the log cache.
     Plain,
-    /// The seed chooses the settings at random, as in a run without a scenario file. The random
-    /// faults and workload of such a run are not included.
+    /// The settings are chosen at random from the seed, as in a run without a scenario file. Unlike
+    /// in such a run, no random faults or random workload are added.
     Swarm,
 }
 
@@ -151,7 +151,8 @@ impl Settings {
         found.map(|(_, number)| number)
     }
 
-    /// Returns the smallest cluster size that any seed can choose.
+    /// Returns the smallest number of members that a run with these settings can have, whatever its
+    /// seed.
     pub(super) fn min_members(&self) -> u64 {
         match (self.number("members"), self.base) {
             (Some(number), _) => number.min() as u64,
@@ -170,8 +171,8 @@ impl Settings {
         }
     }
 
-    /// Returns the policies for automatic membership management, with the values that `sampler`
-    /// chooses for this run's seed.
+    /// Returns the policies for automatic membership management. If the scenario gives a range or a
+    /// list for a setting, `sampler` chooses the value from the run's seed.
     pub(super) fn policies(&self, sampler: Sampler) -> Policies {
         let after = |key| {
             let number = self.number(key).map(|number| sampler.number(key, number));
@@ -267,8 +268,9 @@ fn default_request_timeout(options: &Options) -> Duration {
     Duration::from_secs(2) + 2 * options.election()
 }
 
-/// Formats `options` and `policies` as the TOML settings tables of a scenario file. A setting is
-/// omitted if it has the default value of a scenario with `base = "plain"`.
+/// Formats `options` and `policies` as the TOML tables that hold a scenario file's settings. Omits
+/// each setting that has its default value. The defaults are those that a scenario file selects
+/// with `base = "plain"`.
 pub(super) fn write(options: &Options, policies: &Policies) -> String {
     let (mut options, mut policies) = (options.clone(), *policies);
     let (mut plain, mut no_policies) = (plain(), Policies::default());

@@ -1,6 +1,6 @@
-//! A reference to a numeric field of any type. The code that parses scenario files and the code
-//! that writes them both use such references, so they can share one table that maps setting names
-//! to option fields.
+//! A reference to a numeric field of any type. One table maps the setting names in scenario files
+//! to such references into the run's options. The table is used both to parse and to write scenario
+//! files.
 
 use std::time::Duration;
 

@@ -109,8 +109,8 @@ impl<'s> Table<'s> {
         self.named(key, |value| value.one_of(names))
     }
 
-    /// Parses an optional TOML key that holds a single value or a `{ one_of = [..] }` list of
-    /// values. `read` converts each value.
+    /// Parses the value of the optional TOML key `key`. The value is either a single item or a list
+    /// of alternatives, written as `{ one_of = [..] }`. `read` converts each item.
     pub(super) fn named<T>(
         &mut self,
         key: &'static str,

@@ -52,7 +52,8 @@ const RELATIONS: &[(&str, Relation)] = &[
 
 /// The members and faults that a condition may refer to.
 pub(super) struct Names<'a> {
-    /// Number of members that exist in every run of the scenario.
+    /// The smallest cluster size that the scenario allows. Members up to this number exist in every
+    /// run.
     pub(super) members: u64,
     /// IDs of the faults defined so far, in file order.
     pub(super) faults: &'a [String],

@@ -1,8 +1,11 @@
-//! Serializes a run as a scenario file, for example to save the result of shrinking.
+//! Writes the configuration of a simulated run as a scenario file, for example to save a failing
+//! run after it has been minimized.
 //!
-//! Parsing the output yields the same options, with two exceptions: fault names, and the end times
-//! of instantaneous faults. Scenario files cannot express these details, and they do not affect the
-//! run. A setting is omitted if it has the default value for a scenario file with `base = "plain"`.
+//! Parsing that file gives back the same options, except for fault names and the end times of
+//! instantaneous faults. Scenario files cannot express those two details, and neither affects the
+//! run.
+//!
+//! The file omits every setting that has its default value under `base = "plain"`.
 
 use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, ShapeSpec};
 use super::load::{TARGETS, extra_field, extra_keys};

@@ -121,8 +121,8 @@ impl Knob {
         }
     }
 
-    /// Returns the values that the shrinker tries for this setting, whose current value is
-    /// `number`. The value that reduces the setting the most comes first.
+    /// Returns the values to try in place of `number`, this setting's current value, when
+    /// minimizing a failing run. The smallest value comes first.
     pub(super) fn candidates(self, number: u64) -> Vec<u64> {
         let min = self.min();
         let mut candidates = vec![min, number / 8, number / 4, number / 2, number / 4 * 3];
@@ -135,7 +135,9 @@ impl Knob {
             candidates.push(number - 1); // For a small count, one less is a significant step.
         }
         let candidates = candidates.into_iter().map(|it| match it {
-            // Round to two significant digits, for a readable scenario file.
+            // Round each candidate to two significant digits, so that the generated scenario file
+            // is readable. Do not round a candidate that equals the current value, because it is
+            // discarded below.
             it if it == number => it,
             it => round(it, 2),
         });

@@ -41,20 +41,20 @@ const EVENTS_PER_CASE: u64 = 200_000;
 /// The minimum number of seeds with which each candidate is run. `SEEDS_MAX` is the maximum.
 const SEEDS_MIN: u64 = 4;
 const SEEDS_MAX: u64 = 64;
-/// The number of seeds per candidate is multiplied by this factor when no shrinking pass in a full
-/// round has made the failing test case smaller.
+/// The shrinker runs each simplified test case with several seeds. If a full round of
+/// simplifications makes no progress, the shrinker multiplies the number of seeds by this factor.
 const SEEDS_GROWTH: u64 = 4;
 /// The maximum number of seeds that are run to estimate a test case's failure rate.
 const SAMPLE_SEEDS: u64 = 30;
-/// The budget, in simulated events, for rerunning a failing test case with other seeds to find a
-/// seed that fails sooner.
+/// The shrinker reruns a failing test case with other seeds, to find a seed that fails sooner. This
+/// is the budget for one such search, in simulated events.
 const EVENTS_PER_SEARCH: u64 = 3_000_000;
-/// The number of other seeds to try when reproducing a failure. The shrinker first adjusts the
-/// run's options to values that a scenario file can express, and the original seed might no longer
-/// fail after that.
+/// The number of other seeds to try if a failure no longer reproduces with its original seed. That
+/// can happen because the shrinker, which minimizes a failing run, first adjusts the run's options
+/// to values that a scenario file can express.
 const REPRODUCTION_SEEDS: u64 = 300;
-/// Limits the length of the runs in which the shrinker tries to reproduce a failure without any
-/// faults. The limit is about this factor times the number of events in the original failing run.
+/// The shrinker tries to reproduce a failure with all faults removed. Each of these attempts may
+/// simulate about this many times as many events as the original failing run.
 const FAULT_FREE_EVENTS_FACTOR: u64 = 3;
 /// The maximum number of rounds of shrinking. Each round applies every pass in `passes::PASSES`
 /// once.
@@ -90,8 +90,9 @@ pub struct Shrinker<'a> {
     pub run: &'a (dyn Fn(&Case, u64) -> Trial + Sync),
     /// The number of parallel runs. With 1, all runs use the calling thread.
     pub jobs: usize,
-    /// The total number of events that the shrinker may simulate. After that many, it returns the
-    /// smallest case found so far. See [`budget::events_in`].
+    /// The total number of events that the shrinker is allowed to simulate. At this limit, the
+    /// shrinker returns the smallest failing case found so far. [`budget::events_in`] converts CPU
+    /// time to a number of events.
     pub events_max: u64,
     /// Returns whether to stop early and keep the best case so far, such as after Ctrl-C.
     pub is_stopped: &'a (dyn Fn() -> bool + Sync),
@@ -128,7 +129,7 @@ impl Failing {
         })
     }
 
-    /// Like [`Self::new`], but also returns `None` if the run failed differently than `failure`.
+    /// Like [`Self::new`], but returns `None` unless the run failed in the same way as `failure`.
     fn matching(case: Case, trial: Trial, failure: &Failure) -> Option<Self> {
         Self::new(case, trial).filter(|it| it.failure.is_equivalent(failure))
     }
@@ -178,8 +179,7 @@ impl Shrinker<'_> {
 /// The state of one call to [`Shrinker::shrink`].
 struct Search<'s, 'a> {
     shrinker: &'s mut Shrinker<'a>,
-    /// The smallest number of simulator events in any failing run that the search has accepted so
-    /// far.
+    /// The event count of the shortest failing run that the search has accepted so far.
     events_min: u64,
     /// The search must stop when the number of simulated events ([`budget::spent`]) reaches this
     /// value.
@@ -189,10 +189,10 @@ struct Search<'s, 'a> {
 impl Search<'_, '_> {
     fn run(mut self, found: Failing) -> Failing {
         let mut best = self.try_without_faults(found);
-        // Each candidate (a simplified version of the failing case) is run with up to `seeds_max`
-        // seeds. If most seeds reproduce the failure, start with a low limit, which is enough for
-        // most simplifications. Raising the limit later is cheap, because the case is smaller by
-        // then.
+        // The shrinker tests each simplified version of the failing case with up to `seeds_max`
+        // seeds. If the failure is easy to reproduce, start with a low `seeds_max`, which is enough
+        // to find most simplifications. The loop below raises `seeds_max` when it makes no
+        // progress. The case is smaller by then, so the extra runs are cheap.
         let mut seeds_max = match self.seeds_per_candidate(&best) <= 2 * SEEDS_MIN {
             true => SEEDS_MIN,
             false => SEEDS_MAX,
@@ -250,9 +250,9 @@ impl Search<'_, '_> {
         shortest
     }
 
-    /// Shrinks the failing case `best`. `pass` proposes simpler variants, and the first variant
-    /// that fails in the same way becomes the new `best`. Repeats until no variant fails in that
-    /// way, and returns `best`.
+    /// Shrinks the failing test case `best`, and returns the result. The `pass` function generates
+    /// simpler variants of `best`. The first variant that reproduces the failure becomes the new
+    /// `best`. This repeats until no variant reproduces the failure.
     fn apply_pass(&mut self, mut best: Failing, pass: passes::Pass, seeds_max: u64) -> Failing {
         if self.should_stop() {
             return best;
@@ -264,9 +264,10 @@ impl Search<'_, '_> {
         let mut next = 0;
         loop {
             let mut candidates = pass(&best);
-            // `next` is the position of the candidate that the previous iteration accepted, so the
-            // candidates before it were just rejected. Rotate those to the end of the new list, so
-            // that the untried candidates come first.
+            // Each iteration builds a new list of candidates. `next` is the position at which the
+            // previous iteration found a smaller failing case, after rejecting all candidates
+            // before that position. Rotate the list to start at `next`, so that untried candidates
+            // come first.
             let first = next % candidates.len().max(1);
             candidates.rotate_left(first);
             let Some((index, smaller)) =
@@ -285,9 +286,9 @@ impl Search<'_, '_> {
         smaller
     }
 
-    /// Returns how many seeds to try for each candidate (a simplified test case). `best` is the
-    /// smallest failing case so far. The more rarely `best` fails, the more seeds a candidate
-    /// needs.
+    /// Returns how many seeds to run when checking whether a simplified test case still fails.
+    /// `best` is the smallest failing case so far. The lower its failure rate is, the more seeds
+    /// are needed.
     fn seeds_per_candidate(&self, best: &Failing) -> u64 {
         let seeds = (EVENTS_PER_CASE / best.events.max(1)).clamp(SEEDS_MIN, SAMPLE_SEEDS);
         let failed = parallel_map(self.shrinker.jobs, seeds, |seed| {
@@ -299,8 +300,9 @@ impl Search<'_, '_> {
         (3 * seeds / (failed + 1)).clamp(SEEDS_MIN, seeds_max.clamp(SEEDS_MIN, SEEDS_MAX))
     }
 
-    /// Tries many other seeds on `best`, the smallest failing run so far, and on variants of it
-    /// with fewer faults. A new run replaces `best` only if it fails in far fewer events.
+    /// Searches for a shorter failing run by trying many other seeds. `best` is the smallest
+    /// failing run so far. The seeds are tried with its settings, and with variants that have fewer
+    /// faults. A new run replaces `best` only if it fails after far fewer events.
     fn try_other_seeds(&mut self, mut best: Failing, seeds_max: u64) -> Failing {
         let events_max = EVENTS_PER_SEARCH * seeds_max / SEEDS_MAX;
         let seeds = |events: u64| (events_max / events.max(1)).clamp(20, 400);
@@ -315,9 +317,9 @@ impl Search<'_, '_> {
         best
     }
 
-    /// Finds the first candidate that is simpler than `best` and fails in the same way. Returns the
-    /// candidate's index and its failing run. Each candidate is run with the seed of `best`, and
-    /// then with the seeds in `0..seeds`.
+    /// Finds the first test case in `candidates` that is simpler than `best` and fails in the same
+    /// way as `best`. Returns that candidate's index and its failing run. Each candidate is run
+    /// first with the seed that `best` uses, and then with the seeds in `0..seeds`.
     fn try_candidates(
         &self,
         best: &Failing,
@@ -358,9 +360,9 @@ impl Search<'_, '_> {
         let spent = AtomicU64::new(0);
         let tried = Mutex::new(BTreeMap::new());
         let work = || loop {
-            // `spent` is the number of simulated events that finished `find` calls have used. All
-            // those calls had lower numbers than the `number` claimed below. So if `spent` has
-            // reached the budget, a sequential search would also stop before `number`.
+            // `spent` counts the simulated events of the `find` calls that have finished. It is
+            // read before `number` is claimed, so all those calls had lower numbers. If they have
+            // used up the budget, a sequential search would not reach `number` either.
             let should_stop =
                 spent.load(Ordering::Acquire) >= remaining || (self.shrinker.is_stopped)();
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -384,9 +386,9 @@ impl Search<'_, '_> {
                 }
             });
         }
-        // Charge the simulated events of each `find` call to the budget, in ascending order of
-        // `number`, and stop at the first success. A sequential search would charge the same
-        // events, so the result does not depend on the number of threads.
+        // Replay the results in the order of a sequential search: charge each `find` call's
+        // simulated events to the budget, and stop at the first success. This makes the outcome
+        // independent of the number of threads.
         let tried = tried.into_inner().expect("no worker panicked");
         for (number, (found, cost)) in tried {
             if budget::spent() >= self.budget_end {

@@ -17,8 +17,8 @@ pub(super) const SAFETY_NS_MIN: u64 = 100_000_000;
 /// case.
 pub(super) type Pass = fn(&Failing) -> Vec<Case>;
 
-/// All shrinking passes in order of execution. The passes that are cheap and remove much of a case
-/// come first.
+/// All shrinking passes, in order of execution. Cheap passes that greatly simplify the failing test
+/// case come first.
 pub(super) const PASSES: &[Pass] = &[
     fewer_faults,
     default_settings,
@@ -78,8 +78,10 @@ pub fn normalize(options: &mut Options) {
 
 /// Returns the fault schedule `plan` without the faults whose index satisfies `is_removed`.
 ///
-/// Faults can refer to other faults. If fault B targets the same member as a removed fault A, B
-/// takes over A's `target`. If B's start or end condition refers to A, B is removed too.
+/// A remaining fault B can refer to a removed fault A in two ways:
+///
+/// - If B's target is "the same member as A", B gets A's own `target` instead.
+/// - If B's start or end condition refers to A, B is removed too.
 pub fn without_faults(plan: &[Fault], is_removed: impl Fn(usize) -> bool) -> Vec<Fault> {
     let mut kept: Vec<Fault> = Vec::new();
     // Maps each fault's old index to its new index, or to `None` if it was removed.
@@ -109,8 +111,9 @@ pub fn without_faults(plan: &[Fault], is_removed: impl Fn(usize) -> bool) -> Vec
     kept
 }
 
-/// Renumbers the faults that the condition in `trigger` refers to, using `indexes`, which maps old
-/// to new fault indexes. Returns `false` if the condition refers to a removed fault.
+/// Updates the fault indexes in the condition of `trigger` after faults were removed from the list.
+/// `indexes` maps each old index to the new one. Returns `false` if the condition refers to a
+/// removed fault.
 fn remap_trigger(trigger: &mut Trigger, indexes: &[Option<usize>]) -> bool {
     let Trigger::When { predicate, .. } = trigger else {
         return true;
@@ -186,8 +189,8 @@ pub(super) fn aggressive_candidates(failing: &Failing) -> Vec<Case> {
     all.chain(none).chain(only).collect()
 }
 
-/// Returns the case with the same workload, but without faults and with default clocks, network and
-/// disks.
+/// Returns a copy of the failing case that keeps the workload but has no faults. The copy also uses
+/// the default clock, network and disk settings.
 pub(super) fn fault_free(failing: &Failing) -> Option<Case> {
     let defaults = plain();
     candidate(failing, |options| {
@@ -272,8 +275,8 @@ fn fewer_random_sources(failing: &Failing) -> Vec<Case> {
 
 fn fewer_groups(failing: &Failing) -> Vec<Case> {
     let count = failing.case.options.load.groups.len();
-    // First try keeping only one group of clients, for each group in turn. Then try removing ranges
-    // of groups.
+    // The workload consists of groups of identical clients. First try each group on its own. Then
+    // try removing consecutive groups from the list.
     let alone = (0..count).filter_map(|group| {
         candidate(failing, |options| {
             options.load.groups = vec![options.load.groups[group].clone()];

@@ -10,7 +10,8 @@ use crate::load::Work;
 use crate::options::{Case, Options};
 use crate::plan::Trigger;
 
-/// The largest value size to try, in bytes. A few such values fill a small WAL segment.
+/// The maximum value size, in bytes, that the shrinker gives a workload to make it fill the WAL
+/// faster. A few such values fill a small WAL segment.
 const VALUE_BYTES_MAX: u64 = 4000;
 /// The minimum size of a WAL segment, in bytes.
 const SEGMENT_BYTES_MIN: u64 = 4096;
@@ -32,8 +33,8 @@ const FILL_FASTER: &[fn(&mut Options)] = &[
     |options| options.storage.checkpoint_bytes_min = 1000,
 ];
 
-/// Proposes variants of the failing run in which WAL segments rotate and checkpoints start after
-/// only a few operations.
+/// Proposes variants of the failing run that need fewer operations to rotate a WAL segment or to
+/// start a checkpoint.
 pub(super) fn fill_storage_sooner(failing: &Failing) -> Vec<Case> {
     let subsets = (1_usize..1 << FILL_FASTER.len()).rev();
     let cases = subsets.filter_map(|subset| {
@@ -48,12 +49,12 @@ pub(super) fn fill_storage_sooner(failing: &Failing) -> Vec<Case> {
     cases.collect()
 }
 
-/// Proposes cases with compressed timing: the run's duration, each fault's start time and each
-/// fault's duration all shrink by the same factor. Some of the cases also shrink the clients' waits
-/// between requests.
+/// Proposes faster variants of the failing run. Each variant divides the run's duration, every
+/// fault's start time and every fault's duration by the same factor. Some variants also shorten the
+/// time that clients wait between requests.
 ///
-/// The times are scaled together because a fault often depends on earlier events, and cannot move
-/// earlier unless those events move too.
+/// The times are scaled together because a fault often depends on preceding events. It can only
+/// happen sooner if those events do too.
 pub(super) fn scale_times_down(failing: &Failing) -> Vec<Case> {
     let mut sooner = Vec::new();
     for (numerator, denominator) in [(1, 8), (1, 4), (1, 2), (3, 4)] {
@@ -75,8 +76,8 @@ pub(super) fn scale_times_down(failing: &Failing) -> Vec<Case> {
     sooner
 }
 
-/// Proposes moving all faults earlier by the same amount, which shortens the time before the first
-/// fault.
+/// Returns candidate test cases in which all faults start earlier by the same amount, so that less
+/// time passes before the first fault.
 pub(super) fn shift_faults_earlier(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
     let starts = plan.iter().filter_map(|fault| match fault.from {

@@ -5,8 +5,9 @@ use crate::load::{Group, Work};
 use crate::options::Options;
 use crate::plan::{Fault, Kind, Target, Trigger};
 
-/// Returns a case for which `fake_run` fails: the random options of `seed`, plus the crash and
-/// leadership transfer that `fake_run` requires, and a connection reset that it does not require.
+/// Returns a case that fails under `fake_run`. The case adds three faults to the random options of
+/// `seed`. The failure needs two of them, a crash and a leadership transfer. It does not need the
+/// third, a connection reset.
 fn failing(seed: u64) -> Failing {
     let mut options = Options::sample(seed);
     options.members = 5;

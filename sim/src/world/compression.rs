@@ -1,9 +1,9 @@
 //! Schedules two background jobs on simulated members. The compressor compresses stored values. The
-//! offloader replaces incompressible values with references into files.
+//! offloader drops incompressible values from memory, so that they are read from files instead.
 //!
-//! The schedule is computed by hashing the seed, and uses none of the simulator's random number
-//! streams. The jobs change only how and where a value is stored, which is unobservable unless the
-//! disk suffers bit rot.
+//! The schedule comes from a hash of the seed, so it consumes no values from the simulator's random
+//! number streams. The jobs change only how and where a value is stored. That makes no observable
+//! difference unless the disk suffers bit rot.
 
 use quorate_core::mvcc::{Compressor, View};
 use quorate_core::replica::Offloader;
@@ -13,18 +13,19 @@ use super::machine::Process;
 use crate::disk::SimDisk;
 use crate::random::mix;
 
-/// The average number of Raft node steps that a member takes between two runs of its value
-/// compressor.
+/// A member runs its value compressor once per this many iterations of its main loop, on average.
 const STEPS_PER_COMPRESSION: u64 = 16;
-/// Compression is enabled in one out of this many runs. Such a run spends a fifth of its time on
-/// decompression.
+/// One in this many simulation runs enables value compression. A run with compression spends a
+/// fifth of its time decompressing values.
 const RUNS_PER_COMPRESSION: u64 = 4;
-/// One in this many runs enables offloading in addition to compression. Such a run treats half of
-/// the values as incompressible, so that they are read from a file instead of being held in memory.
+/// One in this many runs enables offloading in addition to compression. Offloading drops an
+/// incompressible value from memory, and reads it from a file when needed. Such a run treats half
+/// of the values as incompressible.
 const RUNS_PER_OFFLOAD: u64 = 2 * RUNS_PER_COMPRESSION;
 
-/// Creates the value compressor for a new process. In some runs, also creates an offloader, which
-/// replaces incompressible values with references into the member's files.
+/// Creates the value compressor for a member's new process. In some runs, also creates an
+/// offloader. The offloader frees memory by replacing each incompressible value with a reference to
+/// its copy on disk.
 pub(super) fn workers(
     seed: u64,
     view: &View,
@@ -38,9 +39,10 @@ pub(super) fn workers(
     (view.compressor().eager_skipping_half(), Some(offloader))
 }
 
-/// Occasionally runs the background work that compresses values and offloads them to files. This
-/// function is called each time that a member processes a batch of inputs, and does work in a
-/// pseudorandom subset of the calls. `step_id` must differ for each call.
+/// Occasionally runs the background work that compresses values, or drops them from memory in favor
+/// of their copies on disk. The simulator calls this function for each batch of inputs that a
+/// member processes. `seed` and `step_id` decide whether a call does any work, so `step_id` must
+/// differ for each call.
 pub(super) fn step(seed: u64, step_id: u64, process: &mut Process) {
     let is_enabled = mix(seed).is_multiple_of(RUNS_PER_COMPRESSION);
     if !is_enabled || !mix(seed ^ step_id).is_multiple_of(STEPS_PER_COMPRESSION) {
@@ -49,9 +51,9 @@ pub(super) fn step(seed: u64, step_id: u64, process: &mut Process) {
     process.compressor.step();
     if let Some(offloader) = &mut process.offloader {
         offloader.poll();
-        // The offloader scans the store for values that it can read from files instead of keeping
-        // them in memory. Run several of its steps per compressor step, or the scan would never
-        // finish before the next checkpoint.
+        // The offloader scans the store for values that can be read from files instead of being
+        // kept in memory. Run several offloader steps for each compressor step. Otherwise, the scan
+        // would never finish before the next checkpoint.
         for _ in 0..STEPS_PER_COMPRESSION {
             if !offloader.step() {
                 break;

@@ -18,8 +18,9 @@ pub(crate) enum Event {
     Deliver(Delivery),
     /// A snapshot arrives.
     Snapshot(Box<SnapshotTransfer>),
-    /// An event inside a member's process. The number is the process's incarnation, which changes
-    /// with every exit. The event is dropped if that process has exited.
+    /// An event inside a member's process. The number identifies the process: it counts the
+    /// member's earlier process exits. If that process has exited by the time the event is due, the
+    /// event is dropped.
     Process(MemberId, u64, ProcessEvent),
     /// Starts the member's process. The event is dropped if the machine's incarnation (its count of
     /// process exits) no longer equals the given number.
@@ -47,8 +48,9 @@ pub(crate) enum Event {
     OperatorStep,
     /// Runs the next step of a query in which a member collects the `HashKV` values of its peers.
     HashQuery(Box<HashQueryStep>),
-    /// A member's corrupted disk is repaired. The event is dropped if the machine's incarnation
-    /// (its count of process exits) no longer equals the given number.
+    /// Repairs a member's corrupted disk. The number is the machine's `incarnation` when the repair
+    /// was scheduled. If the member's process has exited since then, the number is outdated and the
+    /// event is dropped.
     Repair(MemberId, u64),
     /// The workload and the faults stop, and the cluster must start to recover.
     Heal,

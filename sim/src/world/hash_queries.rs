@@ -1,11 +1,12 @@
-//! Simulates the peer `HashKV` requests of the periodic and initial corruption checks.
+//! Simulates the `HashKV` requests that a member sends to its peers to check for corruption, both
+//! at startup and periodically.
 //!
-//! As in the server, each request is a separate call outside the Raft message stream. The request
-//! or its response can be lost or delayed by a link fault, and the whole query has a timeout. Each
-//! member hashes the data that it holds when it serves the request.
+//! A *query* is one such check: the member sends a request to every peer, and compares the hashes
+//! once all have responded or the query has timed out.
 //!
-//! The requester first computes its own hash, if needed, and then sends a request to each peer. It
-//! compares the hashes once all peers have responded or the query has timed out.
+//! As in the server, these requests travel outside the Raft message stream. A link fault can drop
+//! or delay a request or its response. Each peer hashes the data that it holds when it serves the
+//! request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ use super::lifecycle::StartupState;
 use crate::check::{Violation, show};
 use crate::random::{Purpose, Stream};
 
-/// The typical time to compute a hash.
+/// The typical simulated time that a member takes to hash its key-value data, in nanoseconds.
 const HASH_NS: u64 = 200_000;
 
 /// The pending hash queries of all members.
@@ -59,7 +60,8 @@ impl HashQueries {
         is_new && query.pending.is_empty()
     }
 
-    /// Removes a query. The peers that have not responded get a timeout error.
+    /// Removes and returns a query. Each peer that has not responded is recorded in the query as
+    /// having timed out.
     fn finish(&mut self, query_id: u64) -> Option<HashQuery> {
         let mut query = self.pending.remove(&query_id)?;
         for member in std::mem::take(&mut query.pending) {
@@ -106,7 +108,8 @@ pub(crate) enum HashQueryStep {
 }
 
 impl World {
-    /// Starts the hash query that a node requested with `Output::GatherHashes`.
+    /// Starts collecting `HashKV` results from the peers of `requester`, for a corruption check.
+    /// The requester's Raft node asked for the results with `Output::GatherHashes`.
     pub(super) fn gather_hashes(
         &mut self,
         requester: MemberId,
@@ -182,7 +185,8 @@ impl World {
         query_id
     }
 
-    /// Executes one step of a corruption check's query for the peers' `HashKV` hashes.
+    /// Executes one step of a hash query. In such a query, a member asks its peers for their
+    /// `HashKV` results in order to detect corruption.
     pub(super) fn advance_hash_query(&mut self, step: HashQueryStep) -> Result<(), Violation> {
         match step {
             HashQueryStep::Send(query_id) => self.send_hash_query(query_id),
@@ -275,9 +279,10 @@ impl World {
             self.checks.check_hash(member, hashed)?;
         }
         let respond = Box::new(HashQueryStep::Respond(query_id, member, response));
-        // A response normally arrives as an event of the requester's process, so that it waits
-        // while the process is paused. During the corruption check at startup there is no process
-        // yet, so the response is delivered directly.
+        // The response is normally scheduled as an event of the requesting member's process, so
+        // that delivery is deferred while that process is paused. During the corruption check at
+        // startup, the simulator has not created the process yet, so the response is scheduled as
+        // an ordinary event.
         let incarnation = self.machines[&requester].incarnation;
         let arrival = match self.machines[&requester].process {
             Some(_) => Event::Process(requester, incarnation, ProcessEvent::HashQuery(respond)),
@@ -287,8 +292,8 @@ impl World {
         Ok(())
     }
 
-    /// Completes a query after the last response or the timeout, and passes the hashes to the
-    /// requester.
+    /// Finishes a query for the peers' KV hashes, after the last peer has responded or the query
+    /// has timed out. Passes the collected hashes to the member that started the query.
     fn finish_hash_query(&mut self, query_id: u64) -> Result<(), Violation> {
         let Some(query) = self.hash_queries.finish(query_id) else {
             return Ok(());
@@ -312,8 +317,8 @@ impl World {
         Ok(())
     }
 
-    /// Completes the corruption check at startup. If no peer's hash differs from its own, the
-    /// member starts. Otherwise it exits, and is started again later.
+    /// Completes the corruption check that `member` runs at startup. The member starts if no peer
+    /// reported a different hash. Otherwise the member exits, and the simulator restarts it later.
     fn finish_initial_corruption_check(
         &mut self,
         member: MemberId,

@@ -21,7 +21,8 @@ use crate::random::{Purpose, Stream};
 use crate::record::{EventKind, EventLocation};
 use crate::trace::line;
 
-/// The state that a member has loaded from its data directory, before its node starts.
+/// The state that a member has loaded from its data directory. The member's Raft state machine is
+/// started from this state.
 pub(crate) struct StartupState {
     pub(super) recovered: Recovered,
     replica: Replica<SimDisk>,
@@ -33,8 +34,10 @@ pub(crate) struct StartupState {
 
 impl World {
     /// Opens the member's data directory and starts its process. Does nothing if the process has
-    /// already started, if the machine is off, or if this request is stale because a process has
-    /// exited since `incarnation` was read.
+    /// already started, or if the machine is off or destroyed.
+    ///
+    /// `incarnation` is the machine's count of process exits at the time when this start was
+    /// scheduled. If the count has changed since then, the start is outdated and is skipped.
     pub(super) fn boot(&mut self, member: MemberId, incarnation: u64) -> Result<(), Violation> {
         let machine = &self.machines[&member];
         let has_begun = machine.process.is_some() || machine.startup.is_some();
@@ -85,7 +88,8 @@ impl World {
         self.start(member, startup)
     }
 
-    /// Starts the member's node, after it has passed any initial corruption check.
+    /// Starts the member's process. If the initial corruption check is enabled, the member must
+    /// already have passed it.
     pub(super) fn start(
         &mut self,
         member: MemberId,
@@ -196,8 +200,8 @@ impl World {
         self.end_process(member, SimDisk::crash);
     }
 
-    /// Cuts the machine's power and schedules a restart. In a crash-point run that simulates a
-    /// cluster-wide outage (`takes_all`), all other machines lose power too.
+    /// Cuts the power of the member's machine, and schedules a restart. If the run has a crash
+    /// point (a planned power loss) with `takes_all` set, all other machines lose power too.
     pub(super) fn lose_power(&mut self, member: MemberId) -> Result<(), Violation> {
         self.power_off(member);
         self.boot_later(member);
@@ -233,7 +237,9 @@ impl World {
         self.schedule_after(after_ns, repair);
     }
 
-    /// Repairs a stopped member's disk and restarts the member.
+    /// Repairs the disk of a member that exited on corrupt data, and restarts the member. Does
+    /// nothing if the member has been restarted since the repair was scheduled, or if its machine
+    /// is switched off.
     pub(super) fn repair(&mut self, member: MemberId, incarnation: u64) {
         let machine = &self.machines[&member];
         if machine.incarnation != incarnation || machine.process.is_some() || machine.is_off {
@@ -282,7 +288,8 @@ impl World {
         }
     }
 
-    /// Stops a process whose node has not started yet, and schedules another attempt.
+    /// Stops a member's process during startup, before its Raft state machine is running. Schedules
+    /// a restart after a random delay.
     pub(super) fn abort_startup(&mut self, member: MemberId) {
         self.end_process(member, SimDisk::crash);
         self.boot_later(member);

@@ -1,5 +1,5 @@
-//! Simulates the transport's reports of which peers are connected. The strict reconfiguration check
-//! (etcd's `--strict-reconfig-check`) depends on them.
+//! Simulates the notifications through which the peer transport tells a member which peers are
+//! connected. etcd's `--strict-reconfig-check` needs this information.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,9 +38,9 @@ impl PeerLinks {
         }
     }
 
-    /// Predicts the result of the strict reconfiguration check for `change`. If too few voters are
-    /// connected or started, returns the error that the member must respond with. Otherwise returns
-    /// `None`.
+    /// Predicts the result of `--strict-reconfig-check` for `change`. Returns the error that
+    /// `member` must respond with if too few voters have started, or if too few voters are
+    /// connected to `member`. Otherwise returns `None`.
     pub(super) fn expected_rejection(
         &self,
         member: MemberId,
@@ -64,8 +64,9 @@ impl PeerLinks {
     }
 }
 
-/// Finds the links that have gone up or down since the member at one end was last notified. For
-/// each such link, returns that member's ID and the `PeerActivity` input that reports the change.
+/// Finds the peers that have become reachable or unreachable for each running member, since that
+/// member was last notified. For each change, returns the ID of the member to notify and the
+/// `PeerActivity` input to give it.
 pub(super) fn link_changes(machines: &Machines, network: &Network) -> Vec<(MemberId, Input)> {
     let running = machines.members_where(|_, it| it.process.is_some() && !it.is_paused);
     let mut changes = Vec::new();

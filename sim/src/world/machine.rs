@@ -87,7 +87,8 @@ pub(crate) struct Process {
     pub(super) offloader: Option<Offloader<SimDisk>>,
     /// The inputs that wait for the next step of the Raft state machine, `node`.
     pub(super) inbox: Vec<Input>,
-    /// A reusable buffer for a node step's outputs. It is empty between steps.
+    /// A reusable buffer for the outputs of one run (step) of the Raft state machine. The buffer is
+    /// empty between steps.
     pub(super) outputs: Vec<Output>,
     /// The time of the next node step, if one is scheduled.
     pub(super) next_step_ns: Option<u64>,
@@ -98,8 +99,8 @@ pub(crate) struct Process {
     /// Work queued for the WAL writer.
     pub(super) wal_work: Vec<Work>,
     pub(super) wal_is_busy: bool,
-    /// The number of `Work::Copy` requests, which read WAL entries for a backup, in the WAL
-    /// writer's current batch.
+    /// The number of `Work::Copy` requests in the WAL writer's current batch. Each such request
+    /// reads WAL entries for a backup.
     pub(super) wal_copies_requested: usize,
     /// Whether a WAL segment is being preallocated.
     pub(super) is_preallocating: bool,
@@ -122,20 +123,20 @@ pub(crate) struct Process {
     /// The store's revision at the last serializable read on this member. Later reads must not see
     /// an older revision.
     pub(super) last_read_revision: i64,
-    /// The applied index before the current node step.
+    /// The applied index before the Raft node handled the current batch of inputs.
     pub(super) applied_before: u64,
     /// Whether the member was the leader before its Raft node handled the current batch of inputs.
     pub(super) was_leader: bool,
     /// The database size before the Raft node started to process its current batch of inputs. It is
     /// tracked only in runs with a storage quota.
     pub(super) size_before_step: SizeBeforeStep,
-    /// Whether the disk was repaired while this process was running. The process may still hold
-    /// corrupted data that it read earlier.
+    /// Whether the simulator repaired a corrupted disk while this process was running. The process
+    /// might still hold corrupted data that it read before the repair.
     pub(super) was_corrupted: bool,
 }
 
-/// A member's database size and compact revision, saved for the quota checks just before the
-/// simulator runs the member's node.
+/// A member's database size and compact revision. The simulator saves them just before each step of
+/// the member's Raft state machine, and uses them to check quota enforcement.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SizeBeforeStep {
     pub(super) bytes: u64,
@@ -150,8 +151,8 @@ pub(crate) struct SizeBeforeStep {
 pub(crate) struct Promotion {
     pub(super) ticket: Ticket,
     pub(super) learner: MemberId,
-    /// The member's commit index when the request arrived. The member decides on the promotion once
-    /// it has applied this index.
+    /// The commit index that the member handling the request had when the request arrived. That
+    /// member accepts or rejects the promotion once it has applied this index.
     pub(super) after: Index,
 }
 
@@ -166,7 +167,8 @@ pub(crate) struct PendingRequest {
     pub(super) commit_at_arrival: u64,
     /// The user that sent the request.
     pub(super) identity: Identity,
-    /// The highest term in which any member had become leader when the request arrived.
+    /// The newest term that had a leader at the time that the request arrived. The leader can be
+    /// any member.
     pub(super) latest_leader_term: u64,
     /// The member's term when the request arrived, if the member was leader at that time.
     pub(super) own_leader_term: Option<u64>,
@@ -186,8 +188,8 @@ impl PendingRequest {
     pub(super) fn has_timeout(&self) -> bool {
         match &self.call {
             Call::Checkpoint | Call::Backup | Call::Transfer | Call::ChangeMembers(_) => false,
-            // A physical compaction has no time limit: after it is applied, its response waits
-            // until the old revisions have been deleted.
+            // A compaction request with `physical` set has no timeout, because its response is
+            // delayed until the old revisions have been deleted.
             Call::Propose(request) => !request.compaction.is_some_and(|it| it.physical),
             _ => true,
         }
@@ -239,8 +241,8 @@ impl Machines {
         found.map(|(member, _)| *member)
     }
 
-    /// Returns whether `member` is running and has no probe pending. A probe is a request that the
-    /// simulator itself sends, rather than a simulated client.
+    /// Returns whether `member` is running and has no probe pending. A probe is a request from the
+    /// simulator itself, as opposed to a request from a simulated client.
     pub(super) fn can_be_probed(&self, member: MemberId) -> bool {
         let process = self[&member].process.as_ref();
         let is_probe = |pending: &PendingRequest| pending.client == PROBE;
@@ -357,9 +359,10 @@ impl Machine {
 }
 
 impl Process {
-    /// Passes the queued inputs to the node and flushes the node. Returns the node's outputs, and
-    /// the learner promotion requests that can now be decided. A promotion can be decided once the
-    /// node has applied every entry that was committed when it handled the request.
+    /// Passes the queued inputs to the node (the member's Raft state machine), and calls
+    /// `Node::flush`. Returns the node's outputs, and the learner promotion requests that the node
+    /// now has enough information to accept or reject. The node has that information once it has
+    /// applied every entry that was committed when it handled the request.
     pub(super) fn step(&mut self, now: Time) -> (Vec<Output>, Vec<Promotion>) {
         self.applied_before = self.node.applied().0;
         self.was_leader = self.node.is_leader();

@@ -144,8 +144,8 @@ impl World {
         self.run_while(|world| world.events() < events_max)
     }
 
-    /// Runs the simulation until it ends or `should_continue`, called before each step, returns
-    /// `false`. Returns the violation, if any.
+    /// Runs the simulation until it ends or until `should_continue` returns `false`.
+    /// `should_continue` is called before each step. Returns the violation, if any.
     pub(crate) fn run_while(
         &mut self,
         mut should_continue: impl FnMut(&mut Self) -> bool,
@@ -154,8 +154,9 @@ impl World {
             decisions::on_event(self.events());
             match self.step() {
                 Ok(true) => {}
-                // The run is over. Check that the clients' history is linearizable, unless injected
-                // data corruption has made wrong results legitimate.
+                // The run is over. Check that the clients' history is linearizable. Skip the check
+                // if the simulator has corrupted a member's data, because clients can then receive
+                // wrong results without any bug.
                 Ok(false) if self.checks.corruption.any_altered() => return None,
                 Ok(false) => return self.checks.check_client_history().err(),
                 Err(violation) => return Some(violation),
@@ -203,7 +204,8 @@ impl World {
 
     /// Checks a member's WAL, checkpoint and in-memory state, without affecting the simulation. The
     /// files are checked first, because an error in a file can be the cause of an error in memory.
-    /// The later checks are skipped if deliberately injected corruption could make them fail.
+    /// The checks of the checkpoint and of the in-memory state are skipped if deliberately injected
+    /// corruption could make them fail.
     pub(crate) fn inspect(&mut self, member: MemberId) -> Result<(), Violation> {
         let machine = &self.machines[&member];
         self.checks.inspect_wal(member, &machine.disk)?;

@@ -21,8 +21,8 @@ use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
 
-/// The probability, in parts per million, that the simulator tells a member that its Raft message
-/// could not be delivered.
+/// The probability that the simulator notifies the sender when a Raft message cannot be delivered,
+/// in parts per million.
 const UNREACHABLE_PPM: u32 = 300_000;
 
 impl World {
@@ -39,14 +39,14 @@ impl World {
         self.schedule_step(member, self.now_ns + latency_ns);
     }
 
-    /// Makes the member's node take a step almost immediately, if the member is running.
+    /// If the member is running, schedules its Raft state machine to run one microsecond from now.
     pub(super) fn wake(&mut self, member: MemberId) {
         if self.machines.is_running(member) {
             self.schedule_step(member, self.now_ns + 1_000);
         }
     }
 
-    /// Ensures that the member's next node step happens no later than `at_ns`.
+    /// Ensures that the simulator runs the member's Raft node again no later than `at_ns`.
     fn schedule_step(&mut self, member: MemberId, at_ns: u64) {
         let process = self.machines.process_mut(member);
         if process.next_step_ns.is_none_or(|planned| at_ns < planned) {

@@ -34,8 +34,8 @@ const RETRY_NS: u64 = 150_000_000;
 const SWITCHED_OFF_PPM: u32 = 100_000;
 /// The typical interval between the operator's alarm checks.
 const POLL_NS: u64 = 150_000_000;
-/// The space that every member must have left under its quota before the operator disarms the
-/// NOSPACE alarm.
+/// The simulated operator disarms the NOSPACE alarm only when every member is at least this many
+/// bytes below its storage quota.
 const MIN_FREE_BYTES: u64 = 4_000;
 
 /// The state of the simulated operator.
@@ -68,14 +68,14 @@ impl Operator {
         self.replacements.iter().all(|it| it.is_done)
     }
 
-    /// Returns whether another member can safely be replaced in a cluster with `members` initial
-    /// members.
+    /// Returns whether it is safe to start replacing one more member. `members` is the initial size
+    /// of the cluster.
     ///
-    /// The previous replacement must have finished. In addition, a run replaces at most a minority
-    /// of the members in total, because a lagging member can still be using the Raft configuration
-    /// from before the last change. For example, in a three-member cluster, that configuration can
-    /// have just two voters. If a second replacement destroyed the disk of one of them, the other
-    /// would have no quorum.
+    /// The previous replacement must have finished. Also, one run may replace only a minority of
+    /// the members in total, because a lagging member can still be using an outdated Raft
+    /// configuration. For example, while one of three members is being replaced, the configuration
+    /// has just two voters. If a second replacement destroyed one voter's disk, the other voter
+    /// could not reach a quorum in that configuration.
     fn may_replace(&self, members: u64) -> bool {
         self.replacements_done() && (self.replacements.len() as u64) < (members - 1) / 2
     }
@@ -152,17 +152,19 @@ impl World {
         let (old, new) = (*old, new.clone());
         let members = self.checks.raft.history.last();
         if !members.voters.contains(&old) && !self.machines[&old].is_lost {
-            // Shut down the removed member eventually, even if it never learns of its removal.
+            // A removed member might never learn of its removal and keep running. So shut it down
+            // at a random step, or at the latest when its replacement has become a voter.
             let is_added = members.voters.contains(&new.id);
             let stream = &mut self.operator.replacements[index].stream;
             if stream.chance(SWITCHED_OFF_PPM) || is_added {
                 self.switch_off(old);
             }
         }
-        // The operator skips a removal or a promotion if the leader's automatic policies will
-        // perform it. The leader removes a voter automatically only after the replacement has
-        // joined as a learner. But the strict reconfiguration check rejects a new learner while one
-        // of three voters is down. In that case, the operator must remove the voter itself.
+        // The operator leaves a removal or a promotion to the leader if the leader is configured to
+        // perform it automatically. There is one exception. The leader removes a voter only after
+        // the replacement has joined as a learner, and the strict reconfiguration check rejects
+        // that learner while one of three voters is down. The operator must then perform the
+        // removal.
         let policies = self.setup.policies;
         let can_join_first = !self.setup.strict_reconfig_check || self.checks.voter_count() > 3;
         let leader_removes = can_join_first

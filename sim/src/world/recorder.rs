@@ -28,8 +28,8 @@ use crate::record::summary::{self, KeyRange};
 use crate::record::{self, EventKind, EventLocation, Operation, Record};
 use crate::trace::{Trace, TraceHash, line};
 
-/// Reports mark a message as late if its latency is this many times the typical latency. Random
-/// jitter alone never delays a message that much.
+/// A failure report marks a message as late if its latency reaches this multiple of the typical
+/// latency. Random jitter alone never delays a message that much.
 const LATE_DELAY_FACTOR: u64 = 10;
 
 /// Writes a run's events to two destinations:
@@ -44,9 +44,9 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Creates a recorder with an empty event trace. If the run is also being recorded for reports,
-    /// saves two things in that recording: the initial members, and the latency above which a
-    /// message counts as late.
+    /// Creates a recorder that has traced no events yet. Some runs also collect data for reports,
+    /// in a separate `Record`. In such a run, this function adds the initial members to the
+    /// `Record`, along with the latency above which a message counts as late.
     pub(super) fn new(setup: &Setup, verbose: bool) -> Self {
         record::add(|record| {
             let members = setup.initial_members.iter();
@@ -74,9 +74,11 @@ impl Recorder {
         self.trace.hash()
     }
 
-    /// Adds an event to the trace, which is the rolling hash of all events that is used to check
-    /// determinism. See [`Trace::event`]. The event is not added to the [`Record`], the event log
-    /// from which reports are built.
+    /// Adds an event to the trace, a rolling hash of all events. Trace hashes are compared to check
+    /// that runs are deterministic. See [`Trace::event`].
+    ///
+    /// Does not add the event to the [`Record`], the separate event log from which reports are
+    /// built.
     pub(super) fn trace(&mut self, words: &[u64], bytes: &[u8], line: impl FnOnce() -> String) {
         self.trace.event(self.now_ns, words, bytes, line);
     }
@@ -90,8 +92,8 @@ impl Recorder {
     }
 
     /// Adds an event to the [`Record`], the structured history from which reports are built. The
-    /// event is not added to the trace, the separate event sequence that is hashed to check
-    /// determinism.
+    /// simulator also keeps a separate trace of events, which it hashes to check determinism. This
+    /// method does not add to that trace.
     pub(super) fn event(&self, location: EventLocation, kind: impl FnOnce() -> EventKind) {
         self.record(|record| {
             record.push(self.new_event(location, kind()));
@@ -107,9 +109,9 @@ impl Recorder {
         }
     }
 
-    /// Adds a cluster-wide event to the trace, which is hashed to verify determinism, and to the
-    /// structured history that reports are built from. `tag` identifies the type of event in the
-    /// trace hash.
+    /// Adds a cluster-wide event to both outputs of the run. One output is the event log (the
+    /// trace), which is hashed to verify determinism. The other is the structured history from
+    /// which reports are built. `tag` is a number that represents the event's type in the hash.
     pub(super) fn cluster_event(&mut self, tag: u64, description: &str, kind: &'static str) {
         self.trace(&[tag], &[], || line("all", description, ""));
         self.event(EventLocation::Everywhere, || EventKind::Happens(kind, 0));
@@ -138,8 +140,9 @@ impl Recorder {
         });
     }
 
-    /// Logs a WAL write that a node has requested. The write is added to the run's event trace and,
-    /// if recording is enabled, to the structured history that reports and the debugger read.
+    /// Adds a WAL write that `member` has requested to the run's event trace. If recording is
+    /// enabled, also adds the write to the detailed run history, which the reports and the debugger
+    /// read.
     pub(super) fn write(&mut self, member: MemberId, write: &Write) {
         let entries: u64 = write.entries.iter().map(|entry| entry.index).sum();
         self.trace_member_event("wants a write", member, write.number.0 << 32 | entries);
@@ -149,8 +152,8 @@ impl Recorder {
         });
     }
 
-    /// Adds the sending of a Raft message to the trace, the event sequence that is hashed to verify
-    /// determinism.
+    /// Logs the sending of a Raft message in the run's trace. The trace is the sequence of events
+    /// that is hashed to verify that the run is deterministic.
     pub(super) fn trace_send(
         &mut self,
         from: MemberId,
@@ -197,8 +200,9 @@ impl Recorder {
         });
     }
 
-    /// Records that a message arrived or was dropped, given the network counters from before and
-    /// after the delivery attempt.
+    /// Records that a message arrived or was dropped. `before` and `after` are the network's
+    /// counters around the delivery attempt, and their difference shows what happened to the
+    /// message.
     pub(super) fn arrival(
         &self,
         (from, to, number): (MemberId, MemberId, u64),
@@ -215,9 +219,10 @@ impl Recorder {
         });
     }
 
-    /// Adds one step of a Raft node to the trace, the event sequence that is hashed to verify
-    /// determinism. `position` is the node's Raft state after the step, and `outputs` is the number
-    /// of outputs that the step produced.
+    /// Adds one step of a Raft node to the trace. In a step, the node handles one batch of inputs.
+    /// The trace is the sequence of events that is hashed to verify determinism. `position` is the
+    /// node's Raft state after the step, and `outputs` is the number of outputs that the step
+    /// produced.
     pub(super) fn trace_step(&mut self, member: MemberId, position: Position, outputs: usize) {
         let Position {
             term,
@@ -296,8 +301,9 @@ impl Recorder {
             };
             record.histories.cluster.set(now, (), Some(cluster));
             let is_new = record.histories.members.at(&member, now).is_none();
-            // Record the store's contents, unless the member has bit rot. Reading a corrupted value
-            // would make the member exit, so recording would change the run.
+            // Record the store's contents, unless bit rot was injected into this member. Recording
+            // reads the values, and reading a corrupted value makes the member exit. Recording
+            // would therefore change the outcome of the run.
             if (is_new || position.applied != before.applied) && !has_bit_rot {
                 record.record_content(member, &process.node);
             }
@@ -330,9 +336,12 @@ impl Recorder {
         record.begin_operation(id.number, event, operation)
     }
 
-    /// Adds the arrival of a request at `member` to the event trace and, if recording is enabled,
-    /// to the history that reports use. If the simulator itself or the simulated operator sent the
-    /// request, the history has no start event for it yet, so this function adds one.
+    /// Logs the arrival of a request at `member` in the event trace. If the run also collects data
+    /// for reports, adds the arrival to that data too.
+    ///
+    /// A workload client's request is already in the report data when it arrives. A request from
+    /// the simulator itself or from the simulated operator is not, so this function first adds an
+    /// event for its start.
     pub(super) fn request(
         &mut self,
         id: OperationId,
@@ -361,8 +370,9 @@ impl Recorder {
         self.record(|record| record.set_ticket(client_location(id.client), id.number, ticket.0));
     }
 
-    /// Adds a member's response to the event trace and, if recording is enabled, to the structured
-    /// history that reports and the debugger read.
+    /// Adds a member's response to the trace, which is the simulator's log of events. If recording
+    /// is enabled, also adds the response to the run's `Record`, a structured history that failure
+    /// reports and the debugger read.
     pub(super) fn response(&mut self, member: MemberId, ticket: Ticket, result: &Reply) {
         let words = [5, member.0, ticket.0, u64::from(result.is_ok())];
         self.trace(&words, &digest(result), || {
@@ -398,9 +408,11 @@ impl Recorder {
         });
     }
 
-    /// Logs a watch response that `member` has sent to a watcher. The response goes both to the
-    /// trace (the hashed event sequence that verifies determinism) and to the `Record` (the history
-    /// that reports read).
+    /// Records a watch response that `member` has sent to a watcher. The response is added to two
+    /// logs:
+    ///
+    /// - The trace, whose hash is used to verify that the run is deterministic.
+    /// - The `Record`, from which reports are built.
     pub(super) fn watch_response(
         &mut self,
         member: MemberId,
@@ -433,15 +445,17 @@ impl Recorder {
         });
     }
 
-    /// Adds a `HashKV` result that `member` has computed to the run's event trace. The trace is
-    /// itself hashed to verify determinism, and `tag` identifies the type of event in that hash.
+    /// Logs that `member` has computed the `HashKV` result `hash`. The event goes into the run's
+    /// trace, the event sequence that is compared between runs to verify determinism. `tag` is a
+    /// number that identifies the type of event.
     pub(super) fn trace_hash(&mut self, tag: u64, member: MemberId, event: &str, hash: HashKv) {
         let words = [tag, member.0, u64::from(hash.hash)];
         self.trace(&words, &[], || line(&name(member), event, show::hash(hash)));
     }
 }
 
-/// Returns why a message was dropped, judging by the network counter that grew.
+/// Returns why a message was dropped. `before` and `now` are the network's counters before and
+/// after the message was handled, and the counter that increased gives the reason.
 fn drop_reason(before: NetworkCounts, now: NetworkCounts) -> Option<&'static str> {
     let reasons = [
         (before.lost, now.lost, "dropped by the network"),

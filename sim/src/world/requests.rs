@@ -20,8 +20,9 @@ use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
 use crate::check::{Violation, contract};
 use crate::load::Work;
 
-/// The `expect` message for submitting a probe, which is a request that the simulator itself sends.
-/// Use it only where submitting the request runs no check that can fail.
+/// The panic message for `expect` calls on the result of submitting a probe. A probe is a request
+/// from the simulator itself, not from a client. Use this message only where the submission runs no
+/// check that can fail.
 pub(super) const PROBES_PASS: &str = "submitting a probe cannot violate a property";
 
 impl World {
@@ -67,9 +68,9 @@ impl World {
         }
     }
 
-    /// Returns the leader, to which `member` forwards the requests that only a leader can serve.
-    /// The real server forwards them in the same way. Returns `None` if `member` is down, knows no
-    /// leader or cannot reach the leader.
+    /// Returns the leader, so that `member` can forward a request that only the leader can serve,
+    /// as the real server does. Returns `None` if `member` is down, knows no leader or cannot reach
+    /// the leader.
     fn forward_to_leader(&self, member: MemberId) -> Option<MemberId> {
         let process = self.machines[&member].process.as_ref()?;
         let leader = process.node.status().leader?;
@@ -88,7 +89,8 @@ impl World {
         self.finish_client_operation(number, &call, &ClientResult::Failed)
     }
 
-    /// Passes an operation's result to the client and schedules its next operation.
+    /// Passes an operation's result to the simulated client, and schedules that client's next
+    /// operation.
     fn finish_client_operation(
         &mut self,
         number: usize,
@@ -113,7 +115,8 @@ impl World {
         Ok(())
     }
 
-    /// Submits one of the simulator's own requests to a running member.
+    /// Submits a request to a running member on behalf of the simulator itself, and not of a
+    /// simulated client.
     pub(super) fn probe(&mut self, member: MemberId, call: Call) -> Result<(), Violation> {
         self.submit_as(PROBE, member, call)
     }
@@ -211,8 +214,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns the authenticated user and auth revision that `member` attaches to the client's
-    /// request.
+    /// Returns the identity that `member` attaches to a request from `client`: the authenticated
+    /// user and the auth revision.
     fn identity(&self, member: MemberId, client: usize) -> Identity {
         if !self.setup.options.load.has_auth() {
             return Identity::default();
@@ -240,8 +243,8 @@ impl World {
         self.finish_client_operation(client, call, &result.as_ref().into())
     }
 
-    /// Applies the server's quota check before a proposal. If the request does not fit, raises
-    /// NOSPACE and returns `true`.
+    /// Checks the storage quota before a request is proposed, as the real server does. If the
+    /// request would exceed the quota, raises the NOSPACE alarm and returns `true`.
     fn reject_over_quota(&mut self, member: MemberId, call: &Call) -> Result<bool, Violation> {
         let Call::Propose(request) = call else {
             return Ok(false);

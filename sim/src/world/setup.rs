@@ -26,7 +26,8 @@ pub(crate) struct Setup {
     pub(super) cluster: ClusterId,
     /// The initial cluster configuration, which every initial member starts with.
     pub(super) initial_members: Vec<MemberRecord>,
-    /// Whether leaders checkpoint the remaining TTL of long leases in the Raft log.
+    /// Whether the leader periodically records the remaining TTLs of long-lived leases in the Raft
+    /// log (etcd's lease checkpoints).
     pub(super) lease_checkpoints: bool,
     /// Whether members reject a membership change if too few members are connected.
     pub(super) strict_reconfig_check: bool,

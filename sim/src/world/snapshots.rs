@@ -26,9 +26,10 @@ use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
 
-/// On average, each of these two faults is injected into one of this many snapshot transfers:
+/// Each of the following two faults affects a snapshot transfer with a probability of 1 in
+/// `SNAPSHOTS_PER_ANOMALY`:
 ///
-/// - An extra copy of the Raft message arrives first, without the snapshot file.
+/// - An extra copy of the snapshot's Raft message arrives first, without the snapshot file.
 /// - The index in the Raft message does not match the snapshot file.
 const SNAPSHOTS_PER_ANOMALY: u64 = 12;
 /// The typical time that a client takes to download a backup.
@@ -44,8 +45,8 @@ pub(crate) struct SnapshotTransfer {
     snapshot_file: Bytes,
     /// Whether the sender's disk had corrupted sectors when the file was read.
     may_be_corrupted: bool,
-    /// The snapshot message as scheduled by the simulated network. The whole snapshot arrives if
-    /// and when this message does.
+    /// The simulated network's delivery of the Raft snapshot message, including its arrival time.
+    /// The snapshot file arrives together with that message, or not at all.
     delivery: Delivery,
 }
 
@@ -253,8 +254,8 @@ fn snapshot_index(message: &Message) -> Index {
     Index(snapshot.map_or(0, |snapshot| snapshot.metadata.index))
 }
 
-/// Encodes the snapshot of `job`. Returns the encoded bytes, and the size that `stream_header`
-/// predicted for them.
+/// Encodes the state captured in `job` as a snapshot. Returns the encoded bytes, and the size that
+/// `stream_header` computed for the snapshot in advance.
 pub(super) fn stream_snapshot(job: &SharedJob) -> Result<(Bytes, u64), CheckpointError> {
     let header = job.stream_header()?;
     let mut snapshot = Vec::new();

@@ -143,8 +143,8 @@ impl World {
         Ok(())
     }
 
-    /// Preallocates the next WAL segment. If this fails, the WAL creates the segment itself when it
-    /// needs one.
+    /// Preallocates the next WAL segment. If preallocation fails, the WAL creates the segment
+    /// later, on demand.
     pub(super) fn preallocate_segment(
         &mut self,
         member: MemberId,

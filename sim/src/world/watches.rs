@@ -48,9 +48,11 @@ impl World {
         self.schedule_after(after_ns, Event::WatcherConnects(number));
     }
 
-    /// Runs after the member's node has processed its inputs. Lets the member's watch server
-    /// (`hub`) handle new revisions and expired timers. Then, for each watch stream that has
-    /// responses ready, schedules the client's read of that stream.
+    /// Lets the member's watch server (`hub`) handle new revisions and expired timers. Then
+    /// schedules a client read for each watch stream that has responses ready.
+    ///
+    /// Call this after the member's Raft state machine has processed its inputs. `advanced` is true
+    /// if those inputs advanced the store's revision or compact revision.
     pub(super) fn serve_watches(&mut self, member: MemberId, advanced: bool) {
         let machine = &mut self.machines[&member];
         let now = machine.clock.read(self.now_ns);

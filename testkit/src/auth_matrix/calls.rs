@@ -31,8 +31,8 @@ pub(super) struct Call {
     pub(super) message: Vec<u8>,
 }
 
-/// One row of the authorization matrix: a request that is sent once as each kind of caller, with
-/// its setup and cleanup.
+/// One row of the authorization test's results table. The test sends the row's request once with
+/// each kind of credentials. The row also lists the setup and cleanup calls for that request.
 #[derive(Debug)]
 pub(super) struct Row {
     pub(super) call: Call,
@@ -40,7 +40,7 @@ pub(super) struct Row {
     pub(super) case: &'static str,
     /// Setup calls, made as root. They must succeed.
     pub(super) before: Vec<Call>,
-    /// Cleanup calls, made as root whatever the result of `call`.
+    /// Cleanup calls, made as root. They run whether `call` succeeded or failed.
     pub(super) after: Vec<Call>,
 }
 
@@ -129,7 +129,8 @@ pub(super) fn fixtures() -> Vec<Call> {
     calls
 }
 
-/// Returns all rows of the authorization matrix, in the order of `table.txt`.
+/// Returns the requests that the authorization test sends, one per row of its results table. The
+/// order matches that of `table.txt`, which holds etcd's results.
 pub(super) fn rows() -> Vec<Row> {
     let groups = [
         reads,

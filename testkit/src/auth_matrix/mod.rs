@@ -68,8 +68,9 @@ const COLUMNS: [(&str, Caller); 10] = [
     ("CN unknown", Caller::Certificate(2)),
 ];
 
-/// The result of the authorization matrix. Each item is a row: the name of a request, and a
-/// `(caller name, response)` pair for each kind of caller.
+/// The results of an authorization test that sends every request as every kind of caller. Each
+/// element holds the name of one request, and one `(caller name, response)` pair per kind of
+/// caller.
 pub type Table = Vec<(String, Vec<(&'static str, String)>)>;
 
 /// Sends every request of the authorization matrix to one member, and tracks whether that member
@@ -117,8 +118,8 @@ pub async fn run(binary: &Path) -> Result<Table, String> {
     })
 }
 
-/// Formats the table as text: each call, followed by its distinct responses and the callers that
-/// received them.
+/// Formats the table as text. Under the name of each call, prints one line per distinct response,
+/// together with the callers that received that response.
 pub fn render(table: &Table) -> String {
     let mut text = String::new();
     for (row_name, responses) in table {

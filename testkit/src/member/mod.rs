@@ -77,7 +77,7 @@ impl Member {
         member
     }
 
-    /// Configures the only member of a temporary cluster.
+    /// Configures a single-member cluster whose data is in a temporary directory.
     pub fn single() -> Self {
         Self::temporary(0)
     }
@@ -128,7 +128,7 @@ impl Member {
             .with_flag("--key-file", ca.path("server.key"))
     }
 
-    /// Requires a certificate issued by `ca` from TLS clients.
+    /// Requires every TLS client to present a certificate that `ca` issued.
     pub fn with_client_cert_auth(self, ca: &CertificateAuthority) -> Self {
         self.with_args(&["--client-cert-auth", "--trusted-ca-file", &ca.ca_file()])
     }

@@ -2,10 +2,10 @@
 //!
 //! - `oci-layout`, which states the layout version.
 //! - `blobs/sha256/`, which holds the filesystem layer, the image configuration and the OCI
-//!   manifest that refers to both. Each file is named after its digest.
+//!   manifest. The manifest refers to the other two. Each file is named after its digest.
 //! - `index.json`, which refers to the OCI manifest.
-//! - `manifest.json`, which refers to the configuration and the layer in Docker's own format.
-//!   `docker load` reads it before Docker 25.
+//! - `manifest.json`, which refers to the configuration and the layer in Docker's own format. In
+//!   Docker versions older than 25, `docker load` reads this file.
 
 use std::io::{self, Write};
 
@@ -19,8 +19,8 @@ use crate::layer::Layer;
 
 const NAME: &str = "quorate";
 
-/// The container's working directory, and so the parent of the default data directory. It matches
-/// etcd's container image.
+/// The container's working directory, which is the same as in etcd's container image. The default
+/// data directory is created inside this directory.
 const WORKING_DIR: &str = "/var/lib/etcd/";
 
 /// Metadata for the container image's configuration and labels.

@@ -66,8 +66,8 @@ struct Row<'a> {
 
 impl<'a> Row<'a> {
     /// Creates the row for one timeline, which is the backup of one Raft log. Returns `None` if the
-    /// timeline has no snapshots or log segments left. Only a leader's record of its upload
-    /// progress then remains.
+    /// timeline has no snapshots or log segments left, and consists only of a leader's record of
+    /// its upload progress.
     fn new(cluster: u64, summary: &'a Summary) -> Option<Self> {
         let timeline = &summary.timeline;
         let (from, to) = (timeline.images.first(), timeline.newest()?);

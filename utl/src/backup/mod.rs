@@ -1,10 +1,12 @@
 //! `backup`: lists, verifies and restores the automatic backups that members write. etcdutl has no
 //! such command.
 //!
-//! A backup target is a directory or an S3 prefix. It holds full snapshots, and segments of the
-//! Raft log that follows them. `list` shows what can be restored. `restore` loads a snapshot,
-//! replays the segments on it, and writes a new data directory. `verify` does the same in a
-//! temporary directory, and reads the result back.
+//! A backup target is a directory or an S3 prefix. It holds full snapshots, and segment files with
+//! the Raft entries that follow each snapshot. The subcommands are:
+//!
+//! - `list` shows what can be restored.
+//! - `restore` loads a snapshot, applies the later entries, and writes a new data directory.
+//! - `verify` restores into a temporary directory, and reads the result back.
 
 pub(crate) mod list;
 mod rebuild;
@@ -106,9 +108,9 @@ async fn load_inventory(storage: &BackupTarget, cluster: Cluster) -> Result<Inve
     if inventory.timelines().iter().all(is_complete) {
         return Ok(inventory);
     }
-    // A snapshot or log segment seems to be missing. That can be a race: the object may have been
-    // uploaded after the objects were listed, but before the leaders' progress records (`heads`)
-    // were read. List the objects again.
+    // A snapshot or log segment seems to be missing, but the listing may just be out of date. The
+    // leaders' upload progress records (`heads`) were read after the listing, so they can mention
+    // an object that was uploaded in between. List the objects again.
     let catalog = storage.catalog(Some(id)).await.map_err(Failure::general)?;
     let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
     Ok(cluster.map_or(inventory, |cluster| Inventory::new(cluster, &heads)))

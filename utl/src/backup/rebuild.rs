@@ -25,7 +25,8 @@ use crate::restore::DIGEST_BYTES;
 /// The number of Raft log segments that are fetched from the backup target concurrently.
 const CONCURRENT_READS: usize = 8;
 
-/// No learner limit applies during the replay, because the restore replaces the membership anyway.
+/// The maximum number of learners while the Raft log is replayed. No limit is needed, because the
+/// restore replaces the membership afterward.
 const LEARNERS_MAX: usize = usize::MAX;
 
 /// The state restored from a backup, with a description of its origin.
@@ -61,8 +62,8 @@ pub(super) async fn rebuild(
         Ok::<_, Failure>(Some((object, segment.map_err(Failure::general)?)))
     };
     let mut next = select(&mut plan).await?;
-    // Replaying a lease grant needs the cluster's minimum lease TTL, which each Raft log segment
-    // records. If there is no segment, nothing is replayed and the default is fine.
+    // Replaying a lease grant needs the cluster's minimum lease TTL. Every Raft log segment in the
+    // backup records that TTL. Without a segment, no entries are replayed, so the default is fine.
     let mut lease = lease::Config::default();
     if let Some((_, segment)) = &next {
         lease.ttl_min = segment.lease_ttl_min.max(1);
@@ -109,8 +110,8 @@ pub(super) async fn rebuild(
     })
 }
 
-/// Returns whether the replay has reached the revision in `target`, or `false` if `target` is not a
-/// revision. The replay stops at the first Raft entry that reaches that revision.
+/// Returns whether the replay has reached the revision in `target`. The caller then applies no
+/// further Raft entries. Always returns `false` if `target` does not specify a revision.
 fn has_reached(replay: &Replay, target: RestorePoint) -> bool {
     matches!(target, RestorePoint::Revision(revision) if replay.revision().0 >= revision)
 }

@@ -91,11 +91,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     })
 }
 
-/// Checks the backup for problems that did not affect this restore:
+/// Checks the rest of the backup, which the restore did not need, for these problems:
 ///
-/// - A leader's upload progress record (its head object) is damaged.
-/// - A log segment is missing from a timeline. A timeline is the continuous backup of one Raft log.
-/// - The newest timeline has no full snapshot.
+/// - A record of a leader's upload progress (a head object) is damaged.
+/// - The continuous backup of one Raft log (a timeline) lacks a log segment.
+/// - The newest such backup has no full snapshot.
 fn check_inventory(
     cluster: &Inventory,
     chosen: &str,

@@ -1,13 +1,13 @@
-//! `recover`: after permanent quorum loss, creates a new single-member cluster from one member's
-//! data directory. etcdutl has no such command.
+//! The `recover` command, for use after a permanent loss of quorum. It creates a new single-member
+//! cluster from one member's data directory. etcdutl has no such command.
 //!
-//! The command reads this member's disk, probes the other members, checks that recovery is safe,
-//! shows the possible data loss, and asks for confirmation. It then preserves the old data and
-//! writes a cluster with new cluster and member IDs.
+//! The command reads that data directory, probes the other members, checks that recovery is safe,
+//! shows the possible data loss, and asks for confirmation. It then archives the old data, and
+//! writes the new cluster's files with a new cluster ID and member ID.
 //!
 //! The old WAL is removed first and the new WAL is written last. An interrupted recovery therefore
-//! leaves a checkpoint without a WAL, on which no member starts. The next run rolls back to the old
-//! data.
+//! leaves a checkpoint but no WAL, and a member refuses to start in that state. Running the command
+//! again rolls back to the old data.
 
 mod old_data;
 mod probe;
@@ -31,8 +31,9 @@ use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
 use crate::{files, output};
 
-/// The learner limit for replaying the WAL. The cluster's `--max-learners` is unknown here, so
-/// there is no limit: too low a value would reject learners that the cluster did add.
+/// The maximum number of learners to allow while replaying the WAL. This tool does not know the
+/// cluster's `--max-learners`, so it sets no limit. A limit that was too low would reject learners
+/// that the cluster did add.
 const LEARNERS_MAX: usize = usize::MAX;
 
 pub(crate) const FLAGS: &[Flag] = &[
@@ -108,8 +109,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         if !is_confirmed()? {
             return Err(Failure::general("recovery canceled; nothing was changed"));
         }
-        // Probe again, because other members may have restarted while the command waited for
-        // confirmation.
+        // Check again whether the other members are running. They might have restarted while this
+        // command waited for the user's confirmation.
         others = probe(&prober, &survivor, arguments)?;
         check_safety(&survivor, &others)?;
     }

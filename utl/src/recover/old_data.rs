@@ -1,5 +1,5 @@
-//! Preserves a member's old data as hard links while `recover` runs, and restores that data if the
-//! recovery was interrupted.
+//! Keeps hard links to a member's old data files while `recover` runs. If the recovery is
+//! interrupted, the old data can be restored from these links.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,12 +13,13 @@ use crate::files::segments;
 /// The name prefix of the archive, a subdirectory of the data directory that holds the old data.
 const DIRECTORY_PREFIX: &str = "before-recovery";
 
-/// The name of the file that marks a recovery as unfinished. The file is in the archive directory
-/// with the old data, contains the WAL directory's path, and is removed when the recovery finishes.
+/// The name of the marker file for an unfinished recovery. The marker is stored in the directory
+/// that archives the old data. It contains the WAL directory's path, and is removed when the
+/// recovery finishes.
 ///
-/// A missing WAL alone does not prove that a recovery was interrupted, because a later run with the
-/// wrong `--wal-dir` also finds no WAL. Without the marker, such a run would roll back, overwriting
-/// the new database with the old one.
+/// The `recover` command rolls back an interrupted recovery by overwriting the new database with
+/// the old one. A missing WAL alone must not trigger that rollback, because a run with the wrong
+/// `--wal-dir` also finds no WAL.
 const UNFINISHED_MARKER: &str = "unfinished";
 
 /// The paths of a member's data directory, its WAL directory, and the archive directory in which
@@ -58,14 +59,15 @@ impl OldData {
         )
     }
 
-    /// Returns the size of the archived checkpoint, or 0 if it is missing.
+    /// Returns the size of the old checkpoint (`db` file) in the archive directory, or 0 if that
+    /// file is missing.
     pub(super) fn checkpoint_bytes(&self) -> u64 {
         let checkpoint = self.archive.join(DATABASE);
         std::fs::metadata(checkpoint).map_or(0, |checkpoint| checkpoint.len())
     }
 
-    /// Moves the old data to the archive directory, except that `member/snap/db` also stays in the
-    /// data directory. Afterward, the data directory has no WAL.
+    /// Moves the member's existing data to the archive directory. `member/snap/db` is archived too,
+    /// but is not removed from the data directory. Afterward, the data directory has no WAL.
     pub(super) fn preserve(&self) -> Result<(), Failure> {
         let failed = |error: io::Error| {
             Failure::general(format!(
@@ -93,8 +95,8 @@ impl OldData {
                     .try_for_each(|it| sync(it))
             });
         linked.inspect_err(|_| drop(self.remove()))?;
-        // Remove the oldest segment first, so that an interruption never leaves a WAL that lacks
-        // its newest entries.
+        // Remove the segments from oldest to newest. If the removal is interrupted, any remaining
+        // part of the WAL still has the newest entries.
         for segment in &segments {
             std::fs::remove_file(segment)?;
             sync(&self.wal)?;
@@ -190,8 +192,8 @@ impl OldData {
     }
 }
 
-/// Returns the `db` and `.snap` files in `directory`. Other files were not written by the member,
-/// so recovery leaves them alone.
+/// Returns the `db` and `.snap` files in `directory`. Any other file in that directory does not
+/// belong to the member, so recovery leaves it alone.
 fn database_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = directory.read_dir()?.map(|entry| Ok(entry?.path()));
     let mut files = paths.collect::<io::Result<Vec<PathBuf>>>()?;

@@ -44,7 +44,8 @@ enum PortState {
     Unreachable(String),
 }
 
-/// Probes members with the TLS settings of the command line.
+/// Checks whether members are running, by connecting to them. Uses the TLS settings that were given
+/// on the command line.
 pub(super) struct Prober {
     security: Security,
     runtime: Runtime,
@@ -170,8 +171,9 @@ async fn connect(url: &str) -> io::Result<PortState> {
         match with_timeout(TcpStream::connect(address)).await {
             Ok(_) => Ok(PortState::Open),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(PortState::Closed),
-            // Treat other loopback errors as a closed port too: `localhost` resolves to `::1` even
-            // if IPv6 is disabled, in which case nothing can listen on that address.
+            // On a loopback address, any other error except a timeout also counts as a closed port.
+            // The reason is that `localhost` resolves to `::1` even if IPv6 is disabled. Connecting
+            // then fails, but nothing can be listening on that address either.
             Err(error) if address.ip().is_loopback() && error.kind() != ErrorKind::TimedOut => {
                 Ok(PortState::Closed)
             }

@@ -35,8 +35,9 @@ async fn restore_alone(file: &Path, extra_flags: &[&str]) -> (String, i64) {
     (log, count_keys(&members[0]).await)
 }
 
-/// Asserts that the first two members form a cluster without the third. The third member counts as
-/// excluded if the ID that it logs at startup differs from its ID in the cluster's member list.
+/// Asserts that the first two members form a cluster that the third member (`m2`) has not joined.
+/// As proof, the ID that the third member logs at startup must differ from the ID of `m2` in the
+/// cluster's member list.
 pub(crate) async fn assert_only_third_is_excluded(members: &[Member]) {
     members[0].wait_for_log(READY);
     let list = members[0].member_list().await;
@@ -129,9 +130,9 @@ async fn copies_of_different_age_do_not_form_one_cluster() {
     let older = copy_without_wal(&source, &directory);
     let mut members = Cluster::temporary(3);
     restore(&older, &members, 2, &[]);
-    // Restore each of the first two members from its own checkpoint of `source`, with a restart of
+    // Restore the first two members from two different checkpoints of `source`, with a restart of
     // `source` in between. The restart adds Raft log entries but changes no keys, so these two
-    // members must still form a cluster.
+    // members must still be able to form a cluster.
     for number in 0..2 {
         source.start();
         source.terminate();

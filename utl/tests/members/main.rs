@@ -1,6 +1,6 @@
-//! Integration tests that run `quorateutl` on the files of real members, and start members on its
-//! output. They need the `quorate` binary in the same target directory, which
-//! `cargo test --workspace` builds.
+//! Integration tests that run `quorateutl` on the files of real members, and then start members
+//! from the files that it writes. The tests need the `quorate` binary in the same Cargo target
+//! directory. `cargo test --workspace` builds that binary.
 
 mod automatic;
 mod backup;

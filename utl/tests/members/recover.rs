@@ -92,7 +92,8 @@ async fn confirmed_recovery_creates_a_new_cluster() {
     assert_eq!(members[0].put("k51", "v").await, next + 1);
 }
 
-/// Returns a three-member cluster whose first member is stopped and whose others are killed.
+/// Returns a three-member cluster in which no member is running. The first member was shut down
+/// gracefully, and the other two were killed.
 async fn stopped_cluster() -> Cluster {
     let mut members = Cluster::temporary(3).started();
     members[0].put("k", "v").await;
@@ -102,7 +103,8 @@ async fn stopped_cluster() -> Cluster {
     members
 }
 
-/// Asserts that `recover` fails with `reason` and does not archive the member's data.
+/// Asserts that `recover` fails with `reason`, and that it creates no archive in the member's data
+/// directory.
 fn assert_refused(member: &Member, reason: &str) {
     let (succeeded, text) = recover(&member.data_dir, "yes");
     assert!(!succeeded && text.contains(reason), "{text}");
@@ -166,9 +168,9 @@ async fn a_member_that_returns_while_the_prompt_is_open_prevents_recovery() {
 #[tokio::test]
 async fn unreachable_member_requires_assume_down() {
     let mut member = Member::single().started();
-    // Add a voter that never starts. Its peer URL is a relative Unix socket path, which might exist
-    // in another working directory, so `recover` must report the member as unreachable rather than
-    // down.
+    // Add a voter that never starts. Its peer URL is a Unix socket with a relative path. `recover`
+    // cannot tell whether the voter is down, because the voter could be listening in another
+    // working directory. `recover` must therefore report the voter as unreachable.
     let add = pb::MemberAddRequest {
         peer_urls: vec!["unix://absent:1".to_owned()],
         is_learner: false,

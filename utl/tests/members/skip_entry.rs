@@ -1,4 +1,5 @@
-//! Tests `skip-entry` on a cluster whose Raft log contains an entry that the members cannot apply.
+//! Tests the `skip-entry` command. The test cluster's Raft log contains an entry that the members
+//! cannot apply.
 
 use bytes::Bytes;
 use quorate_server::disk::MmapDisk;

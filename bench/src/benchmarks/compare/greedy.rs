@@ -80,8 +80,11 @@ pub(crate) struct Options {
     extra: Vec<String>,
 }
 
-/// The results of one round: the p99 latency of the normal clients when they run alone, their p99
-/// latency when they compete with the greedy client, and the greedy client's throughput.
+/// The results of one round:
+///
+/// - The p99 latency of the normal (low-volume) clients when they run alone.
+/// - Their p99 latency when they compete with the greedy (high-volume) client.
+/// - The greedy client's throughput.
 #[derive(Clone, Copy)]
 struct Round {
     p99_alone_ms: f64,
@@ -150,7 +153,8 @@ fn round(options: &Options, address: &str, work: Workload) -> Result<Round, Stri
     })
 }
 
-/// Runs the normal clients until `end`, and returns the p99 latency of all their requests.
+/// Runs the normal (low-volume) clients until `end`, and returns the p99 latency of all their
+/// requests.
 fn normal_clients_p99_ms(address: &str, end: Instant) -> Result<f64, String> {
     let latencies = in_parallel(0..CLIENTS, |number| run_normal_client(address, number, end))?;
     Ok(latencies.into_iter().sum::<Latencies>().quantile_ms(0.99))

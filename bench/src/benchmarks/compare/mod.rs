@@ -137,8 +137,8 @@ impl Options {
     }
 }
 
-/// A running Quorate and etcd, and their results so far. In every two-element array, Quorate is
-/// first and etcd is second.
+/// Two running servers, one Quorate and one etcd, and their benchmark results so far. In every
+/// two-element array, Quorate is first and etcd is second.
 struct Comparison<'a> {
     options: &'a Options,
     servers: [Server; 2],
@@ -180,7 +180,8 @@ impl<'a> Comparison<'a> {
         Ok(samples)
     }
 
-    /// Measures one workload on both servers, using the minimal HTTP/2 client.
+    /// Measures one workload on both of the servers being compared. The load comes from this
+    /// crate's own low-overhead HTTP/2 client instead of from tonic.
     fn measure_load(&mut self, work: Workload, in_flight: u64) -> Result<(), String> {
         let options = self.options;
         let round = |server: &mut Server| options.round(server, work, in_flight);
@@ -258,7 +259,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Measures the restart time of each cluster. Kills and restarts all members, and then measures
-    /// the time until the cluster's first member serves a linearizable read.
+    /// the time until member 0 serves a linearizable read.
     fn restart(&mut self, rounds: usize) -> Result<(), String> {
         let seconds = self.alternate(rounds, |server| {
             server.kill();

@@ -17,9 +17,9 @@ pub(super) struct Row {
     unit: &'static str,
     ours: f64,
     etcd: f64,
-    /// The minimum and maximum of the per-round ratios of Quorate's result to etcd's. Each ratio
-    /// compares a Quorate round with the etcd round that ran next. `None` if there was only one
-    /// round.
+    /// The minimum and maximum of Quorate's result divided by etcd's, over all benchmark rounds.
+    /// Each Quorate round is paired with the etcd round that followed it. `None` if there was only
+    /// one round.
     spread: Option<(f64, f64)>,
     /// Whether higher values are better, as for throughput.
     more_is_better: bool,

@@ -124,7 +124,7 @@ fn cost_rows(label: &str, subject: &str, costs: &[Vec<Cost>; 2]) -> [Row; 2] {
     ]
 }
 
-/// Work that runs in a loop while puts are measured.
+/// Background work that the benchmark repeats continuously while it measures put performance.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum BackgroundWork {
     Nothing,
@@ -240,8 +240,8 @@ fn restore(server: &Server, utl: &Path) -> Result<Cost, String> {
     Ok(cost)
 }
 
-/// Adds a member with an empty data directory, waits for it to catch up, and removes it. Returns
-/// the time that it took to catch up, and its peak memory.
+/// Adds a member with an empty data directory, waits for it to catch up, and removes the member
+/// again. Returns the member's catch-up time and peak memory use.
 async fn join(server: &Server) -> Result<Cost, String> {
     let revision = put_one_key(server)?;
     let (client, mut joiner) = (server.client()?, server.new_joiner()?);
@@ -257,8 +257,8 @@ async fn join(server: &Server) -> Result<Cost, String> {
     Ok(cost)
 }
 
-/// Retries a membership change on `Unavailable`. Servers reject such changes while a member has
-/// been connected for less than five seconds.
+/// Runs a membership change, and retries it while it fails with `Unavailable`. A server rejects
+/// membership changes with that code while its connection to a peer is less than five seconds old.
 async fn retry_while_unavailable<T>(
     change: impl AsyncFn() -> Result<T, ClientError>,
 ) -> Result<T, String> {

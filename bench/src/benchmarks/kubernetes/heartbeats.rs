@@ -12,8 +12,8 @@ use crate::stats::quantile_ms;
 
 /// The Kubernetes cluster sizes to measure, as (nodes, heartbeat writes per second).
 const NODES: [(usize, u32); 2] = [(5_000, 500), (15_000, 1_500)];
-/// The number of emulated API servers. Each has one watch on the nodes' Lease objects, and a few
-/// watches on `OTHER_PREFIXES`, which receive no events.
+/// The number of emulated API servers. Each has one watch on the Lease objects of the Kubernetes
+/// nodes. Each also has a few idle watches on `OTHER_PREFIXES`.
 const API_SERVERS: usize = 3;
 const OTHER_PREFIXES: [&str; 3] = ["/registry/nodes/", "/registry/pods/", "/registry/services/"];
 /// The total number of watches across all API servers.

@@ -1,5 +1,5 @@
-//! API server startup workload: each API server fills its cache by listing all pods, with
-//! `RangeStream` or with pagination.
+//! A workload that emulates the startup of Kubernetes API servers. Each API server fills its cache
+//! by listing all pods, using either `RangeStream` or paginated range requests.
 
 use std::time::{Duration, Instant};
 

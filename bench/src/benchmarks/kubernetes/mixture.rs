@@ -17,7 +17,8 @@ use crate::stats::quantile_ms;
 use RequestKind::{Create, Delete, Get, GetRevision, List, StaleGet, StaleList, Update, Watch};
 
 const CLIENTS: usize = 20;
-/// The average number of objects per client. It is also the `limit` of each list request.
+/// The average number of keys that each client owns. Each list request also uses this number as its
+/// `limit`.
 const OBJECTS_PER_CLIENT: usize = 10;
 
 /// A type of request. Latencies are recorded per type. A client follows each `List` with a `Watch`,
@@ -158,9 +159,9 @@ impl LoadGenerator {
             self.connection.exchange(None, &mut events)?;
             let now = Instant::now();
             for event in events.drain(..) {
-                // A call leaves `in_flight` at its first response, so ignore anything that arrives
-                // later on its stream: the end of the stream, or watch events sent before the watch
-                // was canceled.
+                // A call is removed from `in_flight` when its first response arrives. Ignore
+                // anything that arrives on its stream after that, such as the end of the stream, or
+                // watch events that the server sent before the watch was canceled.
                 let Some(call) = self.in_flight.remove(&event.stream) else {
                     continue;
                 };

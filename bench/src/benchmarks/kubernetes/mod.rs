@@ -193,7 +193,8 @@ fn alternate<B: Benchmark>(options: &Options, scale: Scale) -> Result<Vec<Row>, 
         server.pause(true);
         sides.push((server, bench));
     }
-    // For each server, one list of samples per metric, plus one for the client's CPU usage.
+    // `rounds[server][metric]` holds one sample per round. An extra metric at the end holds the
+    // client's CPU usage.
     let mut rounds = [(); 2].map(|()| vec![Vec::new(); B::METRICS.len() + 1]);
     for round in 1..=scale.rounds {
         for ((server, bench), samples) in sides.iter_mut().zip(&mut rounds) {

@@ -19,8 +19,8 @@ const EVENTS_PER_SECOND: u32 = 5_000;
 /// The number of watches. Only the watch on the nodes' Lease objects receives events.
 const WATCHES: usize = 10;
 const INTERVAL: Duration = Duration::from_millis(100);
-/// How long the watches have to reach their target revisions after the measurement period has
-/// ended.
+/// The timeout, after the measurement period, for each watch to catch up to the revision that it is
+/// waiting for.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Progress {
@@ -70,8 +70,9 @@ struct WatchProgress {
 }
 
 impl WatchProgress {
-    /// Handles a progress notification for `revision`. Removes the pending revisions that the watch
-    /// has now reached, and returns how long it took to reach each of them.
+    /// Handles a progress notification for `revision`, which arrived at the time `at`. `pending`
+    /// holds the revisions that the benchmark is waiting for. Removes those up to `revision`, and
+    /// returns how long the benchmark waited for each of them.
     fn on_progress(&mut self, revision: i64, at: Instant) -> Vec<Duration> {
         self.progress = self.progress.max(revision);
         let is_reached = |(target, _): &&(i64, Instant)| *target <= revision;

@@ -52,7 +52,7 @@ impl Target {
     }
 }
 
-/// The median, minimum and maximum of one server's rounds.
+/// The median, minimum and maximum of one measurement on one server, across all benchmark rounds.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize)]
 pub(crate) struct Spread {
     median: f64,

@@ -123,7 +123,8 @@ pub(super) fn progress() -> pb::WatchRequest {
     }
 }
 
-/// Returns the exclusive end of the key range of `prefix`, whose last byte must be below 255.
+/// Returns the exclusive end of the range of keys that start with `prefix`. The last byte of
+/// `prefix` must be below 255.
 fn prefix_end(prefix: &str) -> Bytes {
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().expect("the prefix is not empty") += 1;

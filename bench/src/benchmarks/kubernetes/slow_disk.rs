@@ -38,9 +38,9 @@ impl Benchmark for SlowDisk {
         // `-D` runs strace as a detached process, so the process that we spawn is the server
         // itself.
         //
-        // `--seccomp-bpf` lets untraced system calls run at full speed, but in each thread it takes
-        // effect only after the first traced call. Tracing `sigaltstack` triggers that early,
-        // because both Rust and Go threads call it at startup.
+        // `--seccomp-bpf` lets untraced system calls run at full speed. However, the option takes
+        // effect in a thread only after that thread's first traced call. We therefore also trace
+        // `sigaltstack`, which both Rust and Go threads call at startup.
         let command = "strace -D -f --seccomp-bpf -qqq -o /dev/null -e signal=none \
                      -e trace=fdatasync,fsync,sigaltstack -e inject=fdatasync,fsync:delay_enter=20000";
         command.split_whitespace().map(String::from).collect()

@@ -6,10 +6,10 @@ use super::watcher::Arrival;
 use super::writer::Write;
 
 /// Returns, for each write, the time from its commit until the last watcher received its event.
+/// Fails unless every watcher received every write exactly once, in order.
 ///
-/// Clients cannot observe the commit, so it is estimated as the first time that any client saw the
-/// write: either the writer got its response, or a watcher got the event. Fails unless every
-/// watcher received every write exactly once, in order.
+/// Clients cannot observe a commit. The commit time is therefore estimated as the earliest time at
+/// which the writer got its response or any watcher got the event.
 pub(super) fn from_commit_to_last(
     writes: &[Write],
     watchers: &[Vec<Arrival>],

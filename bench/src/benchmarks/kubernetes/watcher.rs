@@ -20,8 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The revision of an event and the time that it arrived.
 pub(super) type Arrival = (i64, Instant);
 
-/// Runs `write` while each watcher records the events that it receives. Returns the writes and, for
-/// each watcher, the revision and arrival time of every event up to the last write.
+/// Runs `write` while each watcher records the watch events that it receives. Returns the writes
+/// that `write` made, and one list of events per watcher. Each list holds the revision and arrival
+/// time of the watcher's events, up to the revision of the last write.
 pub(super) fn watch_writes(
     watchers: Vec<Watcher>,
     write: impl FnOnce() -> Result<Vec<Write>, String>,
@@ -50,7 +51,7 @@ pub(super) struct Watcher {
     buffered: Vec<WatchUpdate>,
 }
 
-/// A watch's index, a response to that watch, and its arrival time.
+/// A received watch response, as (index of the watched prefix, response, arrival time).
 pub(super) type WatchUpdate = (usize, pb::WatchResponse, Instant);
 
 impl Watcher {

@@ -98,9 +98,9 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Writes the first `count` objects round-robin while `keep_going` returns `true`, then waits
-    /// for the remaining responses. The argument of `keep_going` is the number of writes sent so
-    /// far.
+    /// Writes the first `count` objects in round-robin order, for as long as `keep_going` returns
+    /// `true`. Then waits for the outstanding responses. `keep_going` receives the number of writes
+    /// sent so far.
     pub(super) fn write(
         &mut self,
         count: usize,

@@ -1,10 +1,12 @@
 //! The `memory` benchmark: measures memory, disk space and read latency as a store of Kubernetes
 //! objects grows.
 //!
-//! Both servers receive the same batches of pods, which are created and then updated several times.
-//! After each batch, the servers are measured while idle, and every value read is verified.
-//! Finally, each server is killed and restarted with a cold and then a warm page cache, and
-//! measured again.
+//! Quorate and etcd receive the same batches of pods. Each pod is created and then updated several
+//! times. After each batch, the benchmark measures the idle servers, and verifies every value that
+//! it reads.
+//!
+//! Finally, each server is killed and restarted twice: first with a cold page cache, and then with
+//! a warm one. The server is then measured again.
 
 mod disk;
 pub(crate) mod objects;
@@ -91,9 +93,9 @@ struct Figures {
     newest_us: Delay,
     oldest_us: Delay,
     hash_ms: u64,
-    /// The time from a restart to the first successful read, with a warm page cache.
-    /// `cold_restart_ms` is the same with a cold page cache. Both are `None` except in the final
-    /// measurement, which follows the restarts.
+    /// The time from a restart to the first successful read. `restart_ms` is measured with a warm
+    /// page cache, and `cold_restart_ms` with a cold one. Only the benchmark's final measurement,
+    /// taken after the restarts, sets these two fields.
     restart_ms: Option<u64>,
     cold_restart_ms: Option<u64>,
 }
@@ -266,7 +268,8 @@ impl PodStore {
         })
     }
 
-    /// Creates the pods and updates each `updates` times. Returns the number of bytes written.
+    /// Creates the Kubernetes pod objects numbered `pods`, and then updates every pod `updates`
+    /// times. Returns the number of bytes written.
     async fn write(
         &mut self,
         objects: Objects,
@@ -310,7 +313,8 @@ impl PodStore {
         Ok(bytes)
     }
 
-    /// Restarts the server with a cold and then a warm page cache, and measures it again.
+    /// Restarts the server twice, first with a cold page cache and then with a warm one. Returns
+    /// both restart times, along with new measurements of the restarted server.
     async fn figures_after_restart(&mut self, objects: Objects) -> Result<Figures, String> {
         let cold_restart_ms = Some(self.restart(disk::evict).await?);
         let restart_ms = Some(self.restart(disk::cache).await?);
@@ -341,8 +345,8 @@ impl PodStore {
         while since.elapsed() < SETTLE_TIME && started.elapsed() < TIMEOUT {
             let anonymous = anonymous_bytes(pid);
             // Restart the wait whenever memory use changes by more than 0.5% in either direction.
-            // It falls after writes, and rises after a restart while the server loads values from
-            // its files.
+            // Memory use falls for a while after writes. It rises after a server restart, while the
+            // server loads values from its files.
             if anonymous.abs_diff(last) > last / 200 {
                 (last, since) = (anonymous, Instant::now());
             }

@@ -101,8 +101,8 @@ struct Container {
 }
 
 impl Objects {
-    /// Returns a pod's key and value as an API server with encryption at rest stores them. Random
-    /// bytes simulate the ciphertext.
+    /// Returns a pod's key and value, in the form that an API server stores when encryption at rest
+    /// is enabled. Random bytes simulate the ciphertext.
     pub(crate) fn encrypted_pod(self, number: u64, version: u64) -> (String, Vec<u8>) {
         let (key, mut value) = self.pod(number, version);
         self.random(100 + version, number).fill(&mut value[..]);
@@ -111,8 +111,8 @@ impl Objects {
 
     /// Returns a pod's key, and its value after `version` updates.
     pub(crate) fn pod(self, number: u64, version: u64) -> (String, Vec<u8>) {
-        // Assign consecutive pod numbers to eight deployments in turn, as if the deployments were
-        // rolled out concurrently.
+        // Assign consecutive pods round-robin to a group of eight Kubernetes Deployments, as if
+        // those Deployments were rolled out concurrently.
         let template = self.template(number / (REPLICAS * 8) * 8 + number % 8);
         let mut random = self.random(1, number);
         let suffix = name_suffix(&mut random, 5);
@@ -380,8 +380,7 @@ impl Objects {
         random: &mut SmallRng,
     ) -> Message {
         let started = created + 4;
-        // Every second update of a pod represents a container restart. The other updates represent
-        // readiness changes.
+        // Pod updates alternate between a readiness change and a container restart.
         let restarts = version / 2;
         let node = number / PODS_PER_NODE;
         let host = format!("192.168.{}.{}", node / 256 % 256, node % 256);

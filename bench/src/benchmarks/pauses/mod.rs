@@ -32,8 +32,8 @@ use background::BackgroundWork;
 use fsyncs::FsyncHistogram;
 use puts::LatencyStats;
 
-/// Puts run for this long before each kind of background work starts, so that the effects of the
-/// previous kind can subside.
+/// The time for which puts run alone before each kind of background work starts. The delay lets the
+/// effects of the previous background work subside.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// Options of the `pauses` subcommand.

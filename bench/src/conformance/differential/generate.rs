@@ -62,8 +62,8 @@ impl Operation {
 pub(super) struct Generator {
     random: SmallRng,
     next_watch: i64,
-    /// IDs of watches that were created and not canceled. The list is bounded so that watches do
-    /// not dominate a long run.
+    /// The IDs of the watches that were created and not yet canceled. The generator limits their
+    /// number, so that watches do not make up most of the work in a long run.
     open_watches: Vec<i64>,
     /// Whether the transaction being generated may contain deletes. If so, its puts never set
     /// `ignore_value` or `ignore_lease`, because etcd 3.7.1 panics if a transaction deletes a key
@@ -229,8 +229,9 @@ impl Generator {
         if self.chance(40) {
             request.sort_order = self.random.random_range(0..3);
             request.sort_target = self.random.random_range(0..5);
-            // Avoid combining a sort target and a limit with no sort order. In that case etcd
-            // applies the limit before sorting, and returns a wrong result.
+            // If the request has a limit but no sort order, reset the sort target to the default.
+            // With any other target, etcd would apply the limit before sorting, and return a wrong
+            // result.
             if request.sort_order == 0 && request.limit > 0 {
                 request.sort_target = 0;
             }

@@ -214,8 +214,8 @@ impl Run {
         self.compare_watch_messages(number);
     }
 
-    /// Whether both servers have delivered the same number of messages to each watch. Ignores the
-    /// watches that only etcd canceled because of a compaction.
+    /// Whether etcd and Quorate have delivered the same number of messages to each watch. Ignores a
+    /// watch if a compaction canceled it on etcd but not on Quorate.
     fn watch_counts_agree(&self) -> bool {
         let counts_of = |server: &Server| {
             let mut counts = server.watches.counts();
@@ -268,13 +268,13 @@ impl Run {
         }
     }
 
-    /// Returns whether watch `id` differs between the two servers only because etcd canceled it
-    /// after a compaction. The messages that etcd delivered before the cancellation must be a
-    /// prefix of those that Quorate delivered.
+    /// Returns whether the only difference for watch `id` is that etcd canceled it after a
+    /// compaction, while Quorate did not. The messages that etcd delivered before the cancellation
+    /// must be a prefix of Quorate's messages. If so, also adds the watch to `compacted_watches`,
+    /// which excludes it from later comparisons.
     ///
-    /// etcd sends past events on a timer, so a compaction can remove events before etcd has sent
-    /// them. Such a cancellation depends on timing, and is not reported as a difference. This
-    /// method then adds the watch to `compacted_watches`, which excludes it from later comparisons.
+    /// Such a cancellation depends on timing, so it is not reported as a difference. etcd sends
+    /// past events on a timer, and a compaction can remove them before the timer fires.
     fn is_compacted_on_etcd_only(
         &mut self,
         id: i64,

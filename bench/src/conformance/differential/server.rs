@@ -32,7 +32,8 @@ pub(super) enum NormalizedResponse {
     LeaseLeases(pb::LeaseLeasesResponse),
     HashKv(pb::HashKvResponse),
     Alarm(pb::AlarmResponse),
-    /// Placeholder for watch operations, whose responses arrive on the watch stream.
+    /// A placeholder result for a watch operation. The actual responses arrive separately, on the
+    /// watch stream.
     Watch,
     Refused(Code, String),
 }

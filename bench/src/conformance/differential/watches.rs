@@ -18,8 +18,9 @@ use tonic::transport::Channel;
 
 /// The ID of the watch on [`SENTINEL_KEY`], whose events show how far the stream has progressed.
 const SENTINEL_WATCH_ID: i64 = 1 << 40;
-/// A key that no random operation uses. The test writes it before each comparison of watch events,
-/// and waits for its event to know that the stream is up to date.
+/// A key that the randomly generated operations never use. Before the test compares watch events,
+/// it writes this key and waits for the resulting event. The arrival of that event shows that the
+/// watch stream is up to date.
 pub(super) const SENTINEL_KEY: &str = "~sentinel";
 
 /// A notification that a watch received.
@@ -121,9 +122,10 @@ impl Watches {
         }
     }
 
-    /// Waits up to five seconds for the number of "watch created" and "watch canceled" responses to
-    /// exceed `before`. A timeout is ignored, because the next comparison of the two servers' watch
-    /// messages reports the missing response.
+    /// Waits until the total number of "watch created" and "watch canceled" responses exceeds
+    /// `before`, or the stream closes. Gives up silently after five seconds. In that case, the
+    /// missing response is reported later, when the test compares etcd's watch messages with
+    /// Quorate's.
     async fn wait_for_ack(&self, before: u64) {
         let mut record = self.record.subscribe();
         let wait = record.wait_for(|record| record.acks > before || record.close_reason.is_some());
@@ -152,8 +154,8 @@ impl Watches {
         let _ = self.seen.changed().await;
     }
 
-    /// Removes and returns the recorded messages per watch ID, and the reasons for which create
-    /// requests were rejected.
+    /// Removes and returns everything recorded so far: the messages, grouped by watch ID, and the
+    /// rejection reason of each rejected create request.
     pub(super) fn take(&self) -> (BTreeMap<i64, Vec<WatchMessage>>, Vec<String>) {
         let mut taken = Default::default();
         self.record

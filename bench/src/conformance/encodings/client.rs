@@ -10,8 +10,8 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// The timeout of a call. It exceeds the server's own timeout for requests that cannot reach a
-/// quorum.
+/// The client's timeout for a call. If a request cannot reach a quorum, the server's own timeout
+/// expires before this one.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const BUFFER_BYTES: usize = 8 * 1024;
 

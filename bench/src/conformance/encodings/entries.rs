@@ -22,8 +22,8 @@ const HEADER_FIELD_NUMBER: u32 = 100;
 const TXN_OPERATIONS_MAX: usize = 128;
 
 /// Wraps a request in a Raft entry, and asserts that decoding the entry yields the same request.
-/// Tests both Quorate's encoding of the entry and etcd's, which preserves any unknown fields that
-/// the client sent. Returns `false` if the request fails validation.
+/// The entry is encoded twice: as Quorate does it, and as etcd does it. Unlike Quorate, etcd keeps
+/// any unknown fields that the client sent. Returns `false` if the request fails validation.
 ///
 /// `number` is the request's field number in `InternalRaftRequest`, and `field` returns a reference
 /// to that field.
@@ -79,8 +79,8 @@ fn check_call_round_trip(call: &Call) -> bool {
         "KV/Txn" => field!(6, txn, |it| check_txn(it, TXN_OPERATIONS_MAX).is_ok()),
         "Lease/LeaseGrant" => field!(8, lease_grant),
         "Lease/LeaseRevoke" => field!(9, lease_revoke),
-        // Skip requests with a plaintext password, because the server replaces the password with
-        // its hash before it proposes the request.
+        // Skip requests with a plaintext password. They never reach the Raft log in this form,
+        // because the server replaces the password with its hash before proposing the request.
         "Auth/UserAdd" => field!(1100, auth_user_add, |it| it.password.is_empty()),
         "Auth/UserDelete" => field!(1101, auth_user_delete),
         "Auth/UserGrantRole" => field!(1104, auth_user_grant_role),

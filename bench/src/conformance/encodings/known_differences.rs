@@ -35,8 +35,8 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Returns whether this known difference explains a difference that the test observed. The
-/// arguments are the call, the call's method, etcd's outcome and Quorate's outcome.
+/// An accepted difference between the behavior of etcd and Quorate. The fuzzer does not fail on a
+/// mismatch that such a difference explains.
 struct KnownDifference {
     reason: &'static str,
     /// Returns whether this known difference explains a mismatch that the test observed. The
@@ -191,9 +191,10 @@ mod tests {
         let duplicate = "etcdserver: duplicate key given in txn request".to_owned();
         let rejected = Outcome::Rejected(Code::InvalidArgument, duplicate);
         let exited = Outcome::Exited("panicked".to_owned());
-        // Both transactions delete a range and then put "a". The first deletes all keys from "a"
-        // onward, and Quorate and etcd are known to respond differently to it. The second deletes
-        // only up to "b", so a difference in the responses is not accepted.
+        // Both transactions delete a range and then put "a". `open_ended` deletes all keys from "a"
+        // onward. Quorate and etcd are known to respond differently to that, so `reason` must
+        // excuse the difference. `bounded` deletes only up to "b", so `reason` must not excuse the
+        // same difference.
         let open_ended = "KV/Txn=12081a060a0161120100120512030a0161";
         let bounded = "KV/Txn=12081a060a0161120162120512030a0161";
         assert!(reason(open_ended, &succeeded, &rejected).is_some());

@@ -101,9 +101,9 @@ impl<'a> MixedCluster<'a> {
                 known_differences::reason(call, &self.methods[&call.method], &exit, &alive)
             {
                 *self.stats.accepted.entry(reason).or_default() += 1;
-                // A known etcd bug in this call explains the exit. However, the real cause could be
-                // an earlier call that was sent to another member. To rule that out, replay only
-                // the earlier calls.
+                // `call` can trigger a known etcd bug, which would explain the exit. However, the
+                // real cause could be an earlier call that was sent to another member. To rule that
+                // out, replay the earlier calls without `call`.
                 return Box::pin(self.replay(&calls[..index])).await;
             }
         }
@@ -147,8 +147,8 @@ impl Running {
     }
 
     /// Waits until all members have the same data, by comparing text dumps of their state. Returns
-    /// `None` once the dumps are equal. On timeout, finds the first line at which two members'
-    /// dumps differ, and returns both versions of that line.
+    /// `None` once the dumps are equal. If two members' dumps still differ when the wait times out,
+    /// returns the first differing line from each of them.
     async fn wait_for_convergence(
         &mut self,
         methods: &BTreeMap<String, Method>,

@@ -75,7 +75,8 @@ pub(crate) struct Options {
     calls: Vec<String>,
 }
 
-/// A set of servers that executes calls and detects differences between them.
+/// A test harness that sends the same calls to several servers, and detects differences between the
+/// results.
 trait Harness {
     /// Executes `calls` on empty servers, and returns the first unexpected difference.
     async fn replay(&mut self, calls: &[Call]) -> Result<Option<Difference>, String>;
@@ -93,8 +94,8 @@ trait Harness {
 /// Counters for the final report.
 #[derive(Debug, Default)]
 struct Stats {
-    /// The number of differences between etcd and Quorate that were tolerated because
-    /// `known_differences` lists them. The key is the listed reason.
+    /// Counts the differences between etcd and Quorate that were tolerated because they are listed
+    /// in `known_differences`. Each map key is the reason that the list gives for a difference.
     accepted: BTreeMap<&'static str, u64>,
     /// The number of rejected requests, by error message. When [`ServerPair`] sends a request to
     /// both etcd and Quorate, only etcd's error is counted.
@@ -252,7 +253,8 @@ fn random_call(random: &mut SmallRng, methods: &BTreeMap<String, Method>, with_a
     }
 }
 
-/// Formats a difference with the calls that cause it and a command that reproduces it.
+/// Formats a report of one difference between the servers' behavior. The report includes the calls
+/// that cause the difference, and a command that reproduces it.
 fn report(
     options: &Options,
     methods: &BTreeMap<String, Method>,
@@ -284,8 +286,8 @@ fn report(
     text + "\n"
 }
 
-/// Truncates a server's response or data dump for the report. Long outputs are mostly identical on
-/// both servers, so they are not printed in full.
+/// Truncates a server's response or data dump for the report. A long output is not printed in full,
+/// because most of it is the same on the two servers that are compared.
 fn truncated(outcome: &str) -> String {
     const CHARS_MAX: usize = 2000;
     match outcome.char_indices().nth(CHARS_MAX) {

@@ -58,7 +58,8 @@ impl Sampler for Mutator<'_> {
 }
 
 impl Mutator<'_> {
-    /// Returns the message with a few random mutations, or occasionally unchanged or corrupted.
+    /// Returns the message with a few random mutations. Occasionally returns the message unchanged,
+    /// or corrupts it.
     pub(super) fn apply(&mut self, bytes: Vec<u8>, descriptor: &MessageDescriptor) -> Vec<u8> {
         if self.chance(UNCHANGED_PERCENT) {
             return bytes;
@@ -146,8 +147,8 @@ impl Mutator<'_> {
         known.choose(self.random).cloned()
     }
 
-    /// Inserts a known field number with the wrong wire type, which decoders must treat as an
-    /// unknown field.
+    /// Inserts a field that has a known field number but the wrong wire type. Decoders must treat
+    /// it as an unknown field.
     fn insert_wrong_wire_type(&mut self, fields: &mut Vec<Field>, descriptor: &MessageDescriptor) {
         let Some(known) = self.known_field(descriptor) else {
             return;
@@ -173,9 +174,10 @@ impl Mutator<'_> {
         }
     }
 
-    /// Inserts another occurrence of a field that the message type declares. The new field usually
-    /// goes first, and sometimes at a random position. If the field is part of a `oneof`, the
-    /// message can end up with two variants of that `oneof`.
+    /// Inserts a valid value for one of the fields that the message type declares, even if the
+    /// message already has that field. The new field is usually inserted first, and otherwise at a
+    /// random position. If the field is part of a `oneof`, the message can end up with two variants
+    /// of that `oneof`.
     fn duplicate_field(&mut self, fields: &mut Vec<Field>, descriptor: &MessageDescriptor) {
         let Some(known) = self.known_field(descriptor) else {
             return;

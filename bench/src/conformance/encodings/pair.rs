@@ -77,8 +77,8 @@ impl<'a> ServerPair<'a> {
         Ok(servers)
     }
 
-    /// Compares the servers' data after `calls` have run. It is unknown which call caused a
-    /// difference, so the returned difference covers all of them.
+    /// Compares the two servers' data after `calls` have run. If the data differs, the returned
+    /// `Difference` names all of `calls`, because any of them might be the cause.
     async fn compare_states(
         &self,
         servers: &mut [RunningServer; 2],
@@ -118,7 +118,8 @@ impl Harness for ServerPair<'_> {
                 if etcd.is_rejected() && ours.is_rejected() {
                     continue;
                 }
-                // After a known difference the servers' data may diverge, so reset both.
+                // The two servers' results differed in a known way. Their data might now differ
+                // too, so reset both servers.
                 self.running = Some(servers);
                 servers = self.prepare_round(with_auth).await?;
                 continue;

@@ -98,8 +98,8 @@ pub(super) fn normalize(bytes: &[u8], descriptor: &MessageDescriptor) -> String 
 }
 
 fn normalize_fields(fields: &[Field], descriptor: &MessageDescriptor) -> String {
-    // Only a member that has started has a name (field 2). The URLs of such a member are left out
-    // below, because they contain randomly chosen ports.
+    // A member has a name (field 2) only after it has started. The loop below omits the URLs of a
+    // started member, because they contain randomly chosen ports.
     let is_running = descriptor.name() == "Member" && fields.iter().any(|field| field.number == 2);
     let mut parts: Vec<String> = Vec::new();
     for field in fields {

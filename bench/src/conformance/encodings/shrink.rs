@@ -9,8 +9,8 @@ use super::schema::Method;
 use super::wire::{Field, Value, encode, parse};
 use super::{Difference, Harness};
 
-/// The time budget for shrinking. Attempts can be slow, because reproducing a difference may
-/// restart the servers.
+/// The time limit for minimizing a sequence of calls on which two servers behave differently. Each
+/// attempt can be slow, because it might have to restart the servers.
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Minimizes `calls`, a sequence that makes two servers behave differently. Stops when nothing more
@@ -81,12 +81,12 @@ pub(super) async fn shrink(
     (calls, difference)
 }
 
-/// Returns a copy of the message `fields` with one simplification applied, such as removing a field
-/// or shortening a value. The possible simplifications are numbered, and `step` selects one.
-/// Returns `None` if `step` is out of range.
+/// Returns a simplified copy of the protobuf message that `fields` represents. One simplification
+/// is applied, such as removing a field or shortening a value. The possible simplifications are
+/// numbered, and `step` selects one. Returns `None` if `step` is out of range.
 ///
-/// A caller that keeps the simplified message should not increment `step`. In the simplified
-/// message, the same number selects the next simplification to try.
+/// A caller that continues with the simplified message should not increment `step`. The
+/// simplifications are renumbered for that message, so the same number now selects the next one.
 fn simplified(fields: &[Field], mut step: usize) -> Option<Vec<Field>> {
     let mut fields = fields.to_vec();
     simplify(&mut fields, &mut step).then_some(fields)

@@ -16,7 +16,8 @@ use super::schema::{Method, normalize};
 
 /// Selects every key when used as both `key` and `range_end`.
 const ALL_KEYS: &str = "\x00";
-/// The key that is written to bring two servers to the same revision.
+/// A dummy key. The test writes it repeatedly to raise one server's revision to that of the other
+/// server.
 const FILLER_KEY: &str = "filler";
 
 /// The users that [`enable_auth`] creates. Each has the role at the same index in [`ROLES`].
@@ -27,7 +28,8 @@ const PASSWORD: &str = "p";
 const PERMITTED_START: &str = "a";
 const PERMITTED_END: &str = "b\x00";
 
-/// Sends a canonically encoded request as root and decodes the response.
+/// Sends `request` as the user `root`, and decodes the response. The request has its normal
+/// protobuf encoding, without any fuzzing.
 async fn unary<R: Message + Default>(
     client: &mut Client,
     method: &str,

@@ -1,14 +1,15 @@
 //! Abuse test: starts a member, sends it hostile traffic, and measures the latency of well-behaved
 //! clients.
 //!
-//! The server and the well-behaved clients share one core. The attacker is a separate process on
-//! another core, so the results show only the work that it causes in the server. Latency is
+//! The member and the well-behaved clients share one CPU core. The attacker runs as a separate
+//! process on another core, so the attacker's own CPU usage does not affect the results. Latency is
 //! measured in a quiet period before each attack, and again during the attack.
 //!
 //! Well-behaved clients use plaintext. TLS attacks go to a separate port of the same member.
 //!
-//! An optional baseline server gets the same attacks in alternating rounds. The test fails if a
-//! member exits, or does not serve requests after an attack.
+//! A second server can be given for comparison. The test then attacks the two servers in
+//! alternating rounds. The test fails if either server exits, or does not serve requests after an
+//! attack.
 
 pub(crate) mod attacker;
 mod attacks;
@@ -111,8 +112,8 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Runs all rounds of one attack, alternating between the servers. Returns one table line per
-/// server.
+/// Runs all rounds of one attack, alternating between the servers under test. Returns one row of
+/// the results table for each server.
 async fn run_attack(
     options: &Options,
     targets: &mut [Target],
@@ -121,8 +122,8 @@ async fn run_attack(
     let mut rounds: Vec<_> = targets.iter().map(|_| Vec::new()).collect();
     for _ in 0..options.rounds {
         for (number, rounds) in rounds.iter_mut().enumerate() {
-            // Run only the server that is about to be measured. The other server shares its core,
-            // and may still have work left from the last attack.
+            // Pause every server except the one that is about to be measured. The servers share a
+            // CPU core, and a server might still be busy with work from the last attack.
             for (other, target) in targets.iter_mut().enumerate() {
                 target.server.pause(other != number);
             }

@@ -7,7 +7,7 @@ use super::attacks::ConnectionCounts;
 use super::victims::Measurement;
 use crate::stats::median;
 
-/// The threshold for the final summary, which counts the attacks that raised the p99 latency of
+/// A slowdown factor. The final summary counts the attacks that raised the p99 latency of
 /// well-behaved clients by more than this factor.
 const SLOWDOWN_MAX: f64 = 2.0;
 
@@ -21,7 +21,9 @@ pub(super) struct Round {
     pub(super) memory: [u64; 3],
 }
 
-/// The results of all rounds of one attack: median p99 latencies, total counts, and maximum memory.
+/// One row of the results table, which combines all repetitions of one attack. It holds the median
+/// of their p99 latencies, the sum of their connection and request counts, and the maximum of their
+/// memory usage.
 pub(super) struct Row {
     attack: &'static str,
     counts: ConnectionCounts,
@@ -53,7 +55,7 @@ impl Row {
         }
     }
 
-    /// Returns the ratio of p99 latency under attack to p99 latency without it.
+    /// Returns the p99 latency during the attack, divided by the baseline p99 latency.
     fn slowdown(&self) -> f64 {
         self.attacked_ms / self.baseline_ms
     }

@@ -77,8 +77,9 @@ impl Victims {
         Ok(())
     }
 
-    /// Sends requests for `time` and returns their latencies. Meanwhile, calls `sample` every
-    /// [`MEMORY_SAMPLE_INTERVAL`], so that the caller can record the server's memory use.
+    /// Keeps sending requests until `time` has elapsed, and returns their latencies. Meanwhile,
+    /// calls `sample` every [`MEMORY_SAMPLE_INTERVAL`], so that the caller can record the server's
+    /// memory use.
     pub(super) async fn measure(&self, time: Duration, mut sample: impl FnMut()) -> Measurement {
         let measurement = RefCell::new(Measurement {
             succeeded: Latencies::new(),

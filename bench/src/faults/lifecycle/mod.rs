@@ -1,9 +1,9 @@
 //! Cluster lifecycle test: scale-up, member replacement, disk loss, rolling restart, snapshot
 //! catch-up, network partitions, quota exhaustion and scale-down.
 //!
-//! The steps run on real processes under load, and the client history is checked for
-//! linearizability. An optional baseline server runs the same steps, so that write downtime can be
-//! compared.
+//! These steps run on real processes under load, and the client history is checked for
+//! linearizability. Optionally, the steps are repeated with a second server binary, to compare how
+//! long writes are unavailable with each binary.
 
 mod steps;
 
@@ -126,9 +126,10 @@ async fn run_steps(
     steps::force_snapshot_catch_up(&mut runner, steps::Outage::Stopped).await?;
     if has_network {
         steps::partition(&mut runner).await?;
-        // Force the second snapshot transfer only now, after the partition steps have changed the
-        // leader. A leader that has sent a snapshot keeps its Raft log for a while. Under the old
-        // leader, a lagging follower would therefore catch up from the log instead of a snapshot.
+        // Run the second snapshot test only after the partition steps, which change the leader. The
+        // previous leader has already sent a snapshot, so it keeps its Raft log for a while. With
+        // that leader, a lagging follower would catch up from the log and would not need a
+        // snapshot.
         steps::force_snapshot_catch_up(&mut runner, steps::Outage::Isolated).await?;
     } else {
         println!("  skipped the partition steps: they need one network namespace per member");

@@ -10,7 +10,7 @@ use quorate_sim_real::server::Server;
 use quorate_testkit::retry::{until, until_with_attempt_timeout};
 
 /// The value of `--snapshot-count`: the number of entries after which etcd compacts its Raft log.
-/// It then keeps `CATCHUP_ENTRIES` entries for slow followers.
+/// The compaction keeps the last `CATCHUP_ENTRIES` entries for slow followers.
 pub(super) const SNAPSHOT_COUNT: u64 = 500;
 pub(super) const CATCHUP_ENTRIES: u64 = 100;
 /// etcd discards Raft log entries in batches of this many entries.
@@ -33,9 +33,9 @@ pub(super) async fn grow(
     Ok(())
 }
 
-/// Replaces every member with a new, empty one. The first member is removed while it is the leader,
-/// and every later member while it is a follower. A leadership transfer before each removal ensures
-/// this.
+/// Replaces every member with a new, empty one. Before each removal, this function transfers
+/// leadership so that the first member is removed as the leader, and every later member is removed
+/// as a follower.
 pub(super) async fn replace_all(runner: &mut StepRunner, server: &Server) -> Result<(), String> {
     for (index, name) in runner.fleet.names().into_iter().enumerate() {
         let is_leader = index == 0;
@@ -142,12 +142,13 @@ pub(super) async fn force_snapshot_catch_up(
         .await
 }
 
-/// Waits until an isolated member has dropped its peer connections. While those connections are
-/// open, TCP can still deliver their queued data once the partition heals. The member could then
-/// catch up without the snapshot that the test expects.
+/// Waits until an isolated member has closed its peer connections. If they stayed open, TCP could
+/// deliver their buffered data once the partition heals. The member could then catch up without the
+/// snapshot that the test expects.
 ///
-/// Callers skip this wait for etcd 3.7, which takes many minutes to drop the connections. An etcd
-/// member needs a snapshot anyway, because the test writes more data than its connections queue.
+/// Callers skip this wait for etcd 3.7, which takes many minutes to close the connections. An etcd
+/// member needs a snapshot anyway, because the test writes more data than the connections can
+/// buffer.
 async fn wait_until_disconnected(fleet: &Fleet, name: &str) -> Result<(), String> {
     let member = fleet.member(name);
     let others = fleet.names_except(name);
@@ -175,7 +176,8 @@ async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
         .raft_index)
 }
 
-/// Whether every online member has discarded the Raft log entries that follow `index`.
+/// Returns whether the Raft log of every online member now starts after `index`. A follower that
+/// stopped at `index` then needs a snapshot to catch up.
 async fn is_log_compacted(fleet: &Fleet, index: u64) -> Result<bool, String> {
     for member in fleet.online_members() {
         // Quorate sends entries to followers from its WAL files, so check where the WAL starts.

@@ -84,9 +84,9 @@ pub(super) async fn follow(options: &Options, quoratectl: &Path) -> Result<bool,
     runner.finish().await
 }
 
-/// Executes the steps of a migration plan. A restart consists of three steps: stopping the member,
-/// starting it, and the command that follows. These are reported together as one row of the
-/// results.
+/// Executes the steps of a migration plan, and reports each step as one row of the results. The
+/// exception is a restart, whose three steps share one row: stopping the member, starting it, and
+/// running the plan's next command.
 async fn execute(
     runner: &mut StepRunner,
     commands: &CommandRunner,
@@ -130,8 +130,8 @@ impl CommandRunner {
         let endpoints = runner.fleet.urls().join(",");
         let command = format!("quoratectl --endpoints {endpoints} check migration -w json");
         let command = command.split(' ').map(str::to_owned);
-        // Ignore the exit status, which only signals that the migration is blocked. The JSON output
-        // has the details.
+        // Ignore the exit status. A nonzero status only signals that the migration is blocked, and
+        // the JSON output reports that in more detail.
         let output = self.run(command.collect()).await?;
         serde_json::from_slice(&output.stdout).map_err(|error| format!("{error}: {output:?}"))
     }

@@ -1,8 +1,8 @@
 //! Decodes the request in a Raft entry, and validates entries before they are proposed.
 //!
-//! A committed entry that cannot be applied stops every member, and stops it again after each
-//! restart. The last check before a proposal therefore decodes the entry in the same way as the
-//! apply code will. The check also enforces etcd's limits, because the cluster may include etcd
+//! If a committed entry cannot be applied, every member exits, and exits again after each restart.
+//! To prevent that, an entry is decoded just before it is proposed, in the same way as when it is
+//! applied. The entry must also be within etcd's limits, because the cluster may include etcd
 //! members.
 
 use bytes::Bytes;
@@ -16,16 +16,16 @@ use crate::checkpoint::bolt::KEY_BYTES_MAX;
 pub use crate::compat::apply_entry::*;
 use crate::error::RequestError;
 
-/// The maximum length of a user or role name. Names are bbolt keys in etcd, and an etcd member
-/// crashes on a longer one.
+/// The maximum length of a user or role name, in bytes. etcd stores these names as bbolt keys, and
+/// an etcd member crashes if a name exceeds bbolt's key size limit.
 pub const NAME_BYTES_MAX: usize = KEY_BYTES_MAX;
 
 /// Decodes the request in a Raft entry of type `EntryNormal`. The decoder is as lenient as etcd's,
 /// and accepts the same nesting depth. The caller's stack must be large enough for that depth.
 ///
-/// Returns `None` for an etcd v2 request that changes no v3 data. For example, etcd 3.5 and older
-/// use v2 requests to publish member attributes and the cluster version. `State::apply_v2` applies
-/// those two kinds separately.
+/// Returns `None` for an etcd v2 request that changes no v3 data. Examples are the v2 requests with
+/// which etcd 3.5 and older publish member attributes and the cluster version. Those requests are
+/// applied by `State::apply_v2` instead.
 pub fn read(entry: Bytes) -> Result<Option<pb::InternalRaftRequest>, ReadError> {
     if is_v2_without_effect(&entry) {
         return Ok(None);
@@ -88,9 +88,11 @@ struct V2Request {
     path: String,
 }
 
-/// Recognizes two v2 requests: `QGET`, the quorum read that etcd 3.4 proposes for every `/health`
-/// probe, and `SYNC`, which expires v2 keys. Both have an empty path and value, so they would
-/// otherwise decode as a v3 put of the empty key.
+/// Returns whether `entry` is a `QGET` or `SYNC` request of etcd's v2 API. `QGET` is the quorum
+/// read that etcd 3.4 proposes for every `/health` probe. `SYNC` expires v2 keys.
+///
+/// Both requests have an empty path and value. Without this check, they would be decoded as a v3
+/// put with an empty key.
 fn is_v2_without_effect(entry: &[u8]) -> bool {
     const METHOD: u32 = 2;
     matches!(first_bytes_field(entry), Some((METHOD, b"QGET" | b"SYNC")))
@@ -109,7 +111,8 @@ fn is_v2_cluster_metadata(entry: &[u8]) -> bool {
     method == "PUT" && path.ends_with(suffix)
 }
 
-/// Returns the reason why this version cannot apply a normal entry, or `None` if it can.
+/// Returns the reason why this version of Quorate cannot apply `entry`, or `None` if the entry is
+/// supported. `entry` is the payload of a Raft entry of type `EntryNormal`.
 pub fn unsupported_reason(entry: &Bytes) -> Option<String> {
     match read(entry.clone()) {
         Err(error) => Some(not_a_request(&error)),
@@ -161,8 +164,9 @@ fn is_unknown_kind(request: &pb::InternalRaftRequest) -> bool {
     *request == empty
 }
 
-/// Checks, before `entry` is proposed, that every member will be able to apply it. This check
-/// rejects some entries that [`read`] accepts.
+/// Checks that every member will be able to apply `entry`. Call this function before proposing the
+/// entry. The check is stricter than [`read`], which decodes entries that are already in the Raft
+/// log.
 ///
 /// # Errors
 /// Returns the error to send to the client.

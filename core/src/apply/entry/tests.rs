@@ -10,9 +10,10 @@ use crate::mvcc::Store;
 use crate::request;
 use crate::testing::requests::{compare_request, op, put_request, raft_request, txn_request};
 
-/// The maximum nesting depth of transactions, derived from the limit on nested protobuf messages.
-/// Each nested transaction takes two message levels. Four more levels go to the Raft entry's
-/// request, the outer transaction, the innermost operation and its put.
+/// The maximum nesting depth of transactions, derived from `LEVELS_MAX`, the limit on nested
+/// protobuf messages. Each nested transaction uses two levels. Four more levels are used by the
+/// `InternalRaftRequest`, the outermost transaction, the innermost operation, and the put inside
+/// that operation.
 const TXN_DEPTH_MAX: usize = (LEVELS_MAX as usize - 4) / 2;
 
 fn nested(depth: usize) -> pb::TxnRequest {
@@ -44,8 +45,8 @@ fn accepted_txn_is_decoded_and_applied_at_any_depth() {
     }
     let too_deep = encoded(raft_request!(txn: nested(TXN_DEPTH_MAX + 1)));
     assert_eq!(check(&too_deep), Err(RequestError::TooManyOps));
-    // Quorate does not propose such a deep transaction, but an etcd member may, so the entry must
-    // still be applicable.
+    // Quorate does not propose such a deeply nested transaction, but an etcd member of the same
+    // cluster might. Quorate must therefore still be able to apply the entry.
     assert_eq!(unsupported_reason(&too_deep), None);
 }
 

@@ -3,9 +3,9 @@
 //! Each operation is a deterministic function of the store, the leases and the request. All
 //! validation runs before the first write, so no rollback is needed.
 //!
-//! Only the member that the client is waiting on needs a response. The other members pass
-//! [`ResponseMode::Unwanted`], which skips the reads that build the response. Validation is never
-//! skipped.
+//! Every member applies each request, but only the member that received it from the client needs a
+//! response. The other members pass [`ResponseMode::Unwanted`], which skips the reads that build
+//! the response. Validation is never skipped.
 
 pub use crate::compat::apply_kv::*;
 
@@ -154,10 +154,12 @@ fn put_in_txn(
     if old_lease != lease {
         detach(lessor, old_lease, &request.key);
     }
-    // Attach the key to the lease even if the lease ID is unchanged, because the key may not be
-    // attached yet. That happens if the lease did not exist when the key was loaded from a
-    // checkpoint, and was granted later. With `ignore_lease`, the lease may still not exist, and
-    // then `attach` does nothing.
+    // Attach the key even if its lease ID is unchanged. A key that was loaded from a checkpoint is
+    // unattached if its lease did not exist at that time, but the lease might have been granted
+    // since.
+    //
+    // If the lease still does not exist, which is possible with `ignore_lease`, `attach` does
+    // nothing.
     if lease.0 != 0 {
         lessor.attach(lease, &request.key);
     }

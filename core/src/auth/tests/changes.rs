@@ -148,9 +148,9 @@ fn grant_updates_only_the_first_permission_of_a_key() {
         grant("reader", Type::Read, b"a", b"c"),
         grant("reader", Type::Write, b"a", b"c"),
     ]);
-    // As in etcd 3.7.4, a grant compares its range only with the first permission that has the same
-    // start key, here [a, b). The second grant of [a, c) therefore adds a duplicate instead of
-    // updating the existing [a, c).
+    // To find an existing permission to update, a grant examines only the first permission with the
+    // same start key, as in etcd 3.7.4. Here, that permission is [a, b). The second grant of [a, c)
+    // therefore does not find the existing [a, c), and adds a duplicate.
     let permissions = [
         permission(Type::Read, b"a", b"b"),
         permission(Type::Read, b"a", b"c"),
@@ -176,8 +176,9 @@ fn grant_that_leaves_a_stale_permission_is_detected() {
     // The role's first permission that starts at key `a` covers the range [a, b). Granting that
     // range again updates the permission in place, so no stale permission remains.
     assert!(!leaves_stale("editor", Type::Read, b"b"));
-    // The role already has `Readwrite` on [a, c). Granting the same permission again adds a
-    // duplicate, but leaves the role with no more access than requested.
+    // The role already has `Readwrite` on [a, c). Granting `Readwrite` on that range again adds a
+    // duplicate permission. The old permission is not stale, because it allows no more than the new
+    // grant does.
     assert!(!leaves_stale("editor", Type::Readwrite, b"c"));
     // No existing permission has the range [a, d), so the grant cannot leave an outdated permission
     // for that range behind.

@@ -156,8 +156,9 @@ impl Model {
                     return Err(InvalidAuthMgmt);
                 }
                 let grants = self.grants_of(role)?;
-                // The model always replaces the permission with the same range. etcd can add a
-                // duplicate instead, but `is_ambiguous` skips the steps in which that happens.
+                // If the role already has a permission for this key range, the model replaces it.
+                // etcd sometimes adds a duplicate instead, but the test skips those steps (see
+                // `is_ambiguous`).
                 grants.retain(|(_, existing, existing_end)| existing != key || existing_end != end);
                 grants.push((kind, key.into(), end.into()));
             }

@@ -38,9 +38,9 @@ impl FileChecksum {
 }
 
 impl Database {
-    /// Verifies the whole-file checksum that Quorate adds to the bbolt files that it writes. Skips
-    /// the check if the file has no checksum, or if bbolt itself has since modified the file,
-    /// because bbolt does not update the checksum.
+    /// Verifies the whole-file checksum, which Quorate adds to each bbolt file that it writes.
+    /// Skips the check if the file has no checksum. Also skips it if the bbolt library has modified
+    /// the file since Quorate wrote it, because bbolt does not update the checksum.
     pub fn verify_checksum(&self) -> Result<(), DatabaseError> {
         self.verify_checksum_with_progress(|_| {})
     }

@@ -46,7 +46,8 @@ pub(super) use checksum::without_checksum;
 pub use read::{Bucket, Database, Item, Items};
 pub use write::{MemoryFile, Writer, Written};
 
-/// The page size that Quorate writes, which is also etcd's on almost all machines.
+/// The page size of the bbolt files that Quorate writes. etcd uses the same page size on almost all
+/// machines.
 pub const PAGE_SIZE: usize = 4096;
 
 /// The maximum key length that bbolt accepts in a write. The format can hold longer keys, and bbolt

@@ -51,7 +51,7 @@ impl PageLocation {
         }
     }
 
-    /// Returns a corruption error for the byte at offset `at` from this location.
+    /// Returns a corruption error that points to the byte `at` bytes past this location.
     pub(super) fn damaged(&self, at: usize, problem: impl Into<String>) -> DatabaseError {
         DatabaseError::Damaged {
             page: self.page,

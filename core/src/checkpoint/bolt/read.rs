@@ -1,9 +1,12 @@
 //! A zero-copy reader for untrusted bbolt files.
 //!
-//! Malicious input cannot cause a panic or an infinite loop. Every access is bounds-checked against
-//! its page, and trees are at most [`DEPTH_MAX`] levels deep. In addition, only a root page may be
-//! empty, and keys must increase across the whole traversal. These two rules make it an error to
-//! reach a page twice, so a traversal visits no more pages than the file has.
+//! Malicious input cannot cause a panic or an infinite loop:
+//!
+//! - Every access is bounds-checked against its page.
+//! - A tree can be at most [`DEPTH_MAX`] levels deep.
+//! - Keys must increase across the whole traversal, and every page except a root must have a key.
+//!   Reaching a page twice would repeat a key, which is an error. A traversal therefore visits no
+//!   more pages than the file has.
 
 use bytes::Bytes;
 

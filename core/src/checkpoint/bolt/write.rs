@@ -392,7 +392,8 @@ impl<F: DiskFile> PageWriter<F> {
     }
 }
 
-/// An in-memory [`DiskFile`], for databases that are sent or tested rather than stored.
+/// An in-memory [`DiskFile`]. It holds a database that does not need to be on disk, because the
+/// database is only sent elsewhere or used in a test.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemoryFile(pub Vec<u8>);
 

@@ -110,7 +110,8 @@ impl<D: Disk> SnapshotFileWriter<D> {
         self.length
     }
 
-    /// Syncs and renames the file, and returns its final path and its content.
+    /// Syncs the received snapshot file and renames it from its temporary path to its final path.
+    /// Returns the final path and the file's content.
     pub fn finish(mut self) -> Result<(String, Content), DiskError> {
         let content = remove_on_error(&mut self.disk, &self.temporary_path, |disk| {
             self.file.sync()?;
@@ -157,7 +158,8 @@ pub fn open_snapshot<D: Disk>(
     Ok((database, membership.unwrap_or_default()))
 }
 
-/// Deletes the received snapshot at `path`, for callers that have no [`Install`] for it.
+/// Deletes the received snapshot file at `path`. Use this function if the snapshot never became
+/// ready to install (an [`Install`]), for example because it failed to load.
 pub fn remove_received<D: Disk>(disk: &mut D, path: &str) -> Result<(), DiskError> {
     remove_if_exists(disk, path)
 }
@@ -165,9 +167,9 @@ pub fn remove_received<D: Disk>(disk: &mut D, path: &str) -> Result<(), DiskErro
 /// Cleans up the snapshot directory at startup, before the checkpoint is loaded. `wal_start` is the
 /// Raft index in the WAL's last snapshot record.
 ///
-/// etcd may have stopped after it received a snapshot and recorded it in the WAL, but before it
-/// renamed the file to `db`. This function installs such a snapshot. It removes all other received
-/// snapshots and temporary files.
+/// etcd installs a received snapshot in two steps: it records the snapshot in the WAL, and then
+/// renames the snapshot's file to `db`. If etcd stopped between these steps, this function does the
+/// rename. All other received snapshots and all temporary files are removed.
 pub fn recover_snapshots<D: Disk>(
     disk: &mut D,
     wal_start: Index,

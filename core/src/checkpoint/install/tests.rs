@@ -40,7 +40,8 @@ fn installed_index(disk: &TestDisk) -> u64 {
     loaded.contents.consistent_index.0
 }
 
-/// Returns the names of snapshot files that are partial or not installed.
+/// Returns the names of leftover snapshot files: those that were only partly received, and those
+/// that were received but not installed.
 fn leftovers(disk: &TestDisk) -> Vec<String> {
     let names = disk.list(DIRECTORY).unwrap();
     let is_transfer_file =

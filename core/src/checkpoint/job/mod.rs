@@ -34,8 +34,8 @@ const SNAP_TEMPORARY: &str = "member/snap/db.tmp.membership";
 /// The number of `.snap` files to retain, like etcd's `--max-snapshots`.
 const SNAPS_KEPT: usize = 5;
 
-/// The number of MVCC rows (versions of keys) that are read from the store per acquisition of its
-/// lock.
+/// The number of MVCC rows (versions of keys) that a checkpoint job reads each time that it locks
+/// the store.
 const BATCH_ROWS: usize = 1024;
 
 /// A checkpoint to be written: a consistent view of all state at one applied index.
@@ -169,9 +169,9 @@ pub(crate) fn write_checkpoint<D: Disk, E: From<DiskError>>(
 /// Durably renames the file at path `next` to `db`, adds the matching `.snap` file, and removes the
 /// oldest `.snap` files.
 ///
-/// The content of the `.snap` file is written to a temporary file first. If the disk is full, this
-/// function therefore fails before it replaces the old `db`. The old `db` must survive such a
-/// failure, because the node keeps offering that checkpoint to followers.
+/// The `.snap` file is written under a temporary name before `db` is replaced. If the disk is full,
+/// this write fails while the old `db` is still in place. The old `db` must survive such a failure,
+/// because the Raft node keeps offering it to followers as a snapshot.
 pub(super) fn replace_database<D: Disk>(
     disk: &mut D,
     next: &str,

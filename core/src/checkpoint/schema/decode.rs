@@ -225,9 +225,9 @@ fn messages<M: Fields>(
     })
 }
 
-/// Checks that a decoded value, such as a user or a lease, was stored under a `key` equal to its
-/// own `name` or ID. Otherwise the next checkpoint would write the value under a different key,
-/// where it could collide with another value.
+/// Checks that a decoded record, such as a user or a lease, is stored under the right key. `key`
+/// must equal `name`, the name or ID inside the record. Otherwise, the next checkpoint would write
+/// the record under a different key, where it could collide with another record.
 fn check_key_matches(bucket: &'static str, key: &[u8], name: &[u8]) -> Result<(), DatabaseError> {
     if key != name {
         let problem = format!(

@@ -54,7 +54,7 @@ pub(in crate::checkpoint) fn write<F: DiskFile, E: From<DiskError>>(
     Ok(writer.finish()?)
 }
 
-/// Writes a bucket with one pair per item.
+/// Writes a bbolt bucket that holds one key-value pair for each element of `items`.
 fn put_each<F: DiskFile, T>(
     writer: &mut Writer<F>,
     bucket: &str,
@@ -132,8 +132,8 @@ fn compact_value(revision: Revision) -> Vec<u8> {
     revision_bytes(revision.0, 0).to_vec()
 }
 
-/// Encodes the revision of `row` as a bbolt key. Returns a buffer that starts with the key, and the
-/// key's length, which is one byte greater for a tombstone.
+/// Encodes the revision of `row` as a bbolt key. Returns a fixed-size buffer and the number of
+/// bytes in it that form the key. The key of a tombstone has one extra byte.
 fn row_key(row: &Row) -> ([u8; 18], usize) {
     let mut key = [TOMBSTONE; 18];
     key[..17].copy_from_slice(&revision_bytes(row.main, row.sub));

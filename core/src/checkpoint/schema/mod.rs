@@ -157,7 +157,8 @@ impl<'de> Deserialize<'de> for MemberRecord {
 #[serde(remote = "MemberId")]
 struct MemberIdJson(u64);
 
-/// The JSON layout of a [`MemberRecord`], whose fields etcd writes in this order.
+/// The JSON layout of a [`MemberRecord`]. The fields are declared in the order in which etcd writes
+/// them.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "MemberRecord")]
 struct MemberJson {

@@ -63,8 +63,9 @@ pub fn encode(contents: &Contents) -> Vec<u8> {
     ))
 }
 
-/// Extracts the v2 store JSON from a `.snap` file, for use in a Raft snapshot message to etcd.
-/// Returns `None` if the file is corrupt.
+/// Extracts the JSON of etcd's v2 store, which holds the membership, from a `.snap` file. The JSON
+/// is included in Raft snapshot messages that are sent to etcd members. Returns `None` if the file
+/// is corrupt.
 pub fn membership(file: &Bytes) -> Option<Bytes> {
     snapshot(file)?.data
 }

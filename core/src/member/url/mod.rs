@@ -176,8 +176,8 @@ pub fn sort(urls: &mut [Url]) {
 struct Parts<'a> {
     /// The scheme in lowercase.
     scheme: String,
-    /// The text after the scheme if it does not start with a slash, such as `me` in `mailto:me`. Go
-    /// calls it the opaque part.
+    /// The text after the scheme's colon, such as `me` in `mailto:me`. Empty if that text starts
+    /// with a slash. Go calls this the opaque part of a URL.
     opaque: &'a str,
     /// Whether `//` follows the scheme.
     has_authority: bool,

@@ -4,7 +4,8 @@ use serde::Deserialize;
 
 use super::*;
 
-/// Results recorded from etcd 3.7.4's `types.NewURLs` for mistyped URLs, one JSON object per line.
+/// Mistyped URLs, each with the result that `types.NewURLs` in etcd 3.7.4 returned for it. The file
+/// has one JSON object per line.
 const ETCD_RESULTS: &str = include_str!("../../../tests/data/urls.jsonl");
 
 #[derive(Deserialize)]

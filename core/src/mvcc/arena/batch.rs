@@ -1,8 +1,8 @@
-//! Batches of rows (versions of keys) that can be read after the store's lock is released.
+//! Batches of rows (versions of keys). A batch stays readable after the store's lock is released.
 //!
-//! Rows with consecutive revisions are mostly adjacent in the arena's buffers. Creating a batch
-//! therefore only copies the rows' small headers and increments reference counts. As a result, a
-//! scan of the whole history rarely blocks the writer.
+//! Rows with consecutive revisions are mostly adjacent in the store's reference-counted buffers. A
+//! batch therefore shares those buffers, and copies only each row's small header. Creating a batch
+//! is so cheap that a scan of the whole history rarely blocks the store's writer.
 
 use std::sync::Arc;
 
@@ -20,20 +20,21 @@ pub(in crate::mvcc) struct RowBatch {
     runs: Vec<Run>,
 }
 
-/// Consecutive rows of a batch that are in the same chunk. Their slots (indexes within the chunk)
-/// ascend, but may have gaps.
+/// Consecutive rows (key versions) of a batch that are stored in the same chunk, which is one of
+/// the store's buffers. The rows are in ascending order within the chunk, but are not necessarily
+/// adjacent there.
 #[derive(Debug)]
 struct Run {
     rows: usize,
     first_slot: usize,
-    /// The headers of all of the chunk's rows from the first row of this `Run` to its last. Some
-    /// rows in between may not belong to the `Run`.
+    /// The row headers of a contiguous range of the chunk, from this `Run`'s first row to its last.
+    /// The range can include rows that do not belong to the `Run`.
     headers: Vec<Header>,
     bases: Vec<Option<Arc<Base>>>,
     main_base: i64,
     /// The encoded `KeyValue`s, one for each row that `headers` describes.
     bytes: Bytes,
-    /// The offset of `bytes` within the chunk. `end` is the offset just past the last record.
+    /// `start..end` is the byte range of `bytes` within the chunk.
     start: usize,
     end: usize,
 }
@@ -48,8 +49,8 @@ pub(in crate::mvcc) struct BatchRow {
 }
 
 impl Arena {
-    /// Collects the key versions at `rows` into a batch that can be read after the store's lock is
-    /// released.
+    /// Collects the key versions that are stored at the locations in `rows`. The returned batch can
+    /// still be read after the store's lock is released.
     pub(in crate::mvcc) fn read_batch(&self, rows: Vec<Location>) -> RowBatch {
         let follows = |one: &Location, next: &Location| {
             one.chunk() == next.chunk() && one.slot() < next.slot()

@@ -1,6 +1,6 @@
-//! Injects bit rot directly into the values that the store reads from files. In a real server,
-//! those values are memory-mapped, so a corrupted file corrupts them too. The simulator's files are
-//! not memory-mapped, so corrupting a file would not affect values that were already loaded.
+//! Injects bit rot into the store's file-backed values, which are values that the store reads from
+//! a file on demand. A real server memory-maps the file, so corrupting the file corrupts the values
+//! too. The simulator does not memory-map its files, so it must corrupt the loaded values directly.
 
 use std::sync::Arc;
 

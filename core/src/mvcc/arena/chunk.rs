@@ -13,13 +13,14 @@ use crate::types::Index;
 pub(super) struct Chunk {
     pub(super) data: Data,
     pub(super) headers: Vec<Header>,
-    /// For each row, the value that is stored outside the chunk, either compressed or in a file.
-    /// The indexes match those of `headers`. If a row's element is `None` or past the end of this
-    /// vector, the row's value is in `data`.
+    /// The values that are stored outside the chunk, either compressed or in a file. The vector has
+    /// one element per row (key version), in the same order as `headers`. If a row's element is
+    /// `None` or missing, the row's value is in `data`.
     pub(super) bases: Vec<Option<Arc<Base>>>,
-    /// The total size of this chunk's file-backed values, which are read from a file instead of
-    /// being held in memory. They count toward the chunk's capacity, because the compressor copies
-    /// such a value into the chunk if the value is incompressible.
+    /// The total size of this chunk's values that are read from a file instead of being held in
+    /// memory. These bytes count toward the chunk's capacity, because they might have to fit into
+    /// the chunk later: if the compressor cannot compress such a value, it copies the value into
+    /// the chunk.
     pub(super) file_backed_bytes: usize,
     /// The number of rows (versions of keys) in the chunk that have not been removed. The chunk is
     /// freed when this count reaches zero.
@@ -30,8 +31,9 @@ pub(super) struct Chunk {
     /// pair.
     pub(super) main_base: i64,
     pub(super) main_max: i64,
-    /// The indexes of the Raft entries that wrote the chunk's first and last row (key version). An
-    /// index is 0 if its row was restored from a checkpoint or moved by compaction.
+    /// The Raft indexes of the entries that wrote the chunk's first row and its last row. A row is
+    /// one version of a key. The index is 0 for a row that was loaded from a checkpoint, or that
+    /// compaction moved here from another chunk.
     pub(super) entries: (Index, Index),
     /// Whether the chunk has large incompressible values, either still in memory or already
     /// replaced with references to a file.
@@ -62,8 +64,8 @@ impl Chunk {
             && self.relative(main).is_some()
     }
 
-    /// Returns the main revision `main` as an offset from `main_base`, or `None` if the offset does
-    /// not fit in the 32 bits that a row header has for it.
+    /// Returns the offset of the revision `main` from the chunk's first revision, `main_base`. Row
+    /// headers store this offset in 32 bits, so returns `None` if it does not fit.
     fn relative(&self, main: i64) -> Option<i32> {
         i32::try_from(main.checked_sub(self.main_base)?).ok()
     }
@@ -142,7 +144,8 @@ pub(super) struct Header {
     pub(super) main: i32,
     /// The sub revision. The top bit ([`KEPT`]) marks a row that the current compaction keeps.
     pub(super) sub: u32,
-    /// The record's byte offset in the chunk. The top bit ([`REMOVED`]) marks a compacted row.
+    /// The record's byte offset in the chunk. The top bit ([`REMOVED`]) is set if compaction has
+    /// removed this version of the key.
     pub(super) offset: u32,
 }
 

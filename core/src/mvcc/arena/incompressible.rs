@@ -8,16 +8,18 @@ use super::rewrite::FrozenChunk;
 use super::{Arena, Lane};
 use crate::types::Index;
 
-/// The maximum number of arena chunks that the search for incompressible values examines each time
-/// it holds the store's lock.
+/// The maximum number of memory chunks to search for incompressible values without releasing the
+/// store's lock.
 const SCAN_CHUNKS_MAX: usize = if cfg!(test) { 2 } else { 1024 };
 
-/// The arena chunks whose incompressible values are still in memory, in Raft log order. These
-/// values are waiting to be offloaded: replaced with references to a checkpoint or WAL segment.
+/// The arena chunks that still hold incompressible values in memory, in Raft log order. To free
+/// that memory, the store later replaces each such value with a reference to its copy in a
+/// checkpoint or WAL segment. This is called offloading.
 #[derive(Debug, Default)]
 pub(super) struct OffloadQueue {
-    /// The total size in bytes of the incompressible values in each chunk. The map is keyed by
-    /// (index of the last Raft entry that wrote to the chunk, chunk number).
+    /// For each chunk (block of memory), the total size of its incompressible values, in bytes. The
+    /// map key is (Raft index, chunk number), where the index is that of the last entry that wrote
+    /// to the chunk.
     chunks: BTreeMap<(Index, usize), usize>,
     bytes: usize,
 }
@@ -46,8 +48,8 @@ pub(in crate::mvcc) struct IncompressibleChunk {
 }
 
 impl Arena {
-    /// Returns the total size of the values that are queued for offloading, which replaces a value
-    /// in memory with a reference to its copy on disk.
+    /// Returns the total size of the values that are waiting to be offloaded. Offloading replaces a
+    /// value in memory with a reference to its copy on disk.
     pub(in crate::mvcc) fn offload_queue_bytes(&self) -> usize {
         self.offload_queue.bytes
     }
@@ -65,9 +67,11 @@ impl Arena {
     }
 
     /// Runs one step of a scan for chunks that hold incompressible values. The step starts at chunk
-    /// number `from`. It skips chunks that hold only rows from Raft entries after `until`. It also
-    /// skips newly written chunks that are still queued to be offloaded (have their values replaced
-    /// with file references).
+    /// number `from`, and skips two kinds of chunk:
+    ///
+    /// - Chunks that were written entirely by Raft entries after index `until`.
+    /// - Newly written chunks that are still in the offload queue. Chunks wait in that queue for
+    ///   their values to be replaced with file references.
     ///
     /// Returns the first matching chunk, if this step finds one, and the chunk number at which to
     /// resume. Returns `None` when the scan is complete.
@@ -90,9 +94,10 @@ impl Arena {
                 .as_ref()
                 .filter(|it| it.is_incompressible)?;
             let (first, last) = chunk.entries;
-            // Skip a newly written chunk that is still in the offload queue, because
-            // `next_to_offload` will handle it. Do not skip a queued chunk that compaction filled
-            // (`last` is 0), because its rows may already refer to an outdated file.
+            // Chunks in `offload_queue` are waiting for their values to be replaced with references
+            // to a file. Skip a queued chunk that holds new writes, because `next_to_offload` will
+            // handle it. Do not skip a queued chunk that compaction filled (`last` is 0), because
+            // some of its values might already refer to an outdated file.
             let is_new = last > Index(0) && self.offload_queue.chunks.contains_key(&(last, number));
             (first <= until && !is_new).then_some((last, number))
         };

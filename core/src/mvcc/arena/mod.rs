@@ -33,7 +33,8 @@ use crate::types::Index;
 /// The capacity of a chunk. When the next record does not fit, the chunk is *frozen*: it becomes
 /// immutable, and a new chunk is started.
 const CHUNK_BYTES: usize = if cfg!(test) { 2 << 10 } else { 256 << 10 };
-/// Records of at least this size get their own chunk, which limits the unused space in a chunk.
+/// A record of at least this size gets a chunk of its own. This limits the space that is wasted at
+/// the end of a shared chunk when the next record does not fit.
 pub(super) const LARGE_RECORD_BYTES: usize = if cfg!(test) { 256 } else { 32 << 10 };
 /// The number of low bits in a [`Location`] that select the row within its chunk.
 const SLOT_BITS: u32 = 10;
@@ -42,9 +43,9 @@ const SLOT_BITS: u32 = 10;
 const CHUNK_ROWS_MAX: usize = 1 << SLOT_BITS;
 /// The maximum number of chunks. The highest chunk number is reserved for [`Location::NONE`].
 ///
-/// This maximum limits the store to two billion rows and 512 GiB. If every record is exactly
-/// [`LARGE_RECORD_BYTES`] long, the limit is only 64 GiB, because each such record gets its own
-/// chunk.
+/// As a result, the store can hold at most two billion key versions and 512 GiB. In the worst case,
+/// it can hold only 64 GiB. That happens if every record is exactly [`LARGE_RECORD_BYTES`] long,
+/// because each such record occupies a chunk of its own.
 const CHUNKS_MAX: usize = (1 << (31 - SLOT_BITS)) - 1;
 
 const TOMBSTONE: u32 = 1 << 31;
@@ -52,8 +53,8 @@ const KEPT: u32 = 1 << 31;
 const REMOVED: u32 = 1 << 31;
 
 /// A 32-bit reference to a row (one version of a key). It holds a tombstone flag, a chunk number
-/// and the row's index within the chunk (its *slot*). The tombstone flag is stored here because it
-/// is checked too often to read the row each time.
+/// and the row's index within the chunk (its *slot*). The tombstone flag is checked very often, so
+/// it is stored here, where a check does not need to read the row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Location(u32);
 
@@ -88,43 +89,44 @@ impl Location {
     }
 }
 
-/// Selects the chunk that a row is added to. Two chunks are open at a time: one for new rows, and
-/// one for rows that survived a compaction. As in a generational garbage collector, the survivors
-/// are kept separate because they are likely to be long-lived.
+/// Selects the chunk (buffer) to which a row (one version of a key) is added. Two chunks are open
+/// at a time: one for new rows, and one for rows that survived a compaction. As in a generational
+/// garbage collector, the survivors are kept separate because they are likely to be long-lived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     New = 0,
     Survivors = 1,
 }
 
-/// The storage for all rows of the store.
+/// An arena allocator that holds every stored version of every key. Each version is called a row.
 #[derive(Debug, Default)]
 pub(super) struct Arena {
     /// The chunks by number. A freed chunk leaves `None`, and its number goes to `free_numbers` for
     /// reuse.
     chunks: Vec<Option<Chunk>>,
     free_numbers: Vec<usize>,
-    /// For each [`Lane`] (new rows, and rows that survived a compaction), the index in `chunks` of
-    /// the chunk that is being filled.
+    /// The index in `chunks` of the chunk that is currently being filled, for each of the two
+    /// [`Lane`]s. One lane stores newly written rows. The other stores rows that survived a
+    /// compaction.
     filling: [Option<usize>; 2],
-    /// The number of rows in the most recently filled chunk of each [`Lane`] (new rows, or rows
-    /// that survived a compaction). The lane's next chunk preallocates its row headers based on
-    /// this count.
+    /// For each [`Lane`], the number of rows in the last chunk that was filled. One lane holds new
+    /// rows, and the other holds rows that survived a compaction. A new chunk preallocates about as
+    /// many row headers as the previous chunk of its lane had.
     filled_rows: [usize; 2],
     /// Full chunks that await compression, as (chunk number, length), oldest first. An entry can
     /// refer to a chunk that has since been freed.
     compression_queue: VecDeque<(usize, usize)>,
     /// The total length of the chunks in `compression_queue`.
     backlog_bytes: usize,
-    /// The IDs of the full chunks that are waiting to be compressed and whose values are read from
-    /// a file in the meantime, oldest first. These chunks use almost no memory, so they do not
-    /// count toward `backlog_bytes`.
+    /// A queue of the IDs of full chunks that await compression, oldest first. Until these chunks
+    /// are compressed, their values are read from a file. The chunks therefore use almost no
+    /// memory, and do not count toward `backlog_bytes`.
     file_backed_queue: VecDeque<usize>,
-    /// Chunks whose incompressible values are still in memory, and are waiting to be replaced with
-    /// references to a checkpoint or WAL segment.
+    /// The chunks that still hold incompressible values in memory. Each such value is waiting to be
+    /// replaced with a reference to its copy in a checkpoint or WAL segment.
     offload_queue: OffloadQueue,
-    /// The index of the Raft entry that is being applied, and that therefore produces the new rows.
-    /// 0 if there is no such entry.
+    /// The index of the Raft entry that is being applied, or 0 if there is none. New rows (key
+    /// versions) are recorded as coming from this entry.
     pub(super) entry: Index,
     /// The current zstd dictionary for compressing new values.
     pub(super) dictionary: Option<Arc<Dictionary>>,
@@ -157,9 +159,9 @@ impl Arena {
         push_header(chunk, number, row, entry, offset)
     }
 
-    /// Appends a row (one version of a key) whose record is already encoded. A small record is
-    /// copied into a shared chunk of the arena. A large record is not copied: its buffer becomes a
-    /// new chunk.
+    /// Appends a row (one version of a key). `record` holds the row's already encoded bytes. A
+    /// small record is copied into a chunk (a block of memory) that it shares with other records. A
+    /// large record is not copied: its buffer becomes a new chunk.
     pub(super) fn append_stored(
         &mut self,
         lane: Lane,
@@ -215,7 +217,8 @@ impl Arena {
         self.chunk(location).base(location.slot())
     }
 
-    /// Returns the row's bytes in its chunk. They exclude a value that is compressed or in a file.
+    /// Returns the bytes that the row occupies in its chunk. If the row's value is compressed or is
+    /// in a file, the result does not include the value.
     fn stored(&self, location: Location) -> &[u8] {
         let chunk = self.chunk(location);
         &chunk.bytes()[chunk.range(location.slot())]
@@ -234,8 +237,8 @@ impl Arena {
         StoredRecord { bytes, base }
     }
 
-    /// Appends the stored record of each row in `rows` to `records`. Each `StoredRecord` is an
-    /// owned handle, so it does not borrow from the arena.
+    /// Appends the encoded `KeyValue` at each location in `rows` to `records`. Each `StoredRecord`
+    /// is an owned handle, so it does not borrow from `self`.
     pub(super) fn share_all(&self, rows: &[Location], records: &mut Vec<StoredRecord>) {
         if rows.len() > 1 {
             // Load all rows into the CPU cache first. In the loop below, the atomic reference count
@@ -267,7 +270,8 @@ impl Arena {
         stored_record::fields(self.stored(location), self.base(location).is_some())
     }
 
-    /// Returns the uncompressed length of the row's record.
+    /// Returns the length of the encoded `KeyValue` at `location`, counting its value at the
+    /// uncompressed size.
     pub(super) fn record_len(&self, location: Location) -> usize {
         let stored = self.stored(location);
         if self.base(location).is_some() {
@@ -277,7 +281,8 @@ impl Arena {
         }
     }
 
-    /// Extends `crc` with the CRC-32C of the row's uncompressed record.
+    /// Extends `crc` with the CRC-32C of the key version at `location`. The CRC covers the original
+    /// encoded `KeyValue`, even if the value is stored compressed.
     pub(super) fn append_checksum(&self, crc: u32, location: Location) -> u32 {
         let stored = self.stored(location);
         if self.base(location).is_some() {
@@ -319,9 +324,11 @@ impl Arena {
         self.header(location).sub & KEPT != 0
     }
 
-    /// Clears the mark with which [`Self::mark_kept`] flagged a row as surviving the compaction.
-    /// The chunk's `kept_bytes` is not reduced, because [`Self::is_sparse`] depends on it and must
-    /// return the same result for all rows of the chunk.
+    /// Clears the flag that [`Self::mark_kept`] sets on a row (one version of a key) that survives
+    /// the current compaction.
+    ///
+    /// The `kept_bytes` count of the row's chunk deliberately stays unchanged. [`Self::is_sparse`]
+    /// uses that count, and must return the same result for all rows of the chunk.
     pub(super) fn clear_kept(&mut self, location: Location) {
         self.header_mut(location).sub &= !KEPT;
     }
@@ -346,16 +353,18 @@ impl Arena {
         is_frozen && chunk.main_max <= compacted && chunk.kept_bytes * 2 < chunk.bytes().len()
     }
 
-    /// Copies a row (one version of a key) that the current compaction keeps, and marks the copy as
-    /// kept too. The copy goes to the chunk that collects such rows ([`Lane::Survivors`]). The
-    /// caller must point all references at the copy and remove the original.
+    /// Copies a row (one version of a key) that survives the current compaction, and marks the copy
+    /// as surviving too. The copy goes to the chunk that collects surviving rows
+    /// ([`Lane::Survivors`]). The caller must redirect all references to the copy, and then remove
+    /// the original.
     pub(super) fn move_to_survivors(&mut self, old: Location, row: NewRow) -> Location {
         let moved = self.append_stored(Lane::Survivors, row, self.share(old));
         self.mark_kept(moved);
         moved
     }
 
-    /// Marks a compacted row as removed, and frees its chunk if no rows remain.
+    /// Marks a row (key version) as removed by compaction. Frees the row's chunk if no rows remain
+    /// in it, unless that chunk is still being filled.
     pub(super) fn remove(&mut self, location: Location) {
         let number = location.chunk();
         let chunk = self.chunk_mut(location);
@@ -398,9 +407,9 @@ impl Arena {
         }
         let data = Data::Filling(Vec::with_capacity(CHUNK_BYTES.max(len_max)));
         let mut chunk = Chunk::new(data, main);
-        // Each row in a chunk has a header. Reserve space for about as many rows as the previous
-        // chunk had. Letting the `Vec` double and then shrinking it would waste memory, because
-        // allocators do not reclaim the excess.
+        // Each row (key version) in a chunk has a header. Reserve about as many headers as the
+        // previous chunk had rows. Growing the `Vec` by doubling and shrinking it later would waste
+        // memory, because allocators do not reclaim the capacity that shrinking releases.
         let rows = self.filled_rows[lane as usize];
         chunk.headers.reserve_exact(rows + rows / 64);
         let number = self.insert_chunk(chunk);
@@ -408,10 +417,12 @@ impl Arena {
         number
     }
 
-    /// Makes a partly or completely filled chunk immutable, and queues it for compression. `lane`
-    /// selects the chunk: the one that receives new rows, or the one that receives rows that
-    /// survived a compaction. A chunk without rows is freed instead. Does nothing if no such chunk
-    /// is being filled.
+    /// Makes the chunk that is being filled immutable, even if it is not full, and queues it for
+    /// compression. An empty chunk is freed instead.
+    ///
+    /// Up to two chunks are filled at a time: one with new key versions, and one with versions that
+    /// survived a compaction. `lane` selects one of the two. If that chunk does not exist, this
+    /// method does nothing.
     fn freeze_lane(&mut self, lane: Lane) {
         let Some(number) = self.filling[lane as usize].take() else {
             return;
@@ -458,7 +469,8 @@ impl Arena {
     }
 }
 
-/// The header fields of a row that is being appended.
+/// The metadata of a new row (one version of a key). `previous` locates the key's previous version,
+/// and `main` and `sub` are the two parts of the row's etcd revision.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NewRow {
     pub(super) previous: Location,

@@ -1,11 +1,11 @@
-//! Copy-on-write replacement of the contents of a full (*frozen*) arena chunk. A rewrite compresses
-//! the chunk's values, or replaces them with references to files.
+//! Copy-on-write replacement of a *frozen* chunk, which is a block of the store's memory that has
+//! filled up. A rewrite compresses the chunk's values, or replaces them with references to files.
 //!
-//! The chunk is read under the store's lock, rewritten without the lock, and swapped in under the
-//! lock. While the lock is released, a compaction or a snapshot installation may free the chunk.
-//! The swap detects this by comparing the chunk's buffer address with the original one. That
-//! comparison is reliable, because the rewrite holds a reference to the original buffer, so its
-//! address cannot be reused.
+//! A rewrite reads the chunk under the store's lock, builds the new contents without the lock, and
+//! takes the lock again to swap them in. In between, a compaction or a snapshot installation might
+//! free the chunk. To detect that, the swap checks that the chunk's buffer still has the same
+//! address. The address cannot have been reused, because the rewrite holds a reference to the
+//! original buffer.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use bytes::Bytes;
 use super::{Arena, Chunk, Data, Header, Lane, Location, REMOVED};
 use crate::mvcc::codec::{Base, Dictionary};
 
-/// A view of the records (encoded `KeyValue`s) in a chunk of the store's memory that has filled up.
-/// The compressor or offloader builds the chunk's new contents from this view, without holding the
-/// store's lock.
+/// A view of the records (encoded `KeyValue`s) in one full chunk of the store's memory. The view
+/// can be read without the store's lock. It is used to build the chunk's new contents when values
+/// are compressed or replaced with references to a file.
 #[derive(Debug)]
 pub(in crate::mvcc) struct FrozenChunk {
     number: usize,
@@ -27,13 +27,14 @@ pub(in crate::mvcc) struct FrozenChunk {
     pub(in crate::mvcc) dictionary: Option<Arc<Dictionary>>,
 }
 
-/// The way in which a record of a [`FrozenChunk`] is currently stored.
+/// How one key version is currently stored in a [`FrozenChunk`], which is a read-only view of one
+/// of the store's buffers.
 #[derive(Debug)]
 pub(in crate::mvcc) enum RecordForm {
     /// The row was removed by compaction.
     Removed,
-    /// The value is stored outside the record. Either it is already compressed, or it is
-    /// incompressible and is read from a file.
+    /// The record holds only a reference to its value. The value is either already compressed, or
+    /// is incompressible and read from a file.
     OutOfLine(Arc<Base>),
     Inline(PreviousBase),
     /// The value is read from a file instead of being held in memory. The background compressor has
@@ -42,11 +43,12 @@ pub(in crate::mvcc) enum RecordForm {
 }
 
 /// Locates the compressed value (the [`Base`]) of a key's previous version. The compressor can
-/// store the key's new value as a delta against that base. The location is only a hint, because a
-/// delta decodes correctly whichever base was chosen.
+/// store the key's new value as a delta against that base. The choice of base affects only the size
+/// of the delta, not its correctness, so this location is only a hint.
 #[derive(Debug)]
 pub(in crate::mvcc) enum PreviousBase {
-    /// The previous version is the row with this index in the same chunk.
+    /// The key's previous version is at this index in the same chunk (a buffer of stored key
+    /// versions).
     SameChunk(usize),
     OtherChunk(Option<Arc<Base>>),
 }
@@ -68,8 +70,8 @@ pub(in crate::mvcc) struct RewrittenChunk {
 }
 
 impl RewrittenChunk {
-    /// Registers the record that the caller has appended to `bytes` at offset `start`. Returns
-    /// `None` if `start` exceeds the 31 bits that are available for a row's offset.
+    /// Adds a row to the chunk. The caller must already have appended the row's encoded bytes to
+    /// `bytes`, beginning at offset `start`. Returns `None` if `start` does not fit in 31 bits.
     pub(in crate::mvcc) fn finish_record(
         &mut self,
         start: usize,
@@ -100,29 +102,32 @@ impl RewrittenChunk {
     }
 }
 
-/// The result of compressing or offloading a chunk.
+/// The result of rewriting a chunk (a buffer of stored key versions) to save memory. A rewrite
+/// either compresses values or replaces them with references to their copies on disk.
 #[derive(Debug)]
 pub(in crate::mvcc) struct RewriteOutcome {
-    /// The new records, or `None` if no record changed.
+    /// The new contents of the chunk (a buffer of stored key versions), or `None` if no key version
+    /// was compressed or replaced with a reference to a file.
     pub(in crate::mvcc) rewritten: Option<RewrittenChunk>,
     /// The total size in bytes of the large records that turned out to be incompressible.
     pub(in crate::mvcc) incompressible_bytes: usize,
 }
 
-/// The result of taking the next chunk from a compression queue.
+/// The result of dequeuing the next memory chunk whose values are waiting to be compressed.
 #[derive(Debug)]
 pub(in crate::mvcc) enum NextChunk {
     Chunk(FrozenChunk),
     /// The dequeued chunk has nothing to compress. More chunks may be queued.
     Skipped,
-    /// The queue has no chunk that is old enough to compress.
+    /// No chunk is ready for compression. The queue is empty, or holds only the newest chunks,
+    /// which stay uncompressed for now.
     Nothing,
 }
 
 impl Arena {
-    /// Dequeues the oldest chunk that awaits compression. The `newest` most recently queued chunks
-    /// are never dequeued. Returns `NextChunk::Skipped` if the dequeued chunk has no uncompressed
-    /// record of at least `len_min` bytes.
+    /// Dequeues the oldest chunk of rows that is waiting for compression. The last `newest` chunks
+    /// in the queue are left there. Returns `NextChunk::Skipped` if the dequeued chunk has no
+    /// uncompressed record of at least `len_min` bytes.
     pub(in crate::mvcc) fn next_in_memory(&mut self, newest: usize, len_min: usize) -> NextChunk {
         if self.compression_queue.len() <= newest {
             return NextChunk::Nothing;
@@ -134,9 +139,9 @@ impl Arena {
         self.select_chunk(number, len_min)
     }
 
-    /// Dequeues the next chunk with file-backed values that await compression. Until it is
-    /// compressed, each such value is read from a file, and so prevents that whole file from being
-    /// deleted. For that reason, even a chunk that is not full yet can be returned.
+    /// Dequeues the next chunk that has uncompressed file-backed values. Such a value is read from
+    /// a file until the value is compressed, and the file cannot be deleted in the meantime. To
+    /// release such files sooner, this method can also return a chunk that is not full yet.
     pub(in crate::mvcc) fn next_file_backed(&mut self, len_min: usize) -> NextChunk {
         for lane in [Lane::New, Lane::Survivors] {
             let filling = self.filling[lane as usize].and_then(|it| self.chunks[it].as_ref());
@@ -153,9 +158,9 @@ impl Arena {
     }
 
     fn select_chunk(&self, number: usize, len_min: usize) -> NextChunk {
-        // The chunk might have been freed since it was queued, and a new chunk might have reused
-        // its number. If the new chunk is still being filled, it is safe to skip, because it will
-        // be queued when it is full.
+        // The chunk might have been freed since it was queued, in which case its slot is empty or
+        // holds a new chunk. A new chunk that is not full yet is skipped by `frozen_chunk` below.
+        // That is safe, because the new chunk will be queued once it is full.
         let Some(chunk) = &self.chunks[number] else {
             return NextChunk::Skipped;
         };
@@ -204,8 +209,9 @@ impl Arena {
         if previous.chunk() == number {
             return PreviousBase::SameChunk(previous.slot());
         }
-        // The chunk that `previous` points into may already be freed, so this lookup can fail. That
-        // happens when compaction is about to remove the row that holds the `previous` link.
+        // `previous` locates the previous version of a key. The chunk that held that version may
+        // already be freed, so this lookup can fail. That happens if compaction is also about to
+        // remove the newer version, which links to `previous`.
         let other = self.chunks.get(previous.chunk()).and_then(Option::as_ref);
         let base = other.and_then(|other| other.base(previous.slot()));
         PreviousBase::OtherChunk(base.filter(|base| !base.is_file_backed()).cloned())
@@ -217,16 +223,20 @@ impl Arena {
         self.backlog_bytes
     }
 
-    /// Makes the chunks that are being filled immutable, so that they can be compressed.
+    /// Freezes the chunks that are still being filled with rows. A frozen chunk is immutable, so it
+    /// can be compressed.
     pub(in crate::mvcc) fn freeze_all(&mut self) {
         for lane in [Lane::New, Lane::Survivors] {
             self.freeze_lane(lane);
         }
     }
 
-    /// Replaces the records of the chunk `old` with the rewritten records in `outcome`. Also queues
-    /// the chunk's incompressible values for offloading, so that they are later read from a file.
-    /// Does nothing if the chunk has been freed or replaced since `old` was captured.
+    /// Replaces a chunk's records (encoded key-value pairs) with the rewritten ones in `outcome`.
+    /// Also queues the chunk's incompressible values to be replaced with references to their copies
+    /// on disk.
+    ///
+    /// `old` is the chunk as it was before the rewrite started. Does nothing if the chunk has been
+    /// freed or replaced since then.
     pub(in crate::mvcc) fn install_rewrite(&mut self, old: &FrozenChunk, outcome: RewriteOutcome) {
         let Some(Some(chunk)) = self.chunks.get_mut(old.number) else {
             return;

@@ -1,5 +1,6 @@
-//! Tests of the effect of compression on memory use and backing files. The model-based tests check
-//! that compression does not change any result.
+//! Tests how compression affects the store's memory use, and its references to the files that hold
+//! its values. Separate model-based tests check that compression never changes the result of a read
+//! or write.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -30,8 +31,8 @@ fn value(key: usize, version: usize) -> String {
     digits.chain([format!("{version:08}")]).collect()
 }
 
-/// Returns a store with [`VERSIONS`] versions of each key, on which no background compressor has
-/// run.
+/// Returns a store with [`VERSIONS`] versions of each key. The background compressor has not run on
+/// the store.
 fn store_with_history() -> Store {
     let mut store = Store::new();
     for version in 0..VERSIONS {

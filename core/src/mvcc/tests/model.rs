@@ -168,7 +168,7 @@ impl Model {
         })
     }
 
-    /// Hashes the rows with a direct translation of etcd's hasher.
+    /// Hashes the rows (key versions) with a direct port of etcd's `HashKV` algorithm.
     fn hash_rows(&self, compacted: i64, revision: i64, keep: &BTreeSet<usize>) -> u32 {
         let mut hashed = b"key".to_vec();
         for (position, row) in self.rows.iter().enumerate() {
@@ -188,7 +188,8 @@ impl Model {
         crc32c::crc32c(&hashed)
     }
 
-    /// Returns the position in `rows` of each key's newest row at or below `revision`.
+    /// For each key, finds the newest version whose revision is at most `revision`. Returns the
+    /// indexes of those versions in `rows`.
     fn newest(&self, revision: i64) -> BTreeSet<usize> {
         let rows = self
             .rows

@@ -30,11 +30,11 @@ enum Step {
     /// Compacts the store at the current revision minus this number.
     Compact(i64),
     RemoveCompacted(usize),
-    /// Rebuilds the store from its rows, as a restart does.
+    /// Rebuilds the store from its stored key versions, as a restart does.
     Restore,
     Range(pb::RangeRequest, i64),
     Hash(i64),
-    /// Blocks compaction from removing rows, until the next `Pin` or `Restore` step.
+    /// Protects the stored key versions from compaction, until the next `Pin` or `Restore` step.
     Pin,
     /// `Compress(index, steps)` calls `step` on the background compressor `index`, `steps` times.
     Compress(usize, usize),
@@ -211,8 +211,8 @@ impl Harness {
     fn write(&mut self, changes: &[Change]) {
         let main = self.model.revision + 1;
         let mut sub = 0;
-        // In every third transaction, store large values as references to a file instead of copying
-        // them, as WAL replay does.
+        // In every third transaction, make the store refer to large values in a file instead of
+        // copying them. WAL replay uses the store in the same way.
         let source = (main % 3 == 0).then(|| BackingFile::new("the log", None));
         self.store.set_backing_file(source);
         let mut txn = self.store.begin();

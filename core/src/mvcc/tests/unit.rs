@@ -49,7 +49,8 @@ fn hash_kv_matches_etcd_before_and_after_compactions() {
     put(&mut store, "c", "1");
     delete(&mut store, "a");
     let view = store.view();
-    // Returns the hash at `revision` and the compact revision that it is based on.
+    // The closure returns two values: the hash at `revision`, and the compact revision that was
+    // used to compute the hash.
     let hash = |revision| {
         let result = view.hash_kv(Revision(revision)).unwrap();
         (result.hash, result.compact_revision.0)

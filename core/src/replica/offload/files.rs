@@ -1,6 +1,7 @@
-//! The memory-mapped files from which the store reads offloaded values, which are large values that
-//! it does not keep on the heap. The files are the newest checkpoint, the closed WAL segments, and
-//! any older files that values still refer to.
+//! The memory-mapped files that hold *offloaded* values. These are large values that the store
+//! reads from disk instead of keeping them on the heap. The mapped files are the newest checkpoint,
+//! the WAL segments that are no longer written to, and any older file that the store still reads a
+//! value from.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,13 +17,15 @@ use crate::mvcc::{BackingFile, ValueLocator};
 use crate::types::Index;
 use crate::wal::{self, ClosedSegment};
 
-/// The maximum number of WAL segments to search when looking for the on-disk copies of one memory
-/// chunk's values. In rare cases, the Raft entries that wrote the chunk span more segments. Only
-/// the newest segments are then searched.
+/// The maximum number of WAL segments to search for the values of one chunk (an in-memory buffer of
+/// key versions). The search looks for each value's copy on disk. In rare cases, the Raft entries
+/// that wrote the chunk span more segments than this. Only the newest of those segments are then
+/// searched.
 const SEGMENTS_MAX: usize = 4;
 
-/// The on-disk files from which the store can read values instead of keeping them in memory: the
-/// checkpoint and the WAL segments. The list reflects the disk as of its last refresh.
+/// The files from which the store can read values instead of keeping those values in memory. These
+/// files are the checkpoint and the WAL segments. This struct lists only the files that existed
+/// when it was last refreshed.
 #[derive(Debug)]
 pub(super) struct BackingFiles<D> {
     disk: D,
@@ -34,17 +37,18 @@ pub(super) struct BackingFiles<D> {
     snap: Option<String>,
     checkpoint: Option<(Lookup, Arc<BackingFile>)>,
     closed: Vec<ClosedSegment>,
-    /// The closed WAL segments to search for the values that are currently being offloaded, that
-    /// is, replaced in memory by references to a file.
+    /// The closed WAL segments that might contain the values currently being offloaded. Offloading
+    /// replaces a value in memory with a reference to its copy in a file.
     candidates: Vec<ClosedSegment>,
-    /// Lookup tables that locate the large values in a WAL segment, one for each of the most
-    /// recently read segments. At most [`SEGMENTS_MAX`] tables are kept.
+    /// One lookup table for each recently read WAL segment. A table locates the large values in its
+    /// segment. At most [`SEGMENTS_MAX`] tables are kept.
     indexed: VecDeque<IndexedSegment>,
-    /// All memory-mapped files, oldest first, each with the index of its last Raft entry.
+    /// All memory-mapped files, oldest first. Each file is paired with the index of its last Raft
+    /// entry.
     ///
-    /// A file stays in this list until nothing else refers to it. The last reference is therefore
-    /// dropped here, and never by a reader or writer of the store. This matters because unmapping a
-    /// deleted file frees its disk space, which must not block readers or writers.
+    /// A file stays in this list until nothing else refers to it, so this list always drops the
+    /// last reference. Dropping that reference unmaps the file and, if the file was deleted, frees
+    /// its disk space. The store's readers and writers must not block on that work.
     mapped: Vec<(Index, Arc<BackingFile>)>,
 }
 
@@ -92,8 +96,8 @@ impl<D: Disk> BackingFiles<D> {
         wal_last.max(self.checkpoint_index())
     }
 
-    /// Whether any value is still read from a file that the newest checkpoint has made obsolete. A
-    /// file is obsolete if that checkpoint covers all of the file's Raft entries.
+    /// Returns whether any value is still read from an obsolete file. A WAL segment or an older
+    /// checkpoint is obsolete if the newest checkpoint covers all of its Raft entries.
     pub(super) fn has_outdated(&self) -> bool {
         let Some((checkpoint, newest)) = &self.checkpoint else {
             return false;
@@ -107,13 +111,15 @@ impl<D: Disk> BackingFiles<D> {
         self.mapped.iter().for_each(|(_, source)| source.release());
     }
 
-    /// Rescans the disk and unmaps some unused files. Returns whether there is a new checkpoint.
+    /// Looks for new WAL segments and a new checkpoint on disk, and unmaps a few of the files that
+    /// are no longer used. Returns whether there is a new checkpoint.
     pub(super) fn refresh(&mut self) -> bool {
         self.closed = wal::closed_segments(&self.disk, &self.log).unwrap_or_default();
         let is_new = self.open_new_checkpoint().is_some();
         let index = self.checkpoint_index();
         self.indexed.retain(|it| Some(it.closed.last) > index);
-        // Unmap a few files at a time, because freeing much space at once can stall the device.
+        // Unmap only a few files at a time. Unmapping a deleted file frees its disk space, and
+        // freeing a lot of space at once can stall the disk.
         let unmap_max = self.mapped.len().div_ceil(8);
         let unused = self.mapped.extract_if(.., |it| !is_in_use(&it.1));
         unused.take(unmap_max).for_each(drop);
@@ -232,7 +238,7 @@ fn put_at(
     Some((checkpoint.get_put(main, sub)?, source))
 }
 
-/// Whether anything besides [`BackingFiles::mapped`] references `source`.
+/// Returns whether `source` has any reference other than the one in [`BackingFiles::mapped`].
 fn is_in_use(source: &Arc<BackingFile>) -> bool {
     Arc::strong_count(source) > 1
 }
@@ -241,7 +247,8 @@ fn fingerprint(value: &[u8]) -> (usize, u32) {
     (value.len(), crc32c::crc32c(value))
 }
 
-/// Returns the values of all puts in a request, including both branches of nested transactions.
+/// Returns the value of every put in `request`. For a transaction, this includes the puts in both
+/// branches and in nested transactions.
 fn values_of(request: pb::InternalRaftRequest) -> impl Iterator<Item = Bytes> {
     let put = request.put.map(Request::RequestPut);
     let txn = request.txn.map(Request::RequestTxn);

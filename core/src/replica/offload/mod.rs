@@ -23,8 +23,9 @@ use crate::wal;
 const RESIDENT_BYTES: usize = 32 << 20;
 
 /// The number of calls to [`Offloader::poll`] between cleanups. A cleanup releases the
-/// memory-mapped pages that reads have loaded. If any values still refer to a file that the newest
-/// checkpoint supersedes, the cleanup also redirects them to that checkpoint.
+/// memory-mapped pages that reads have loaded. It also looks for values that are still read from a
+/// file made obsolete by the newest checkpoint, and points those values at the new checkpoint
+/// instead.
 const CLEANUP_POLLS: u64 = 20;
 
 /// Saves memory by replacing a store's incompressible values with references into the WAL and
@@ -35,17 +36,20 @@ pub struct Offloader<D> {
     offloads: OffloadHandle,
     files: BackingFiles<D>,
     resident_bytes: usize,
-    /// The position of the running scan, or `None` if no scan is running. A scan walks the store
-    /// and redirects file-backed values to the newest checkpoint.
+    /// The position of the running scan, or `None` if no scan is running. A scan visits the values
+    /// that the store reads from files, and points them at the newest checkpoint file.
     scan_cursor: Option<usize>,
     polls: u64,
-    /// Whether any mapped file was read since the last poll.
+    /// Whether a memory-mapped file was read since the last poll. If so, the next poll releases the
+    /// pages that were read into memory.
     has_read: bool,
     relocator: Relocator,
-    /// The name of the newest `.snap` file. The name changes with each new checkpoint, so it is
-    /// used to detect that the checkpoint was replaced. Range responses that are still being sent
-    /// must then drop their references to the old checkpoint file. `None` while there are no such
-    /// responses.
+    /// The name of the newest `.snap` file. Each checkpoint gets a new name, so a change of name
+    /// shows that the checkpoint was replaced. When that happens, unfinished range responses must
+    /// drop their references to the old checkpoint file.
+    ///
+    /// The name is tracked only while there are unfinished range responses, and is `None`
+    /// otherwise.
     newest_snap: Option<String>,
 }
 
@@ -66,16 +70,17 @@ impl<D: Disk> Offloader<D> {
         }
     }
 
-    /// Makes the offloader replace heap values with file references regardless of their size or
-    /// age. Tests use it so that even a small store has file-backed values.
+    /// Removes the offloader's size and age thresholds. The offloader then replaces even small or
+    /// recent in-memory values with references to files. Tests use this method so that even a small
+    /// store has values that are read from files.
     pub fn eager(mut self) -> Self {
         (self.offloads.value_bytes_min, self.files.value_bytes_min) = (1, 1);
         self.resident_bytes = 0;
         self
     }
 
-    /// Refreshes the list of WAL and checkpoint files that can back values, and unmaps files that
-    /// are no longer used. Call this a few times per second.
+    /// Refreshes the list of WAL and checkpoint files from which large values can be read, and
+    /// unmaps files that are no longer used. Call this a few times per second.
     pub fn poll(&mut self) {
         self.check_responses();
         if !self.is_over_budget() && self.files.is_unused() {
@@ -87,10 +92,13 @@ impl<D: Disk> Offloader<D> {
             self.files.release();
         }
         let has_new_checkpoint = self.files.refresh();
-        // Start a scan of the store, which redirects file-backed values to the newest checkpoint. A
-        // new checkpoint always starts a scan. The periodic cleanup also starts one if values still
-        // refer to an old file. The previous scan can have missed a value that a compaction moved
-        // behind the scan's cursor.
+        // Some values are not held in memory, but refer to a WAL segment or checkpoint file. A scan
+        // of the store redirects these references to the newest checkpoint. Start a scan after each
+        // new checkpoint.
+        //
+        // Also start a scan during the periodic cleanup if values still refer to an old file. The
+        // previous scan might have missed a value, because compaction can move a value into a part
+        // of the store that was already scanned.
         if has_new_checkpoint
             || is_cleanup_due && self.scan_cursor.is_none() && self.files.has_outdated()
         {

@@ -106,8 +106,8 @@ impl Model {
         }
     }
 
-    /// Appends a copy of the last state to `history`. The copy models a WAL snapshot record whose
-    /// index is not committed yet. Such a record does not change what recovery returns.
+    /// Appends a copy of the last state to `history`. Call this for a WAL record that does not
+    /// change what recovery returns, namely a snapshot record whose index is not committed yet.
     fn record_unchanged(&mut self) {
         let before = self.history.last().unwrap().clone();
         self.history.push(before);
@@ -138,9 +138,9 @@ impl Model {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Appends entries with payloads of the given `sizes`, overwriting up to `back` existing
-    /// entries. With `zeros`, the payloads end in zeros, which resemble a torn write. With
-    /// `commit`, the commit index advances too.
+    /// Appends entries with payloads of the given `sizes`. The new entries overwrite up to `back`
+    /// entries at the end of the log. If `zeros` is true, the payloads end in zeros, so that they
+    /// resemble a torn write. If `commit` is true, the commit index advances too.
     Append {
         back: u64,
         sizes: Vec<usize>,
@@ -149,8 +149,8 @@ enum Step {
     },
     /// Appends a snapshot record at the commit index.
     Checkpoint,
-    /// Installs a leader's snapshot that is `ahead` entries past the end of the log. With
-    /// `entries`, the same write also appends two entries after the snapshot.
+    /// Installs a snapshot from the leader. The snapshot's index is `ahead` entries past the end of
+    /// the log. If `entries` is true, the same write also appends two entries after the snapshot.
     Install {
         ahead: u64,
         entries: bool,
@@ -419,9 +419,9 @@ fn creation_is_atomic_under_power_loss() {
     }
 }
 
-/// The process crashes before an fsync, so recovery reads data that is only in the page cache.
-/// Recovery must sync both that data and its repair of the WAL's tail, so that a later power loss
-/// changes nothing.
+/// Simulates a process crash before an fsync, so that recovery reads data that is only in the page
+/// cache. Recovery also repairs the WAL's torn tail. It must sync both the data and the repair, so
+/// that a later power loss changes nothing.
 #[test]
 fn recovered_entries_and_tail_repair_are_durable() {
     let disk = TestDisk::with_directory("member");

@@ -15,8 +15,8 @@ struct SyncedWal {
     segment_bytes: u64,
     files: Vec<(String, Vec<u8>)>,
     entries: Vec<Entry>,
-    /// The byte offset in the last segment at which the last synced write starts, and the number of
-    /// entries before that write.
+    /// The start of the last synced write, as (byte offset in the last segment, number of entries
+    /// written before it).
     last_batch: (usize, usize),
 }
 
@@ -245,9 +245,9 @@ fn hole_is_a_torn_write_before_sync_and_corruption_after() {
         drop(recovered);
         assert_eq!(reopen(&torn, 8192).unwrap().repair, None);
 
-        // Sync, then append again. The new write starts with a CRC record, which proves that the
-        // earlier data was synced. If the same sector is zeroed now, recovery must therefore report
-        // corruption instead of a torn write.
+        // Sync, then append again. The first write after a sync starts with a CRC record, which
+        // proves to recovery that all earlier data was synced. Then zero the same sector as above.
+        // This time, recovery must report corruption instead of a torn write.
         wal.sync().unwrap();
         store(&mut wal, 9, b"next batch", None);
         let corrupted = disk.copy();

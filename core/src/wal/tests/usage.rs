@@ -20,9 +20,9 @@ fn new_wal_survives_an_immediate_power_loss() {
     let (disk, _) = new_wal(4096);
     for seed in 0..20 {
         let disk = disk.power_loss(&mut Random(seed));
-        // `Wal::create` does not sync the parent of `member`, which is the caller's job. The power
-        // loss may therefore remove the whole `member` directory, and then there is nothing to
-        // check.
+        // `Wal::create` leaves it to the caller to sync the directory that contains `member/`. This
+        // test does not do so. A power loss can therefore remove all of `member/`, and then there
+        // is nothing to check.
         if !disk.list("member").unwrap().is_empty() {
             let recovered = reopen(&disk, 4096).unwrap();
             assert_eq!(recovered.metadata, METADATA);

@@ -34,8 +34,8 @@ impl World {
         if response.watch_id == NO_WATCH {
             assert!(response.events.is_empty() && !response.created && !response.canceled);
             // This is a progress notification for the whole stream. Check it only against watches
-            // that are still active. A watch that a compaction canceled after the client requested
-            // the notification can be missing events.
+            // that are still active. A compaction can cancel a watch after the client has requested
+            // the notification, and such a watch is allowed to miss events.
             let is_active = |((owner, _), client): &(&(StreamId, i64), &Client)| {
                 *owner == stream && client.created && !client.canceled && !client.cancel_requested
             };

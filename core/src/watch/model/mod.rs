@@ -18,8 +18,8 @@ use proptest::prelude::*;
 use self::world::{Client, World};
 use super::*;
 
-/// One write in a transaction, as (key, value). The key is given as an offset from the letter `a`.
-/// The value is built from the given byte, and `None` means a delete.
+/// One write in a transaction, as (key, value). Key 0 stands for `a`, key 1 for `b`, and so on.
+/// `Some(byte)` puts a value that is generated from `byte`, and `None` deletes the key.
 type Write = (u8, Option<u8>);
 
 /// An operation that the test applies to the store, in place of a committed Raft entry.

@@ -30,15 +30,16 @@ pub(super) struct Client {
     pub(super) history_position: usize,
     pub(super) created: bool,
     pub(super) canceled: bool,
-    /// Whether the client has sent a cancel request, after which undelivered events are dropped.
+    /// Whether the client has sent a cancel request. After that request, the server drops the
+    /// events that it has not delivered yet.
     pub(super) cancel_requested: bool,
     /// The revision of the last event received.
     pub(super) delivered: i64,
     /// The revision of the last progress notification. All later events must have a higher
     /// revision.
     pub(super) progress_revision: i64,
-    /// The store's revision at the last time that the test drained this watch's stream of
-    /// responses. Installing a snapshot resets this field to 0.
+    /// The store's revision when the test last read all pending responses from this watch's stream.
+    /// Installing a snapshot resets this field to 0.
     pub(super) drained: i64,
 }
 
@@ -271,8 +272,8 @@ impl World {
         self.hub.check();
     }
 
-    /// Pulls one response while watch `id` is being canceled. Returns false once the cancel
-    /// response arrives.
+    /// Reads one response from `stream`, after the client has asked to cancel watch `id`. Returns
+    /// `false` if that response confirms the cancellation.
     fn pull_until_canceled(&mut self, stream: StreamId, id: i64) -> bool {
         let view = self.store.view();
         let is_cancel_response = |response: &pb::WatchResponse| {

@@ -67,8 +67,9 @@ fn reused_id_receives_no_events_of_the_previous_watch() {
     };
     world.create(named("a"));
     world.pull_all();
-    // Cancel a watch on `a` that has unsent events, and reuse its ID for `b`. With 2 writes the old
-    // watcher is still live (synced). With 20 it has exceeded `PENDING_MAX` and fallen behind.
+    // Cancel a watch on `a` that has unsent events, and reuse its ID for a watch on `b`. After 2
+    // writes, the watcher on `a` is still synced with the store. After 20 writes, it has more than
+    // `PENDING_MAX` unsent events and has fallen behind.
     for writes in [2, 20] {
         world.put_and_advance("a", writes);
         world.cancel(5);

@@ -137,8 +137,9 @@ impl World {
             if response.is_some() {
                 return response;
             }
-            // `None` can also mean that `Hub::next` stopped early, at its limit of rows per call.
-            // In that case `Hub::ready` still lists this stream, and the loop retries.
+            // `Hub::next` returns `None` both when no response is left and when it has reached its
+            // scan limit for one call. In the second case, `Hub::ready` still lists this stream,
+            // and the loop retries.
             if self.hub.ready().is_empty() {
                 return None;
             }

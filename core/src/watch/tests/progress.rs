@@ -44,9 +44,10 @@ fn progress_does_not_cover_a_watch_created_after_the_request() {
     world.create(watch("a", ""));
     world.advance();
     world.request_progress();
-    // The new watch has an event at revision 3, and the queued progress notification also reports
-    // revision 3. The notification must be sent before the watch's `created` response. Otherwise,
-    // it would claim that the event had already been delivered.
+    // A progress notification for revision 3 is now queued. The watch created below will receive a
+    // past event, also at revision 3. The notification must be sent before that watch's `created`
+    // response. Otherwise the client would conclude that the watch had already received all its
+    // events up to revision 3.
     world.create(watch_from("b", 3));
     world.check(expect![[r#"
         0 rev 3 created

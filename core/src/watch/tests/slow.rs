@@ -1,4 +1,4 @@
-//! Tests for watches under compaction, snapshot installation and slow clients.
+//! Tests how watches handle slow clients, compaction and snapshot installation.
 
 use expect_test::expect;
 
@@ -103,8 +103,8 @@ fn tombstone_at_the_compact_revision_is_delivered() {
         0 rev 4 | -a @4"#]]);
 }
 
-/// Returns a store in which key `a` was written at every revision up to `revision`, compacted at
-/// `compacted`.
+/// Returns a store in which key `a` was written at every revision up to `revision`. The store is
+/// compacted at the revision `compacted`.
 fn snapshot(revision: i64, compacted: i64) -> Store {
     let mut store = Store::new();
     for _ in 1..revision {
@@ -213,8 +213,9 @@ fn unread_watches_block_neither_writes_nor_other_watches() {
         world.create(watch("a", ""));
     }
     world.put_and_advance("a", 10);
-    // No response was pulled, so all 100 watchers have fallen behind. They are no longer in the
-    // index that matches new events to watchers, so they add no cost to a write.
+    // The test has not read any watch response, so all 100 watchers have fallen behind. Such
+    // watchers are removed from the index that matches new events to watchers, so they do not slow
+    // down writes.
     assert_eq!((world.hub.watchers(), world.hub.pending), ((100, 100), 0));
     assert!(world.hub.index.is_empty());
     let reader = world.hub.open(world.now);

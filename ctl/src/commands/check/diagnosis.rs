@@ -7,8 +7,8 @@ use quorate_proto::etcdserverpb as pb;
 use super::clients;
 use super::metrics::Metrics;
 
-/// A disk is reported as slow if its slowest recent WAL fsync took this many seconds. Such a delay
-/// makes leader elections likely; a healthy disk takes under 10 ms.
+/// A disk is reported as slow if its slowest recent WAL fsync took at least this many seconds. Such
+/// a delay is likely to cause a leader election. On a healthy disk, an fsync takes under 10 ms.
 const FSYNC_SECONDS_MAX: f64 = 0.25;
 
 /// A disk is reported as slow if its mean WAL fsync latency since startup reaches this many
@@ -18,23 +18,24 @@ const MEAN_FSYNC_SECONDS_MAX: f64 = 0.025;
 const FSYNC_COUNT_MIN: f64 = 100.0;
 
 /// CPU starvation is reported if the Raft or WAL thread spends this fraction of its runnable time
-/// waiting for a CPU. On a healthy member, these threads hardly wait.
+/// waiting for a CPU. Runnable time is the time spent running plus the time spent waiting. On a
+/// healthy member, these threads rarely wait.
 const CPU_WAIT_RATIO_MAX: f64 = 0.75;
 
-/// A client is reported as noisy only if it uses at least this many of the member's CPU cores. A
-/// client that saturates one of the server's I/O threads delays the other connections on that
-/// thread.
+/// The minimum CPU usage, in cores, at which a client can be reported as noisy. The usage is the
+/// CPU time that the member spends serving that client. A client that saturates one of the member's
+/// I/O threads delays the other connections on that thread.
 const CLIENT_CPU_MAX: f64 = 0.75;
 
-/// The minimum share of CPU time for a client to be reported as noisy, as a fraction of the CPU
-/// time that the member spends on all clients. The client must also reach `CLIENT_CPU_MAX`.
+/// A client is reported as noisy only if it accounts for at least this fraction of the CPU time
+/// that the member spends on all clients. The client's CPU usage must also reach `CLIENT_CPU_MAX`.
 const CLIENT_SHARE_MAX: f64 = 0.8;
 
 /// Maximum number of committed entries that a healthy member has not yet applied.
 const LAG_MAX: u64 = 5_000;
 
-/// Backup lag is reported if the server's continuous backup (`--backup-dir`) is this many seconds
-/// behind the latest write. A working backup lags by only a few seconds.
+/// The threshold for reporting that the continuous backup (`--backup-dir`) lags behind the latest
+/// write, in seconds. A working backup lags by only a few seconds.
 const BACKUP_SECONDS_MAX: f64 = 60.0;
 
 /// A problem is reported when a member uses this fraction of its storage quota or of its file

@@ -28,8 +28,8 @@ struct Problem {
     remedy: String,
 }
 
-/// A cluster member, with either a gRPC client that connects to it or the reason why none could be
-/// created.
+/// A cluster member and a gRPC client for it. If the client could not be created, `client` holds
+/// the reason.
 pub(in crate::commands) struct Member {
     pub(super) id: u64,
     pub(in crate::commands) name: String,

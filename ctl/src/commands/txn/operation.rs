@@ -174,7 +174,7 @@ impl CompareParts {
     }
 }
 
-/// Strips leading whitespace from `text`, or returns `None` if it has none.
+/// Strips leading whitespace from `text`. Returns `None` if `text` does not start with whitespace.
 fn skip_required_whitespace(text: &[u8]) -> Option<&[u8]> {
     let rest = text.trim_ascii_start();
     (rest.len() < text.len()).then_some(rest)

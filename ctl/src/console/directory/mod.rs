@@ -1,13 +1,13 @@
 //! Lists the direct children of a key prefix, like the entries of a directory.
 //!
-//! The listing uses a skip scan to avoid reading the keys in subdirectories. For example, when a
-//! page of `/fleet/` ends at `/fleet/a/2`, the next request starts after all keys under
-//! `/fleet/a/`.
+//! The listing uses a skip scan to avoid reading the keys in subdirectories. For example, suppose
+//! that `/fleet/` is being listed, and a response ends with the key `/fleet/a/2`. The next request
+//! then skips all remaining keys under `/fleet/a/`.
 //!
-//! etcd counts every key in a requested range, however few it returns, so wide ranges are slow.
-//! Each request therefore ends at a *horizon*: a key just past where the next entry is likely to
-//! be. Whenever all keys up to the horizon have been read, the next horizon is placed further away
-//! (galloping search).
+//! Wide ranges are slow, because etcd counts every key in the requested range even if it returns
+//! only a few. Each request therefore uses a nearby range end, called the *horizon*. The horizon is
+//! a guess, placed just past the likely position of the next child. Whenever all keys up to the
+//! horizon have been read, the next request uses a wider range (galloping search).
 
 use std::time::{Duration, Instant};
 
@@ -16,12 +16,15 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::range::{NO_END, prefix_end, prefix_request, range_start, read_batch};
 
-/// If at most this many keys of a directory (a key prefix) are left to list, they are all read in
-/// one request. That includes the keys inside subdirectories, which a listing otherwise skips.
+/// If the unlisted part of a directory (a key prefix) has at most this many keys, the listing reads
+/// all of them in one request. That request also reads the keys inside subdirectories, which a
+/// listing normally skips.
 const FULL_SCAN_KEYS_MAX: i64 = 20_000;
-/// The smallest `limit` that a listing sets on a range request. The first request uses this limit.
-/// A listing also returns to this limit after a response whose keys were mostly in a few
-/// subdirectories, because it can skip those keys instead of reading them.
+/// The smallest `limit` in the range requests that list a directory (a key prefix). The first
+/// request uses this limit.
+///
+/// The limit also drops back to this value if most keys in a response belong to a few
+/// subdirectories. Skipping over such keys with a new request is better than reading them.
 const PAGE_MIN: i64 = 32;
 const PAGE_MAX: i64 = 4096;
 /// A listing stops and sets `has_more` once it has this many directory entries. The result can
@@ -33,10 +36,12 @@ const TIME_BUDGET: Duration = Duration::from_millis(150);
 /// Replaces `TIME_BUDGET` for the first page of a listing. It is shorter because the user sees
 /// nothing until that page arrives.
 const FIRST_TIME_BUDGET: Duration = Duration::from_millis(20);
-/// The increments that widen successive range requests. The end of a range is computed by adding
-/// one increment to a byte of the key [`Cursor::anchor`]. Each request uses the next increment.
-/// After the last increment, the sequence restarts on the preceding byte of the key, which widens
-/// the range further.
+/// The increments that make each range request of a listing cover more keys than the previous one.
+/// A request computes its range end by adding one increment to one byte of the key
+/// [`Cursor::anchor`].
+///
+/// Successive requests use the increments in order. They then start over with the first increment,
+/// one byte earlier in the key.
 const HORIZON_WIDTHS: [u8; 4] = [2, 8, 32, 255];
 /// Number of count requests per transaction, below etcd's default limit of 128 operations.
 const COUNTS_PER_TXN: usize = 64;
@@ -47,26 +52,28 @@ pub(crate) struct ListRequest {
     pub(crate) prefix: Vec<u8>,
     /// The byte string that separates path segments. Must not be empty.
     pub(crate) separator: Vec<u8>,
-    /// To continue a listing that returned `has_more`, the last entry of that listing.
+    /// The entry after which the listing starts. If an earlier listing returned `has_more`, pass
+    /// its last entry here to continue.
     pub(crate) after: Option<Vec<u8>>,
     /// The revision to read at; 0 means the latest.
     pub(crate) revision: i64,
-    /// The first key in the directory (key prefix) at `revision`, if the caller knows it from
-    /// [`Listing::first`] of an earlier listing. Without this key, the listing starts with a range
-    /// request over the whole directory, which is slow if the directory is very large.
+    /// The first key in the directory (key prefix) at `revision`, if known. A caller can take it
+    /// from [`Listing::first`] of an earlier listing. If this field is `None`, the listing starts
+    /// with a range request over the whole directory, which is slow for a very large directory.
     pub(crate) first: Option<Vec<u8>>,
 }
 
-/// Consecutive entries of a directory, in key order.
+/// One page of a directory listing, in key order. A directory is a key prefix.
 #[derive(Debug)]
 pub(crate) struct Listing {
     pub(crate) revision: i64,
-    /// Entry names without the prefix. A name that ends with the separator is a subdirectory, and
-    /// any other is a key. An empty name is the key equal to the prefix.
+    /// The names of the entries, with the directory's prefix removed. A name that ends with the
+    /// separator is a subdirectory, and every other name is a key. An empty name means that the
+    /// prefix itself is a key.
     pub(crate) entries: Vec<Vec<u8>>,
     pub(crate) has_more: bool,
-    /// The directory's first key. It is set only for a very large directory, and the caller should
-    /// then cache it and pass it as [`ListRequest::first`] to speed up later listings.
+    /// The directory's first key, or `None` unless the directory is very large. The caller should
+    /// cache the key and pass it as [`ListRequest::first`], which speeds up later listings.
     pub(crate) first: Option<Vec<u8>>,
 }
 
@@ -155,9 +162,11 @@ pub(crate) async fn list(client: &Client, request: &ListRequest) -> Result<Listi
             None => FIRST_TIME_BUDGET,
             Some(_) => TIME_BUDGET,
         };
-        // Return early on an exceeded time budget only if two conditions hold. The listing must
-        // already have at least two entries, and the next range request must stop short of the end
-        // of the directory (`horizons_left > 0`).
+        // When the time budget is exceeded, return a partial listing only if both conditions hold:
+        //
+        // - The listing already has at least two entries.
+        // - The next range request is allowed to cover just a part of the remaining keys
+        //   (`horizons_left > 0`). At 0, that request would extend to the end of the directory.
         let may_return_early = listing.entries.len() > 1 && cursor.horizons_left > 0;
         let is_over_budget = may_return_early && start.elapsed() > time_budget;
         if listing.entries.len() >= ENTRIES_MAX || is_over_budget {
@@ -207,21 +216,22 @@ fn key_after(mut key: Vec<u8>, is_directory: bool) -> Option<Vec<u8>> {
     Some(key)
 }
 
-/// The position of a directory scan, and the state that determines where the next range request
-/// ends. That end is called the *horizon*. The scan keeps its ranges narrow because etcd counts
-/// every key in a range, which makes wide ranges slow.
+/// The state of a directory scan: where the next range request starts and where it ends. The end of
+/// a request's range is called its *horizon*. The scan keeps its ranges narrow, because etcd counts
+/// every key in a range and is therefore slow on wide ranges.
 #[derive(Debug)]
 struct Cursor {
     /// The first key of the next range request.
     from: Vec<u8>,
-    /// The smallest possible key after the last directory entry that was found. The end of a range
-    /// request is computed by incrementing one byte of this key.
+    /// The smallest key that sorts after the most recently found directory entry. To compute the
+    /// end of a range request, the scan increments one byte of this key.
     anchor: Vec<u8>,
-    /// Controls the width of the next range request: a higher value puts the request's end further
-    /// from `anchor`. It grows by one each time the scan advances to the end of a requested range.
+    /// Controls the width of the next range request: a higher value puts its `range_end` further
+    /// from `anchor`. This value grows by one each time the scan has read a requested range to its
+    /// end.
     widening: usize,
-    /// The number of range requests that can still be limited to a part of the directory's key
-    /// range. At 0, the next request extends to the end of the directory.
+    /// How many more range requests are allowed to end before the end of the directory. Once this
+    /// count is 0, the next request covers all the rest of the directory.
     horizons_left: usize,
 }
 
@@ -255,13 +265,14 @@ impl Cursor {
         }
     }
 
-    /// Returns a cursor that starts at key `to`. The cursor makes one narrow range request, and its
-    /// next request extends to the end of the directory.
+    /// Returns a cursor that starts at key `to`. The cursor makes at most two range requests: a
+    /// narrow one, and then one that extends to the end of the directory.
     ///
-    /// The scan uses this cursor after it has found the directory's first entry. At that point, the
-    /// directory could have no other entries, or very many. The narrow request cheaply finds the
-    /// names that differ from the first entry only in the last character. Widening the range step
-    /// by step would take many round trips, which is slow over a high-latency link.
+    /// The scan uses this cursor after it has found the directory's first entry. The scan does not
+    /// know yet whether the directory has no other entries or very many. The narrow request cheaply
+    /// finds the names that differ from the first entry only in the last character. The cursor does
+    /// not widen the range gradually, because that would take many round trips, which is slow over
+    /// a high-latency link.
     fn probe_once(&self, to: Vec<u8>) -> Self {
         Self {
             widening: HORIZON_WIDTHS.len() - 1,
@@ -275,8 +286,9 @@ impl Cursor {
         self.horizons_left -= 1;
     }
 
-    /// Returns the `range_end` for the next range request, or `None` if that request should read to
-    /// the end of the directory. `prefix_len` is the length of the directory's key prefix.
+    /// Returns the `range_end` for the next range request of a directory listing. A directory is
+    /// the set of keys with a common prefix, and `prefix_len` is the length of that prefix. Returns
+    /// `None` if the request should read all remaining keys of the directory.
     fn horizon(&mut self, prefix_len: usize) -> Option<Vec<u8>> {
         if self.horizons_left == 0 {
             return None;

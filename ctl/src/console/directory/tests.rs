@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering;
 use super::*;
 use crate::console::mock_kv::{MockKv, REVISION};
 
-/// Returns the direct children of `prefix` by brute force, as the reference model.
+/// Lists the direct children of `prefix` by scanning every key. Tests use this list as the expected
+/// result.
 fn model_entries(mock: &MockKv, prefix: &[u8], separator: &[u8]) -> Vec<Vec<u8>> {
     let suffixes = mock.keys.iter().filter_map(|key| key.strip_prefix(prefix));
     let entries: BTreeSet<_> = suffixes
@@ -24,9 +25,9 @@ async fn list_all(client: &Client, prefix: &[u8], separator: &[u8]) -> Vec<Vec<u
         ..ListRequest::default()
     };
     let mut entries = Vec::new();
-    // A listing of a large directory also returns the directory's first key, which the caller can
-    // cache. List once to obtain that key, and pass it to the listings below. Their results must be
-    // the same as without the key.
+    // A response for a large directory also includes the directory's first key, which the caller
+    // can cache. Make one request to obtain that key, and pass the key in the requests below.
+    // Passing the key must not change the results.
     let initial = list(client, &request).await.unwrap();
     request.first = initial.first;
     loop {
@@ -93,8 +94,8 @@ async fn large_subdirectories_are_skipped() {
     let entries = list_all(&client, b"/fleet/", b"/").await;
     assert_eq!(entries.len(), 100);
     assert_eq!(entries[99], b"region-099/");
-    // This request supplies the directory's first key, so the listing must not send a range request
-    // that spans the whole directory. Such a request would make the server count all 10,000 keys.
+    // `first` tells `list` the directory's first key. `list` must then avoid any range request that
+    // spans the whole directory, because the server would have to count all 10,000 keys.
     mock.widest_range.store(0, Ordering::Relaxed);
     let request = ListRequest {
         prefix: b"/fleet/".to_vec(),

@@ -63,9 +63,9 @@ async fn serve_metrics(stream: TcpStream, mock: &MockServer) -> io::Result<()> {
     stream.write_all((head + &body).as_bytes()).await
 }
 
-/// Implements the `Maintenance` service for the mock. For each RPC listed in the first pair of
-/// braces, which no test needs, it generates a method that returns `Unimplemented`. The items after
-/// the braces are copied unchanged.
+/// Implements the `Maintenance` service for the mock server. The first pair of braces lists the
+/// RPCs that no test needs. For each of them, the macro generates a method that returns
+/// `Unimplemented`. The items after the braces are copied into the `impl` block unchanged.
 macro_rules! service {
     ({ $($name:ident($request:ident) -> $response:ident;)* } $($others:tt)*) => {
         #[tonic::async_trait]

@@ -50,7 +50,8 @@ impl DirectoryTarget {
         &self.root
     }
 
-    /// Returns the path, relative to the root, and the size of every file under `prefix`.
+    /// Returns the path and size of every file under `prefix`. Paths are relative to the root
+    /// directory.
     pub(super) fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, BackupTargetError> {
         let mut files = Vec::new();
         self.walk(prefix, &mut |path, file| {
@@ -119,8 +120,8 @@ impl DirectoryTarget {
         create_durably(directory).map_err(|error| target_error("make", directory, &error))?;
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
-        // Retry on a name collision: another member may be writing the same object, and in a
-        // container it can have the same process ID.
+        // Retry if the temporary file's name is taken. Another member might be writing the same
+        // object, and members in different containers can have the same process ID.
         loop {
             let (pid, number) = (std::process::id(), UPLOADS.fetch_add(1, Ordering::Relaxed));
             let mut temp_path = path.clone().into_os_string();

@@ -13,9 +13,9 @@ use self::directory::DirectoryTarget;
 use crate::catalog::{Catalog, cluster_path};
 use crate::head::{self, Heads};
 
-/// The maximum number of times that [`BackupTarget::heads`] lists the directory of the leaders'
-/// progress records. It repeats the listing whenever a listed record is deleted before it can be
-/// read.
+/// The maximum number of attempts that [`BackupTarget::heads`] makes to read the leaders' backup
+/// progress records. Each attempt lists the records and then reads them. A new attempt is needed if
+/// a record is deleted between these two steps.
 const LISTINGS_MAX: u32 = 3;
 
 /// A directory or S3 bucket that stores backup objects. Each object is written atomically.
@@ -110,9 +110,9 @@ impl BackupTarget {
                 }
                 match self.read(&path).await {
                     Ok(content) => objects.push((path, content)),
-                    // The object was listed but no longer exists, so a newer leader has deleted it.
-                    // List again, because the newer leader's own progress record may be missing
-                    // from the earlier listing.
+                    // The progress record was listed but no longer exists, which means that a newer
+                    // leader has deleted it. The listing may predate the newer leader's own record,
+                    // so list the records again.
                     Err(_) if listings < LISTINGS_MAX && !self.contains(&path).await? => {
                         continue 'listing;
                     }
@@ -144,10 +144,11 @@ impl BackupTarget {
         upload.finish().await
     }
 
-    /// Starts a streaming upload of an object whose size is `bytes`.
+    /// Starts a streaming upload to `path`. `bytes` is the size of the object.
     ///
     /// # Errors
-    /// Fails if the directory or the temporary file cannot be created.
+    /// Fails if the backup target is a local directory, and the object's parent directory or
+    /// temporary file cannot be created.
     pub fn start_upload(&self, path: &str, bytes: u64) -> Result<Upload, BackupTargetError> {
         Ok(Upload(match &self.0 {
             Backend::Directory(directory) => {

@@ -45,7 +45,8 @@ pub struct Settings {
     pub member: u64,
     /// A random writer ID, which must be different for each process.
     pub writer: u64,
-    /// The minimum lease TTL in seconds, recorded in [`crate::Segment::lease_ttl_min`].
+    /// The cluster's minimum lease TTL, in seconds. The writer stores it in each log segment of the
+    /// backup, as [`crate::Segment::lease_ttl_min`].
     pub lease_ttl_min: i64,
     /// The maximum interval between two full snapshots.
     pub image_interval: Duration,
@@ -59,7 +60,8 @@ pub struct Settings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Lane {
-    /// Reads and writes Raft log segments and heads (the leaders' progress records).
+    /// Reads and writes two kinds of backup object: Raft log segments, and the records in which
+    /// leaders store their backup progress.
     Log,
     /// Takes and uploads full snapshots.
     Image,
@@ -76,7 +78,7 @@ pub enum Action {
     CopyLog {
         /// The index of the first entry to read.
         first: u64,
-        /// The highest index that may be returned.
+        /// The index of the last entry that the read is allowed to return.
         last: u64,
         /// Stop after about this many bytes.
         bytes_max: u64,
@@ -89,7 +91,8 @@ pub enum Action {
     UploadImage(String),
     /// Release the snapshot of the store that [`Action::TakeImage`] took, without uploading it.
     DiscardImage,
-    /// Read the progress records (heads) of the cluster's leaders. Results in [`Outcome::Heads`].
+    /// Read the progress records of the cluster's leaders. Each record (a `Head`) states how much
+    /// of the Raft log one leader has uploaded. Results in [`Outcome::Heads`].
     ReadHeads,
     /// List all of the cluster's objects. Results in [`Outcome::Catalog`].
     List,
@@ -114,7 +117,7 @@ pub enum Outcome {
     /// The store's current state has been captured, and is retained so that it can be uploaded
     /// later as a full snapshot.
     Taken {
-        /// The index of the last Raft entry applied to the snapshot.
+        /// The applied Raft index at the time that the snapshot was taken.
         index: u64,
         /// The store revision of the snapshot.
         revision: i64,
@@ -123,9 +126,10 @@ pub enum Outcome {
     },
     /// The size of the uploaded snapshot, in bytes.
     Uploaded(u64),
-    /// The progress records of the cluster's leaders, as read from the backup target.
+    /// The records that were read from the backup storage. Each record states how far one of the
+    /// cluster's leaders has backed up its Raft log.
     Heads(Heads),
-    /// The listing of the cluster's objects.
+    /// The list of the cluster's backup objects, such as snapshots and log segments.
     Catalog(Catalog),
     /// The content of the backup object that `Action::Read` requested.
     Content(Bytes),
@@ -147,9 +151,9 @@ pub enum Notice {
     ImageStored(Moment, u64),
     /// This many objects were deleted because their retention period had passed.
     Removed(usize),
-    /// Holds the paths of timelines that might contain another cluster's data. (A timeline is the
-    /// backup of one Raft log.) These timelines will not be deleted when their retention period
-    /// ends.
+    /// The paths of backups that might contain another cluster's data. These backups will not be
+    /// deleted when their retention period ends. Each path is that of a timeline, the backup of one
+    /// Raft log.
     Foreign(Vec<String>),
     /// An IO operation of the backup writer (an `Action`) failed and will be retried.
     Failed(String),
@@ -163,8 +167,8 @@ pub enum Notice {
     /// Another cluster with the same cluster ID has written to a timeline (the backup of one Raft
     /// log). Holds the path of that timeline.
     Conflict(String),
-    /// The wall clock jumped by this many milliseconds. The timestamps of later entries in the
-    /// backup are shifted by the same amount.
+    /// The wall clock jumped by this many milliseconds. The backup's timestamps come from that
+    /// clock, so the timestamps of all later entries are shifted by the same amount.
     ClockStep(i64),
 }
 
@@ -174,17 +178,16 @@ pub enum Notice {
 pub struct Writer {
     context: Context,
     role: Role,
-    /// One element per [`Lane`] (a category of actions: log, snapshot or upkeep). While an action
-    /// of that lane is running, the element holds the value that `epoch` had when the action was
-    /// issued.
+    /// The running action of each [`Lane`], if any. A lane is a category of actions: log, snapshot
+    /// or upkeep. Each element holds the value of `epoch` at the time when the action was issued.
     ///
     /// `epoch` is incremented whenever `role` changes. The result of an action from an earlier
     /// epoch is dropped.
     running: [Option<u64>; 3],
     epoch: u64,
-    /// Whether the caller still holds a snapshot of the store that it took for an upload before
-    /// `role` last changed. That snapshot is no longer needed, and must be released with
-    /// [`Action::DiscardImage`].
+    /// Whether the writer still has to emit [`Action::DiscardImage`], which tells the caller to
+    /// release its snapshot of the store. The caller took that snapshot for an upload, but `role`
+    /// has changed since then, so the snapshot is no longer needed.
     must_discard: bool,
     retry_at: Option<Duration>,
 }
@@ -196,8 +199,8 @@ enum Role {
     Writing(Box<Session>),
 }
 
-/// The part of the writer's state that is always kept, even when the member gains or loses
-/// leadership or the writer switches to another timeline (a gapless Raft log in the backup).
+/// The long-lived part of the backup writer's state. It is kept when the member gains or loses
+/// leadership, and when the writer switches to another backup directory (timeline).
 #[derive(Debug, Default)]
 struct Context {
     settings: Settings,
@@ -205,21 +208,22 @@ struct Context {
     timestamps: Timestamps,
     /// The current Raft term, if this member is the leader.
     term: Option<u64>,
-    /// The start time of the last successful linearizable read in `term`.
+    /// The start time of the last linearizable read that succeeded in the current Raft term.
     confirmed: Option<ClockReading>,
-    /// The offset in milliseconds that converts the monotonic clock to this writer's hybrid logical
-    /// clock. The logical clock never goes backward and is never behind the wall clock. It is also
-    /// never behind any heartbeat (a timestamp written by a leader) that this writer has read from
-    /// the backup storage.
+    /// The number of milliseconds to add to the monotonic clock to get this backup writer's hybrid
+    /// logical clock. The logical clock never goes backward and is never behind the wall clock.
+    /// Leaders write timestamps (heartbeats) to the backup storage, and the logical clock is also
+    /// never behind any such timestamp that this writer has read.
     clock_offset: i64,
     /// The wall clock minus the monotonic clock when both were last read, in milliseconds. A change
     /// in this offset reveals a jump of the wall clock.
     wall_offset: Option<i64>,
-    /// The timestamp that the leader writes to the backup target as its heartbeat. It is the start
-    /// time of the last successful linearizable read (`confirmed`), in milliseconds on the hybrid
-    /// logical clock.
+    /// The timestamp that the leader writes to the backup storage to show that it is still the
+    /// leader. The value is the start time of the last successful linearizable read, in
+    /// milliseconds on this writer's hybrid logical clock (see `clock_offset`).
     heartbeat: i64,
-    /// The applied index when the member began to shut down.
+    /// The applied index at the time of the call to `Writer::stop`. The final upload must cover all
+    /// entries up to this index.
     stop_at: Option<u64>,
     notices: Vec<Notice>,
 }
@@ -241,9 +245,11 @@ impl Writer {
         }
     }
 
-    /// Records the member's Raft status. Every member must call this within milliseconds of each
-    /// status change. In addition, every member must call this several times per second with a
-    /// confirmed status, which is a status read right after a successful linearizable read.
+    /// Records the member's Raft status. Every member must call this method:
+    ///
+    /// - Within milliseconds of each change of its status.
+    /// - Several times per second, with a status that it read right after a successful linearizable
+    ///   read.
     pub fn observe(&mut self, observation: &Observation) {
         let context = &mut self.context;
         context.timestamps.record(observation);
@@ -274,9 +280,10 @@ impl Writer {
                 continue;
             }
             if lane == Lane::Image && std::mem::take(&mut self.must_discard) {
-                // The result of this action is not needed. `complete` drops a result if the epoch
-                // stored in `running` differs from `self.epoch`, so store `u64::MAX`, which never
-                // matches.
+                // `running` normally stores the current `epoch`, a counter of role changes.
+                // `complete` drops an action's result if the stored value differs from
+                // `self.epoch`. The result of this action is not needed, so store `u64::MAX`, which
+                // never matches.
                 self.running[lane as usize] = Some(u64::MAX);
                 return Some((lane, Action::DiscardImage));
             }
@@ -346,7 +353,8 @@ impl Writer {
         }
     }
 
-    /// Starts a final upload of all entries that have been applied so far.
+    /// Prepares for shutdown: starts a final upload of all Raft entries that have been applied so
+    /// far.
     pub fn stop(&mut self) {
         self.context.stop_at = Some(self.context.timestamps.applied());
         self.retry_at = None;
@@ -382,10 +390,12 @@ impl Writer {
         }
     }
 
-    /// Returns whether this cluster's backup conflicts with that of another cluster with the same
-    /// ID. That is the case if the other cluster is writing to the backup target. It is also the
-    /// case if the other cluster has left backups there that prevent a restore from selecting this
-    /// cluster's backup.
+    /// Returns whether another cluster with the same cluster ID interferes with this cluster's
+    /// backup. There are two cases:
+    ///
+    /// - The other cluster is writing to the same backup storage.
+    /// - The other cluster has left backups in that storage, and a restore would therefore not
+    ///   select this cluster's backup by default.
     pub fn has_conflict(&self) -> bool {
         matches!(&self.role, Role::Writing(session) if session.has_conflict(&self.context))
     }
@@ -414,8 +424,9 @@ impl Context {
         self.heartbeat = self.clock_offset.saturating_add(millis(at));
     }
 
-    /// Ensures that the writer's hybrid logical clock reads later than `time` at the instant `now`.
-    /// The clock is advanced if necessary, and never set back.
+    /// Advances the writer's hybrid logical clock, if necessary, so that it is later than the
+    /// timestamp `time`. `now` is the current reading of the system clocks. The logical clock is
+    /// never set back.
     fn advance_clock(&mut self, time: i64, now: ClockReading) {
         let offset = time.saturating_sub(millis(now)).saturating_add(1);
         self.clock_offset = self.clock_offset.max(offset);

@@ -1,14 +1,14 @@
-//! Selects the timeline that a leader writes its backup to. A timeline is the backup of one Raft
-//! log. The selection fences off deposed leaders and clones (other clusters with the same ID).
+//! Selects the timeline that a leader writes to. A timeline is the backup of one Raft log. The
+//! selection fences off deposed leaders and clones (other clusters with the same ID).
 //!
-//! Each writer has a progress record in the backup target, called its head. Before uploading, the
-//! writer announces its Raft log position in that record. A leader continues a timeline only if its
-//! own Raft log contains every position announced for that timeline. Otherwise, the leader starts a
-//! new timeline.
+//! Each leader that writes a backup keeps a progress record (`Head`) next to that backup. Before it
+//! uploads entries, the leader announces its Raft log position in that record. A leader continues
+//! an existing timeline only if its own Raft log contains every position announced for that
+//! timeline. Otherwise, the leader starts a new timeline.
 //!
-//! In both cases, the leader first reads the backup target, and then confirms its leadership with a
-//! new linearizable read. Without that confirmation, a deposed leader would mistake its successor's
-//! entries for those of another cluster.
+//! In both cases, the leader first reads the existing backup, and then confirms its leadership with
+//! a new linearizable read. Without that confirmation, a deposed leader would mistake its
+//! successor's entries for those of another cluster.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -25,9 +25,10 @@ use crate::moment::Moment;
 use crate::object::{Kind, Object};
 use crate::segment::Segment;
 
-/// The maximum number of [`HeadlessTimeline`]s that a leader examines when it selects a backup to
-/// continue. These are backups that version 0.1.0 wrote last, so their progress must be read from
-/// their log segments. [`SEGMENTS_MAX`] limits the number of segments read per backup.
+/// A new leader looks for an existing backup to continue. If Quorate 0.1.0 was the last writer of a
+/// backup (see [`HeadlessTimeline`]), the leader must read its log segments to learn where it ends.
+/// The leader examines at most `HEADLESS_MAX` such backups, and reads at most [`SEGMENTS_MAX`]
+/// segments of each.
 const HEADLESS_MAX: usize = 3;
 const SEGMENTS_MAX: usize = 16;
 
@@ -38,32 +39,35 @@ pub(super) enum SearchReason {
     /// The leader was just elected. It might be able to continue an existing timeline (the backup
     /// of one Raft log) instead of starting a new one.
     Elected,
-    /// The leader must leave its timeline (the backup of one Raft log), because the next entries to
-    /// upload have been purged from the WAL. The `Head` records how far this leader got in
-    /// uploading to that timeline.
+    /// The leader cannot continue its timeline (the backup of one Raft log), because the next
+    /// entries to upload have been purged from the WAL. The field is this leader's upload progress
+    /// in that timeline.
     Gap(Head),
-    /// Another backup writer, with the same or a later term, has taken over this leader's timeline
-    /// (its gapless series of backup objects). If a quorum still confirms this leader afterward,
-    /// the other writer belongs to a clone of the cluster. The fields are this leader's progress
-    /// record and the point of divergence.
+    /// Another backup writer has taken over the timeline (backup directory) that this leader was
+    /// writing to. The other writer's term is the same or higher. If a quorum then confirms that
+    /// this member is still the leader, the other writer must belong to a clone of the cluster.
+    ///
+    /// The `Head` records how far this leader got in uploading, and the `Fork` records where the
+    /// two writers diverge.
     Overtaken(Head, Fork),
-    /// This cluster is a clone: it has the same cluster ID as another, original cluster. The
-    /// original cluster has reclaimed the timeline (backup directory) that this leader was writing
-    /// to. Holds the path of that timeline.
+    /// This cluster is a clone of another cluster, so both have the same cluster ID. The original
+    /// cluster has taken back the backup directory (timeline) that this leader was writing to. The
+    /// field is the path of that directory.
     Cloned(String),
 }
 
 #[derive(Debug)]
 pub(super) struct TimelineSearch {
-    /// The monotonic time at which the backup fell behind the cluster.
+    /// The monotonic time since which the backup has been lagging behind the cluster's writes.
     pub(super) since: Duration,
     reason: SearchReason,
     step: Step,
     heads: Heads,
     /// The monotonic time of the last read from the backup target.
     read_at: Duration,
-    /// The existing timelines (each the backup of one Raft log) that this leader might continue.
-    /// The most recently written timeline is last.
+    /// The existing backups that this leader might append to, instead of starting a new backup.
+    /// Each is the backup of one Raft log, called a timeline. The most recently written backup is
+    /// last.
     candidates: Vec<Candidate>,
     headless: Vec<HeadlessTimeline>,
     has_listed: bool,
@@ -81,11 +85,13 @@ enum Step {
 
 #[derive(Debug)]
 struct Candidate {
-    /// The progress record of the last leader that wrote to this timeline (the backup of one Raft
-    /// log). The current leader would continue the backup from this record.
+    /// The progress record of the last leader that wrote to this candidate. A candidate is an
+    /// existing backup of one Raft log. If the current leader chooses this candidate, it resumes
+    /// the backup from this record.
     head: Head,
-    /// Raft log positions that still have to be verified against the local Raft log. Earlier backup
-    /// writers announced these positions for this timeline (the backup of one Raft log).
+    /// The Raft log positions that earlier leaders recorded in this backup, and that the current
+    /// leader has not verified yet. The current leader can continue the backup only if its own Raft
+    /// log contains all of these positions.
     unchecked: Vec<Position>,
 }
 
@@ -300,10 +306,10 @@ impl TimelineSearch {
             SearchReason::Overtaken(old, fork) => {
                 context.notices.push(Notice::Conflict(old.timeline.clone()));
                 head.fork = Some(fork.clone());
-                // Each backup (timeline) belongs to a lineage, the set of backups of the same Raft
-                // log. The new backup normally joins the lineage of `old`. However, a clone of this
-                // cluster has taken over `old`. If the clone has already started a later backup in
-                // that lineage, start a new lineage instead.
+                // A lineage is the set of backups that come from the same Raft log. The new backup
+                // normally joins the lineage of the previous backup, `old`. In this case, however,
+                // another cluster with the same ID has taken over `old`. If that cluster has
+                // already started a later backup in the same lineage, start a new lineage instead.
                 let mut heads = self.heads.valid.iter();
                 let moved = heads.any(|it| it.lineage == old.lineage && it.timeline > old.timeline);
                 Some(old).filter(|_| !moved)
@@ -341,10 +347,10 @@ fn candidates(heads: &Heads, context: &Context) -> Vec<Candidate> {
         {
             continue;
         }
-        // Each writer of this timeline (the backup of one Raft log) announced the last Raft log
-        // position that it might upload. Only the positions at or after `head.end`, the last
-        // uploaded index, need to be compared with this member's log. The timeline's latest writer
-        // has already verified the earlier positions.
+        // Each process that wrote to this timeline (the backup of one Raft log) has recorded the
+        // last Raft log position that it might upload. Compare a recorded position with this
+        // member's log only if it is at or after `head.end`, the last uploaded index. The
+        // timeline's most recent writer has already verified the earlier positions.
         let announced = heads.for_timeline(&head.timeline).map(|it| it.announced);
         candidates.push(Candidate {
             head: head.clone(),

@@ -7,9 +7,9 @@ use quorate_proto::raftpb::Entry;
 use super::Action;
 use crate::head::{Position, fingerprint};
 
-/// The maximum number of consecutive empty entries to scan in search of a non-empty entry to hash.
-/// If the scan reaches this limit, the hash ([`Position::fingerprint`]) is left unknown. Empty
-/// entries come from elections: each election appends one.
+/// Limits the search for a non-empty Raft entry, whose hash identifies a position in the Raft log.
+/// After this many consecutive empty entries, the search stops and the hash
+/// ([`Position::fingerprint`]) stays unknown. Each leader election appends one empty entry.
 const EMPTY_ENTRIES_MAX: u64 = 4096;
 
 #[derive(Debug)]

@@ -1,18 +1,18 @@
-//! Uploads the Raft log to one timeline (a directory in the backup target), with fencing against
-//! concurrent writers.
+//! Uploads the Raft log to one directory in the backup target, with fencing against concurrent
+//! writers. The directory is called a *timeline*.
 //!
-//! Each writer keeps a progress record in the backup target. This record is called the writer's
-//! *head*. A writer uploads in rounds of four steps:
+//! Each writer keeps a progress record, called its *head*, in the backup target. In each upload
+//! round, the writer:
 //!
-//! 1. Write to its own head the Raft log position up to which it intends to upload.
-//! 2. Read all heads. If another writer has taken over the timeline, stop writing to it.
-//! 3. Upload the entries up to the position from step 1.
-//! 4. Write the last uploaded index to its own head.
+//! 1. Records in its head how far in the Raft log it intends to upload.
+//! 2. Reads all heads, and stops if another writer has taken over the timeline.
+//! 3. Uploads the entries up to the position from step 1.
+//! 4. Records the last uploaded index in its head.
 //!
-//! As in Dekker's algorithm, every writer writes its own head before it reads the others. If two
-//! writers run concurrently, at least one of them therefore sees the other. This keeps entries from
-//! diverged Raft logs out of the same timeline, without needing locks or conditional writes, which
-//! the backup target does not offer.
+//! As in Dekker's algorithm, every writer updates its own head before it reads the others. So if
+//! two writers run concurrently, at least one sees the other. This keeps entries from diverged Raft
+//! logs out of the same timeline. The protocol needs no locks or conditional writes, because the
+//! backup target offers neither.
 
 use std::time::Duration;
 
@@ -37,9 +37,9 @@ const SEGMENT_BYTES: usize = 8 << 20;
 /// that the backup is still complete.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The maximum number of segments that the leader uploads before it updates its progress record in
-/// the backup target. That record also serves as the leader's heartbeat, so it must be updated
-/// regularly even while the backup is catching up.
+/// The maximum number of log segments that the leader uploads between two updates of its progress
+/// record in the backup target. The record also shows that the leader is alive, so it needs regular
+/// updates even while the backup is catching up.
 const SEGMENTS_PER_ROUND: usize = 16;
 
 /// The approximate size limit of one WAL read. It is small because the WAL thread does nothing else
@@ -50,9 +50,9 @@ const COPY_BYTES: u64 = 256 << 10;
 pub(super) struct Session {
     /// This writer's progress record, as it will next be written to the backup target.
     head: Head,
-    /// `Some` while this writer is still claiming the right to write to the backup directory
-    /// (timeline). It holds the Raft log positions that earlier writers announced, after they were
-    /// verified against the local log.
+    /// The state of this writer's claim to the backup directory (timeline), or `None` once the
+    /// claim is complete. The list holds the Raft log positions that earlier writers announced in
+    /// their progress records. Each position has been verified against the local log.
     ///
     /// To complete the claim, the writer uploads its own progress record (`head`) and then reads
     /// the records of all writers again. The claim fails if another writer has announced a position
@@ -75,8 +75,8 @@ pub(super) struct Session {
     /// holds the time at which the backup fell behind the Raft log.
     last_round: Duration,
     is_round_due: bool,
-    /// The index of the last uploaded Raft entry ([`Head::end`]), as of the last time that this
-    /// leader wrote its progress record to the backup target.
+    /// The index of the last uploaded Raft entry, according to the progress record ([`Head::end`])
+    /// that this leader last wrote to the backup target. `None` until it has written one.
     recorded_end: Option<u64>,
     snapshots: SnapshotScheduler,
     upkeep: Upkeep,
@@ -84,8 +84,9 @@ pub(super) struct Session {
 
 #[derive(Debug)]
 enum Step {
-    /// No upload is in progress. In this state, the writer still copies applied entries into the
-    /// next backup segment, so that it has them before a checkpoint purges them from the WAL.
+    /// No upload is in progress. The backup writer still copies applied Raft entries from the WAL
+    /// into the next segment to upload. Otherwise those entries could be purged from the WAL after
+    /// a checkpoint, before they are backed up.
     Idle,
     LookUpPosition(PositionLookup),
     Announce,
@@ -142,10 +143,10 @@ impl Session {
         if matches!(self.step, Step::Idle) && self.is_due(context) {
             self.uploads = 0;
             self.step = if self.claim.is_some() {
-                // This writer has not yet confirmed that it may write to the timeline (the backup
-                // of one Raft log). The timeline could belong to another cluster with the same ID.
-                // So publish this writer's progress record, but do not advance the Raft log
-                // position that the record announces to other writers.
+                // This writer has not yet confirmed that it may append to this backup, which could
+                // belong to another cluster with the same ID. Upload the writer's progress record,
+                // but do not yet advance the Raft log position in that record, which other writers
+                // read.
                 Step::Announce
             } else if applied > self.head.announced.index {
                 Step::LookUpPosition(PositionLookup::new(applied))
@@ -229,9 +230,9 @@ impl Session {
         )
     }
 
-    /// Handles the outcome of an action from [`Self::poll`]. Returns `Some`, with the reason, if
-    /// the leader must stop writing to its current timeline (a backup directory of snapshots and
-    /// log segments) and search for another timeline.
+    /// Handles the outcome of an action that [`Self::poll`] returned. Returns a reason if the
+    /// leader must stop writing to its current backup directory (its timeline) and search for
+    /// another one. Otherwise returns `None`.
     pub(super) fn complete(
         &mut self,
         context: &mut Context,
@@ -334,9 +335,9 @@ impl Session {
         if self.next_index <= self.upload_limit && self.uploads < SEGMENTS_PER_ROUND {
             self.step = Step::Fill;
         } else if is_busy && !self.has_gap && context.stop_at.is_none() {
-            // Skip `Step::Record`, which saves the last uploaded index (`head.end`) to the backup
-            // target. More entries are waiting, so another round of uploads starts soon, and that
-            // round's `Step::Announce` saves the index anyway.
+            // Skip `Step::Record`, which would write the index of the last uploaded entry
+            // (`head.end`) to the backup storage. More entries are waiting, so another round of
+            // uploads starts soon. That round writes the index anyway, in `Step::Announce`.
             self.end_round(context);
         } else {
             self.step = Step::Record;
@@ -349,7 +350,8 @@ impl Session {
         self.is_round_due = false;
     }
 
-    /// Returns whether the last round of uploads succeeded and the next round has not started.
+    /// Returns whether the backup writer is idle: its last round of uploads succeeded, and no new
+    /// round is due. A round uploads the pending Raft entries and records the writer's progress.
     pub(super) fn is_between_rounds(&self) -> bool {
         matches!(self.step, Step::Idle) && !self.is_round_due
     }
@@ -359,9 +361,9 @@ impl Session {
     }
 
     pub(super) fn behind_since(&self, context: &Context) -> Option<Duration> {
-        // Even an idle leader writes to the backup target every `HEARTBEAT_INTERVAL`. Treat an
-        // overdue write as lag, so that a hanging or failing target is reported on an idle cluster
-        // too.
+        // Even an idle leader writes to the backup target every `HEARTBEAT_INTERVAL`. If that write
+        // is overdue, report the backup as behind. Otherwise, a backup target that hangs or fails
+        // would go unnoticed while the cluster is idle.
         let is_overdue = context.now.monotonic > self.last_round + 2 * HEARTBEAT_INTERVAL;
         let stalled = (is_overdue || self.claim.is_some()).then_some(self.last_round);
         let reasons = [

@@ -6,13 +6,14 @@ use std::time::Duration;
 use super::{Action, Context, Notice, Outcome, RETRY_INTERVAL, unexpected};
 use crate::object::{Kind, Object, snapshot_path};
 
-/// A new snapshot is due when the Raft log segments uploaded since the last snapshot reach a total
-/// size of this ratio times the size of that snapshot. The total must also be at least
-/// [`LOG_BYTES_MIN`]. Taking a new snapshot limits how many entries a restore must replay.
+/// A new snapshot is due once the log segments uploaded since the last snapshot are, in total, this
+/// many times as large as that snapshot. The segments must also total at least [`LOG_BYTES_MIN`].
+/// The new snapshot limits how many entries a restore must replay.
 const LOG_TO_SNAPSHOT_RATIO: u64 = 4;
 const LOG_BYTES_MIN: u64 = 1 << 30;
 
-/// The cap on the retry backoff. Retries back off because taking a snapshot is expensive.
+/// The maximum delay before a failed snapshot is retried. The delay grows with each failure,
+/// because taking a snapshot is expensive.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -23,8 +24,9 @@ pub(super) struct SnapshotScheduler {
     newest: Option<Object>,
     /// The size of the log segments uploaded since the newest snapshot, in bytes.
     log_bytes: u64,
-    /// The monotonic time at which the backup became unable to restore the cluster's latest state,
-    /// or `None` if the backup can restore that state.
+    /// The monotonic time since which the backup has needed a new snapshot. A snapshot is needed if
+    /// the cluster's latest state cannot be restored from the backup. `None` if that state can be
+    /// restored.
     needed_since: Option<Duration>,
     retry_at: Duration,
     retry_interval: Duration,
@@ -36,15 +38,17 @@ enum Step {
     Idle,
     Take,
     /// The snapshot has been taken but not uploaded, so the store must retain the snapshot's data.
-    /// Before the upload starts, this leader must record the snapshot's Raft index in the backup
-    /// target (the directory or bucket), where other backup writers can see it.
+    /// Before the upload starts, this leader must announce the snapshot's Raft index to any other
+    /// process that writes backups to the same directory or bucket. It does so by recording the
+    /// index there.
     Pinned(Object),
     Upload(Object),
     Discard,
 }
 
 impl SnapshotScheduler {
-    /// Requests a new snapshot because the latest state cannot be restored.
+    /// Requests a new snapshot, because the backup cannot restore the cluster's latest state.
+    /// `since` is the monotonic time at which that problem began.
     pub(super) fn request(&mut self, since: Duration) {
         self.newest = None;
         self.needed_since.get_or_insert(since);
@@ -79,8 +83,9 @@ impl SnapshotScheduler {
         }
     }
 
-    /// Returns whether a shutdown may proceed: no snapshot is in progress, and either none is
-    /// needed or the last attempt failed.
+    /// Returns whether the member can shut down without waiting for a backup snapshot. Returns
+    /// `false` while a snapshot is in progress. Also returns `false` if a snapshot is still needed,
+    /// unless the last attempt to make one failed.
     pub(super) fn is_settled(&self) -> bool {
         let has_failed = !self.retry_interval.is_zero();
         matches!(self.step, Step::Idle) && (self.needed_since.is_none() || has_failed)
@@ -121,8 +126,8 @@ impl SnapshotScheduler {
         let is_old = |snapshot: &Object| {
             let now = context.now.wall;
             // Measure the age as an absolute difference, so that a snapshot with a timestamp in the
-            // future is also replaced. Otherwise, a clock jump could prevent new snapshots, and old
-            // backups would then not expire.
+            // future also counts as old. Otherwise, after a clock jump, the leader might stop
+            // taking new snapshots, and old backups would then not expire.
             let age = now.since(snapshot.time).max(snapshot.time.since(now));
             let log_bytes_max = snapshot
                 .bytes

@@ -1,10 +1,13 @@
-//! Audits the backup and enforces its retention period. In an audit, the leader lists the backup
-//! target (a directory or bucket) to verify that the uploaded objects still exist. The leader then
-//! deletes the expired objects.
+//! Audits the backup and enforces its retention period. In an audit, the leader lists the objects
+//! in the backup target (a directory or bucket) to verify that its uploads still exist. The leader
+//! then deletes the expired objects.
 //!
-//! An object is deleted only if it meets two conditions. It must be a backup of the leader's own
-//! Raft log, and it must precede a snapshot that was found in the same listing. Such a deletion
-//! stays safe however long it is delayed.
+//! The leader deletes an object only if both of these conditions hold:
+//!
+//! - The object belongs to the backup of the leader's own Raft log.
+//! - The audit's listing contains a snapshot that is newer than the object.
+//!
+//! Under these conditions, a delete request is safe even if it takes effect much later.
 
 use std::time::Duration;
 
@@ -15,52 +18,54 @@ use crate::head::{Head, Heads, is_head};
 use crate::inventory::{CONCURRENT_MS, Inventory, Summary};
 use crate::object::Object;
 
-/// The interval between checks that the newest snapshot still exists in the backup target. It is
-/// also the minimum interval between audits. An audit lists all of this cluster's objects in the
-/// target.
+/// How often the leader checks that the newest snapshot still exists in the backup target. This is
+/// also the minimum interval between audits. An audit is a more expensive check, which lists all of
+/// this cluster's objects in the target.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Each log segment in the backup adds this much to the delay between two audits. An audit lists
-/// all of the cluster's objects, so this delay limits the average request rate to one page of 1,000
-/// objects every five seconds.
+/// The delay between two audits is this duration times the number of log segments in the backup. An
+/// audit lists all of the cluster's objects in the backup target. The delay therefore limits the
+/// average request rate to one page of 1,000 objects every five seconds.
 const AUDIT_INTERVAL_PER_OBJECT: Duration = Duration::from_millis(5);
 
 /// How long a newly started backup writer waits before it deletes any expired object. The writer
-/// might be running in a copy of the cluster. The delay gives the original cluster time to notice
-/// the copy and to take its backup over again.
+/// might be running in a copy of the cluster, and might have taken over the original cluster's
+/// backup. The delay gives the original cluster time to notice that and to reclaim its backup.
 const RETENTION_DELAY: Duration = Duration::from_secs(20);
 
-/// The delay before retrying a failed deletion. It is long because the usual cause is a missing
-/// permission.
+/// The delay before retrying a failed deletion of backup objects. The delay is long, because such a
+/// failure is usually caused by a missing permission.
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// How long a conflict with another cluster lasts. If the backup target shows a heartbeat from
-/// another cluster with the same cluster ID, that cluster is assumed to keep running for this long.
+/// How long this cluster stays in conflict with another cluster that has the same cluster ID and
+/// writes to the same backup storage. After a heartbeat from such a cluster is found in the
+/// storage, the other cluster is assumed to keep running for this long.
 const CONFLICT_DURATION: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     step: Step,
-    /// The progress records of all leaders, as last read from the backup target.
+    /// The progress records that were last read from the backup target. Each current or former
+    /// leader has a record that states how much of the Raft log it has uploaded.
     heads: Heads,
     check_at: Duration,
     audit_at: Duration,
     remove_at: Duration,
-    /// The paths of the expired objects that the last listing found, and that are waiting to be
-    /// deleted.
+    /// The paths of the expired objects that are waiting to be deleted. They were found by the last
+    /// listing of the backup target.
     expired: Vec<String>,
     /// The oldest snapshot in the most recent listing of the backup's objects.
     oldest: Option<Object>,
-    /// The first Raft index that the last listing of the backup target found to be missing. It is
-    /// remembered so that the same gap is not reported twice.
+    /// The first Raft index that is missing from the backup, according to the last listing of the
+    /// backup's objects. This field prevents reporting the same gap twice.
     missing: Option<u64>,
     has_audited: bool,
     /// The monotonic time at which this leader last noticed that another cluster with the same ID
     /// had updated its heartbeat in the backup target.
     conflict_seen_at: Option<Duration>,
-    /// Whether the backup of another cluster with the same ID interferes with a default restore
-    /// (one without `--timeline`). Such a restore would select the other cluster's backup, or fail
-    /// because the choice is ambiguous.
+    /// Whether a restore without `--timeline` would miss this cluster's backup, because another
+    /// cluster with the same ID also has a backup there. Such a restore would either select the
+    /// other cluster's backup, or fail because the choice is ambiguous.
     is_shadowed: bool,
 }
 
@@ -70,8 +75,8 @@ enum Step {
     Idle,
     Probe,
     /// The objects in the backup target are being listed. The fields hold the writer's state from
-    /// before the listing began. The listing is checked against that state, because it might omit
-    /// objects that were uploaded later.
+    /// before the listing began. The result is checked against that earlier state, because objects
+    /// that are uploaded during the listing might be missing from the result.
     List {
         end: u64,
         snapshot: Option<Object>,
@@ -170,9 +175,9 @@ impl Upkeep {
                 },
                 Ok(Outcome::Catalog(catalog)),
             ) => {
-                // Check the list of backup objects only if no snapshot was uploaded while the list
-                // was being fetched. The list might omit such a snapshot, which would then look
-                // lost.
+                // Skip the check for lost backup objects if a snapshot was uploaded while the
+                // object list was being fetched. The list might omit that snapshot, and the check
+                // would then report it as lost.
                 if snapshot.as_ref() == snapshots.newest() {
                     let id = context.settings.cluster;
                     let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
@@ -257,10 +262,10 @@ impl Upkeep {
         let oldest = timeline.images.first();
         let missing = oldest.and_then(missing_after);
         let lost_snapshot = self.oldest.take().or_else(|| snapshots.newest().cloned());
-        // A missing snapshot is not necessarily lost: this leader or a deposed one may have deleted
-        // it because it expired. Such a deletion always leaves at least one snapshot that is older
-        // than the retention period. If the oldest remaining snapshot is that old, do not report a
-        // loss.
+        // A missing snapshot is not necessarily lost. This leader or a former leader might have
+        // deleted the snapshot because it had expired. Deleting expired snapshots always leaves at
+        // least one snapshot that is older than the retention period. So if the oldest remaining
+        // snapshot is older than that period, do not report a loss.
         let retention = context.settings.retention.unwrap_or(Duration::MAX);
         let is_too_new = |snapshot: &Object| context.now.wall.since(snapshot.time) < retention;
         let lost_snapshot = lost_snapshot
@@ -298,10 +303,10 @@ impl Upkeep {
         timeline: &Timeline,
         all: &Inventory,
     ) {
-        // A timeline is a directory of snapshots and log segments. Delete expired objects only from
-        // this writer's timeline and from earlier timelines of the same Raft log. Skip any timeline
-        // that a clone of the cluster has taken over or is still writing, because such a timeline
-        // also holds the clone's entries.
+        // A timeline is a backup directory that holds snapshots and log segments. Delete expired
+        // objects only from this writer's timeline and from earlier timelines of the same Raft log.
+        // Skip a timeline if a clone (another cluster with the same ID) has taken it over or is
+        // still writing to it, because that timeline also holds the clone's entries.
         let started = Timeline::start_time(&own_head.timeline)
             .unwrap_or_default()
             .0;
@@ -327,12 +332,13 @@ impl Upkeep {
         let objects = objects.unwrap_or_default();
         self.expired = objects.iter().map(|it| it.path.clone()).collect();
 
-        // A timeline is the backup of one Raft log, and its heads are the records of each leader's
-        // upload progress. Delete the heads only after the timeline's snapshots and segments are
-        // gone. Without heads, those files would look like another cluster's backup.
+        // Each leader stores its upload progress in a record called a head. A head belongs to a
+        // timeline, which is the backup of one Raft log. Delete a timeline's heads only after its
+        // snapshots and segments are gone. Otherwise those files would look like another cluster's
+        // backup.
         //
-        // A head can also record that a clone (another cluster with the same ID) took over some
-        // timeline. Keep such a head until that timeline is empty too.
+        // A head can also record that another cluster with the same ID took over some timeline.
+        // Keep such a head until the timeline that was taken over is empty too.
         let emptied = lineage.iter().take_while(|it| it.newest().is_none());
         let has_objects = |path: &str| {
             let mut timelines = all.timelines().iter().map(|it| &it.timeline);

@@ -78,8 +78,8 @@ fn priority(level: &str) -> &'static str {
     }
 }
 
-/// Appends one field in the journal's wire format: `NAME=value`, or a length-prefixed value if it
-/// contains a newline.
+/// Appends one field in the journal's wire format. The field is normally written as `NAME=value`. A
+/// value that contains a newline is written with a length prefix instead.
 fn append_field(fields: &mut Vec<u8>, name: &str, value: &str) {
     fields.extend_from_slice(name.as_bytes());
     if value.contains('\n') {
@@ -155,8 +155,8 @@ mod tests {
         let path = directory.path().join("socket");
         let error = Journal::open_at(&path).map(drop).unwrap_err();
         assert!(error.to_string().starts_with(&path.display().to_string()));
-        // If the journal stops while the process is running, lines go to standard error instead of
-        // being lost.
+        // If journald exits while this process is running, log lines go to standard error instead
+        // of being lost.
         let listening = UnixDatagram::bind(&path).unwrap();
         let journal = Journal::open_at(&path).unwrap();
         drop(listening);

@@ -40,9 +40,9 @@ impl Line {
         self.level == "fatal"
     }
 
-    /// Formats one of the logger's own messages into `self.text`. The log line has one extra field,
-    /// given by `name` and `value`. `message` must not contain characters that need escaping, and
-    /// `value` must be valid JSON.
+    /// Formats a message from the logger itself, and appends the resulting log line to `self.text`.
+    /// Besides the standard fields, the line has one field with the given `name` and `value`.
+    /// `message` must not contain characters that need escaping, and `value` must be valid JSON.
     fn fill(
         mut self,
         time: impl fmt::Display,

@@ -46,8 +46,8 @@ pub const FATAL: &str = "fatal";
 /// How long [`flush`] waits for a stalled log output.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The additional time that [`flush`] waits for a `fatal` log line to be written, after dropping
-/// the other queued lines.
+/// If [`flush`] times out while a `fatal` log line is still queued, it drops the other queued
+/// lines. It then waits this much longer for the `fatal` line to be written.
 const FATAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The line queues of the logger that [`init`] installed, one per log output.
@@ -78,8 +78,9 @@ pub fn out_of_memory() {
     flush();
 }
 
-/// Prints to stderr just before the process exits. Unlike `eprint!`, this neither hangs on a
-/// stalled reader nor panics on a closed pipe.
+/// Prints `text` to stderr. Call this just before the process exits. Unlike `eprint!`, this
+/// function does not hang if stderr is a pipe that nobody reads, and does not panic if the pipe is
+/// closed.
 pub fn print_last_message(text: String) {
     flush();
     let (done, finished) = mpsc::channel();
@@ -105,8 +106,8 @@ fn flush_queues(queues: &[Arc<Queue>]) {
     }
 }
 
-/// Installs a logger that writes to stderr, and logs the command line. The proxies use this instead
-/// of [`init`].
+/// Installs a logger that writes to stderr, and then logs the command line. The proxies call this
+/// function instead of [`init`].
 ///
 /// # Errors
 /// Fails if a global subscriber is already installed.
@@ -165,8 +166,8 @@ impl Logger {
         }
     }
 
-    /// Returns whether to log an event. Dependencies are limited to warnings and errors, because
-    /// their debug output is too verbose.
+    /// Returns whether to log an event. Events from third-party crates are logged only if they are
+    /// warnings or errors, because the debug output of those crates is too verbose.
     fn is_enabled(&self, metadata: &Metadata<'_>) -> bool {
         let target = metadata.target();
         let is_own_crate = target.starts_with("quorate") || target == FATAL;

@@ -1,8 +1,9 @@
-//! A bounded queue and a writer thread for each log output.
+//! Gives each log output its own bounded queue and its own writer thread.
 //!
-//! Logging never waits for an output, and a stalled output does not affect the others. Lines that
-//! do not fit or cannot be written are dropped and counted, and the count is logged when the output
-//! recovers. A line with level `fatal` always enters a full queue, by evicting the oldest lines.
+//! Logging never waits for an output, and a stalled output does not affect the others. A line is
+//! dropped if the queue is full or the write fails. The number of dropped lines is logged when the
+//! output recovers. As an exception, a line with level `fatal` is queued even if the queue is full:
+//! it evicts the oldest lines.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,16 +13,16 @@ use std::time::{Duration, Instant};
 
 use super::line::{self, Line};
 
-/// The size limit of each queue, in bytes. It is large enough to hold a burst of log lines, or
-/// minutes of normal logging while a log collector restarts.
+/// The size limit of each queue, in bytes. A queue of this size can absorb a burst of log lines. It
+/// can also buffer minutes of normal logging while a log collector restarts.
 const BYTES_MAX: usize = 2 << 20;
 
 /// The maximum number of queued lines. The capacity is preallocated, so the queue never allocates
 /// under its lock.
 const LINES_MAX: usize = 8192;
 
-/// The minimum interval between warnings about dropped lines, for as long as a log output still has
-/// lines queued.
+/// The minimum interval between warnings about dropped lines. The interval does not apply once the
+/// queue is empty: a pending warning is then written immediately.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 static DROPPED: AtomicU64 = AtomicU64::new(0);

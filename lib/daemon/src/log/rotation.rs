@@ -25,8 +25,8 @@ use jiff::{SignedDuration, ToSpan, ZonedDateTime};
 use super::Rotation;
 use super::whole_lines::WholeLines;
 
-/// The permissions of the first log file. After a rotation, the new file inherits the mode of its
-/// predecessor.
+/// The permissions of a newly created log file, unless a rotation creates it. A rotation copies the
+/// permissions of the previous file.
 const FILE_MODE: u32 = 0o600;
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 const GZIP_SUFFIX: &str = ".gz";
@@ -169,8 +169,8 @@ impl LogFileSet {
         (format!("{}-", &name[..dot]), name[dot..].to_owned())
     }
 
-    /// Returns the path to rename the current file to. The timestamp is advanced by a millisecond
-    /// at a time until the name is unused.
+    /// Returns the path to rename the current log file to. The file name contains `time`. If that
+    /// name is taken, `time` is advanced by one millisecond until the name is free.
     fn unused_rotated_path(&self, mut time: ZonedDateTime) -> io::Result<PathBuf> {
         let (prefix, suffix) = self.name_affixes();
         loop {
@@ -238,8 +238,8 @@ impl LogFileSet {
         let mut result = Ok(());
         let mut times = BTreeSet::new();
         for rotated in self.rotated_files()? {
-            // Count distinct timestamps, because a partly compressed file exists both with and
-            // without `.gz`.
+            // Count the rotated files by their distinct timestamps. If a file's compression did not
+            // finish, the file exists twice, with and without `.gz`, but must count only once.
             times.insert(rotated.time);
             let is_over_limit = backups_max > 0 && times.len() > backups_max;
             let is_too_old = oldest.is_some_and(|oldest| rotated.time < oldest);

@@ -51,8 +51,9 @@ impl Sink {
     }
 
     fn open_path(path: &Path, rotation: Option<Rotation>) -> io::Result<Self> {
-        // Duplicate the standard streams instead of reopening them. Reopening fails for a socket,
-        // as under systemd, and for another user's pipe.
+        // If `path` names stdout or stderr, duplicate the file descriptor instead of opening the
+        // path. Opening the path fails if the stream is a socket, as it is under systemd, or a pipe
+        // that another user owns.
         match path.to_str() {
             Some("/dev/stdout" | "/dev/fd/1" | "/proc/self/fd/1") => {
                 return Self::duplicate(io::stdout());
@@ -66,7 +67,8 @@ impl Sink {
         if kind.is_some_and(|kind| kind.is_fifo()) {
             return Ok(Self::Fifo(path.to_owned()));
         }
-        // Rotate only regular files. Rotation would rename a device such as /dev/null.
+        // Rotate only regular files. Rotation renames the file, which must not happen to a device
+        // such as /dev/null.
         match rotation.filter(|_| kind.is_none_or(|kind| kind.is_file())) {
             Some(rotation) => RotatingFile::open(path, rotation).map(Self::RotatingFile),
             None => Self::append_to(path),

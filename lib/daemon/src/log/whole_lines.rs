@@ -3,8 +3,8 @@
 use std::io::{self, ErrorKind, Write};
 use std::time::Duration;
 
-/// The delay before retrying a write that would block. That happens if the output is a full pipe
-/// that the parent process left in non-blocking mode.
+/// The delay before retrying a log write that failed with `WouldBlock`. This error occurs if the
+/// log output is a full pipe and the parent process left the pipe in non-blocking mode.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A writer that starts every log line on a new line. If a line was only partly written, for

@@ -146,8 +146,9 @@ impl<R: Copy> CliSpec<R> {
         Ok((arguments, false))
     }
 
-    /// Parses a group of shorthand flags: `-w json`, `-wjson` or `-w=json`, where the letters of
-    /// boolean flags may precede the `w`. Returns whether help was requested.
+    /// Parses one command-line word of single-letter flags, such as `-w json`, `-wjson` or
+    /// `-w=json`. The word can combine several flags if all but the last are boolean. Returns
+    /// whether help was requested.
     fn parse_shorthands<'a>(
         &self,
         command: &Command<R>,

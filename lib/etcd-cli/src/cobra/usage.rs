@@ -11,7 +11,8 @@ const NAME_WIDTH_MIN: usize = 11;
 type FlagRow = (String, String);
 
 impl<R> CliSpec<R> {
-    /// Returns the usage text for the last command in `path`, which starts at the root command.
+    /// Returns the usage text for the last command in `path`. `path` lists the commands from the
+    /// root command down to that command.
     pub(super) fn usage(&self, path: &[&Command<R>]) -> String {
         let command = path[path.len() - 1];
         let is_root = path.len() == 1;

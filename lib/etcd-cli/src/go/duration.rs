@@ -90,8 +90,9 @@ fn leading_digits(text: &str) -> usize {
 
 /// Returns `whole.fraction` multiplied by `unit`, truncated to whole nanoseconds.
 fn scaled(whole: &str, fraction: &str, unit: i128) -> i128 {
-    // Parsing digits can fail only by overflow, so saturate. Eighteen fractional digits are enough
-    // for nanosecond precision in the largest unit, hours.
+    // The strings contain only digits, so parsing can fail only by overflow. In that case, use the
+    // maximum value. Only the first 18 digits of the fraction are used, which is enough for
+    // nanosecond precision even in the largest unit, hours.
     let number = |digits: &str| match digits {
         "" => 0,
         digits => digits.parse().unwrap_or(i128::MAX),

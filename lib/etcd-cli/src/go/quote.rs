@@ -1,5 +1,5 @@
-//! Go string literals for byte strings: quotes like `%q`, and parses both double-quoted and raw
-//! literals.
+//! Converts between byte strings and Go string literals. Formatting follows Go's `%q`. Parsing
+//! accepts both double-quoted and raw literals.
 
 /// Quotes `text` like Go's `strconv.Quote`. Invalid UTF-8 bytes become `\xNN`, and non-printable
 /// characters are escaped.
@@ -39,8 +39,9 @@ fn quote_character(character: char, quoted: &mut String) {
 }
 
 /// Mirrors Go's `strconv.IsPrint`, which accepts letters, marks, numbers, punctuation, symbols and
-/// the ASCII space. Rust's `escape_debug` leaves the same characters unescaped, except for
-/// combining marks and the single quote, which are therefore checked separately.
+/// the ASCII space. This function counts a character as printable if Rust's `escape_debug` leaves
+/// it unescaped. Rust escapes combining marks and the single quote although Go prints them, so they
+/// are checked separately.
 fn is_printable(character: char) -> bool {
     let is_mark = matches!(character, '\u{300}'..='\u{36f}');
     is_mark || matches!(character, '\'') || character.escape_debug().count() == 1

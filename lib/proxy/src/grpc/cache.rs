@@ -1,10 +1,11 @@
-//! An LRU cache of range responses for serializable reads, invalidated by writes through this
-//! proxy.
+//! An LRU cache of responses to serializable range requests. Writes that pass through this proxy
+//! invalidate the cache.
 //!
-//! Writes that bypass this proxy are not seen, so a cached response can be stale for up to
-//! [`ENTRY_TTL`]. In etcd's proxy, a response stays stale for as long as clients keep requesting
-//! it. Responses are cached separately for each set of client credentials, because another user may
-//! lack permission to read them.
+//! The cache does not see other writes, so a cached response can be stale for up to [`ENTRY_TTL`].
+//! In contrast, etcd's proxy serves a stale response for as long as clients keep requesting it.
+//!
+//! Responses are cached separately for each set of client credentials, because users have different
+//! read permissions.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,8 +22,8 @@ const ENTRIES_MAX: usize = 2048;
 /// The size limit for a cached response plus its request. Larger responses are not cached, because
 /// they are not worth the memory.
 const ENTRY_BYTES_MAX: usize = 64 * 1024;
-/// The lifetime of a cache entry. Changes to data or permissions that bypass this proxy become
-/// visible after this time.
+/// The lifetime of a cache entry. If data or permissions are changed without going through this
+/// proxy, the cache can serve stale responses for up to this long.
 const ENTRY_TTL: Duration = Duration::from_secs(5);
 
 type CacheKey = (Caller, Vec<u8>);
@@ -56,8 +57,9 @@ struct Entry {
     inserted_at: Instant,
 }
 
-/// The number of times that the cache had been invalidated when a lookup ran. If the number has
-/// changed when the response is inserted, a write raced with the read.
+/// The cache's invalidation count at the time of a lookup. After a miss, the caller reads from the
+/// cluster and inserts the response into the cache. If the count has changed by then, a write raced
+/// with that read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Generation(u64);
 
@@ -122,14 +124,16 @@ impl Cache {
         }
     }
 
-    /// Evicts the responses that a write to this key range may have changed.
+    /// Evicts the cached responses that a write to this key range could make stale. Only reads of
+    /// the latest revision are affected.
     pub(super) fn invalidate(&self, key: &[u8], range_end: &[u8]) {
         self.evict_where(|entry| {
             entry.revision == 0 && overlap((key, range_end), (&entry.key, &entry.range_end))
         });
     }
 
-    /// Evicts the responses for revisions below `revision`, which have been compacted.
+    /// Handles a compaction at `revision`. Evicts the cached responses that were read at an earlier
+    /// revision.
     pub(super) fn compact(&self, revision: i64) {
         self.evict_where(|entry| entry.revision > 0 && entry.revision < revision);
         let mut entries = self.lock();

@@ -20,7 +20,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of times that the registration lease is renewed per TTL.
 const RENEWALS_PER_TTL: u32 = 3;
 
-/// Registers this proxy in the cluster, and lists the proxies for `MemberList` responses.
+/// Registers this proxy under a key prefix in the cluster. Also lists the registered proxies, which
+/// the proxy returns as members in `MemberList` responses.
 #[derive(Clone, Debug)]
 pub(super) struct ProxyRegistry {
     /// The value of `--advertise-client-url`. If it is empty, `MemberList` is forwarded to the
@@ -103,8 +104,8 @@ impl ProxyRegistry {
         }
     }
 
-    /// Registers this proxy with a new lease, and renews the lease until it expires or the stream
-    /// fails.
+    /// Registers this proxy by writing its address to a key that is attached to a new lease. Then
+    /// renews the lease until the lease expires or the keep-alive stream fails.
     async fn register_once(&self, ttl: i64) -> Result<(), ClientError> {
         let grant = pb::LeaseGrantRequest { ttl, id: 0 };
         let lease = self.client.lease_grant(grant).await?;

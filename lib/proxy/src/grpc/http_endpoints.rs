@@ -41,8 +41,8 @@ pub(super) struct HttpEndpoints {
     pub(super) hub: Hub,
     pub(super) cache: Arc<Cache>,
     pub(super) metrics: Arc<Metrics>,
-    /// The command line to show at `/debug/pprof/cmdline`. `None` disables the pprof endpoints,
-    /// which need `--enable-pprof`.
+    /// The command line to show at `/debug/pprof/cmdline`. `None` if `--enable-pprof` is not set,
+    /// in which case all pprof endpoints are disabled.
     pub(super) pprof_arguments: Option<Vec<String>>,
     /// The TLS configuration for fetching metrics from members, if they use TLS.
     pub(super) tls: Option<ClientTls>,

@@ -1,12 +1,12 @@
-//! Watch coalescing: all clients that watch the same key range as the same user share one upstream
-//! stream to a member. Such a shared stream is called a broadcast.
+//! Watch coalescing. Clients share one upstream stream to a member if they watch the same key range
+//! and are authenticated as the same user. Such a shared stream is called a broadcast.
 //!
-//! A broadcast carries only current events. A watcher that needs older events gets a dedicated
-//! upstream stream, and joins the broadcast once it has caught up.
+//! A broadcast carries only new events, as they happen. A watcher that needs older events gets a
+//! dedicated upstream stream, and joins the broadcast once it has caught up.
 //!
-//! A broadcast never blocks. It drops a watcher whose queue is full, and that watcher catches up on
-//! a dedicated stream. If the upstream stream breaks, the broadcast resumes after the last revision
-//! that it published. A broadcast closes when it has no watchers.
+//! A broadcast never blocks. If a watcher's queue is full, the broadcast drops that watcher, which
+//! then catches up on a dedicated stream. If the broadcast's upstream stream breaks, the broadcast
+//! resumes after the last revision that it published. A broadcast closes when it has no watchers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,8 +31,8 @@ pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// etcd's error message for a member that has no leader.
 const NO_LEADER: &str = "etcdserver: no leader";
 
-/// A watched key range and the client's credentials. Watchers for which both are equal share one
-/// upstream stream.
+/// Identifies a shared watch stream from the proxy to a member. Watchers share a stream if they
+/// have the same key range and the same credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Topic {
     pub(super) caller: Caller,
@@ -88,8 +88,8 @@ struct State {
     /// The revision up to which all events have been published to the subscribers.
     revision: i64,
     subscribers: Vec<mpsc::Sender<WatchUpdate>>,
-    /// The number of live [`BroadcastGuard`]s: watchers that are subscribed, about to subscribe, or
-    /// catching up.
+    /// The number of watchers that hold a [`BroadcastGuard`] for this shared stream. Such a watcher
+    /// is subscribed, about to subscribe, or still catching up on older events.
     interest_count: usize,
     /// Whether this shared stream has closed and been removed from [`Hub::broadcasts`].
     is_closed: bool,
@@ -99,7 +99,8 @@ struct State {
 /// dedicated stream on which it catches up.
 #[derive(Debug)]
 pub(super) struct Subscription {
-    /// The response header at the start of the subscription.
+    /// The header for the response that tells the client that its watch was created. It holds the
+    /// revision that the upstream stream had reached when the subscription began.
     pub(super) header: pb::ResponseHeader,
     source: Source,
 }
@@ -114,20 +115,20 @@ enum Source {
         responses: Box<Streaming<pb::WatchResponse>>,
         /// The request half of the stream, held to keep the stream open.
         _requests: mpsc::Sender<pb::WatchRequest>,
-        /// Prevents the shared upstream stream for this key range from being closed. The watcher
-        /// can then switch to the shared stream once it has caught up on its dedicated stream.
+        /// Keeps the shared upstream stream for this key range open while the watcher uses its own
+        /// dedicated stream. Once the watcher has caught up, it can switch to the shared stream.
         _interest: BroadcastGuard,
     },
 }
 
-/// A counted reference to a [`Broadcast`] (an upstream watch stream that several watchers share).
-/// While a guard exists, the stream counts as in use, so it is not closed for lack of watchers.
+/// A counted reference to a [`Broadcast`], which is an upstream watch stream that several watchers
+/// share. A guard keeps the stream open even if the stream has no watchers.
 #[derive(Debug)]
 struct BroadcastGuard(Arc<Broadcast>);
 
 impl BroadcastGuard {
-    /// Creates a guard. The caller must hold the lock on [`Hub::broadcasts`], so that `broadcast`
-    /// cannot close concurrently.
+    /// Creates a guard that keeps the shared upstream watch stream `broadcast` open. The caller
+    /// must hold the lock on [`Hub::broadcasts`], so that the stream cannot close during this call.
     fn new(broadcast: &Arc<Broadcast>) -> Self {
         broadcast.lock().interest_count += 1;
         Self(Arc::clone(broadcast))
@@ -199,9 +200,10 @@ impl Hub {
         }
     }
 
-    /// Moves a watcher to the upstream watch stream that is shared by the watchers of `topic`, a
-    /// key range. `next` is the first revision that the watcher still needs. Returns `None` if no
-    /// shared stream is open, or if the stream has already published revision `next`.
+    /// Moves a watcher to the shared upstream watch stream for `topic`, which is a key range.
+    /// `next` is the first revision that the watcher still needs. Returns `None` if no shared
+    /// stream is open, or if the shared stream has already delivered revision `next` to its other
+    /// watchers.
     pub(super) fn rejoin(&self, topic: &Topic, next: i64) -> Option<Subscription> {
         let interest = self.lock().get(topic).map(BroadcastGuard::new)?;
         let is_open = matches!(&*interest.0.opened.borrow(), Some(Ok(())));
@@ -314,8 +316,9 @@ impl Hub {
         Ok(opened.await?.into_inner())
     }
 
-    /// Returns a guard that keeps the shared upstream watch stream for `topic` open. A topic is a
-    /// key range together with the client's credentials. Opens the stream if it does not exist yet.
+    /// Returns a guard that keeps the upstream watch stream for `topic` open. Opens the stream
+    /// first if it does not exist. A topic is a key range together with a client's credentials, and
+    /// watchers with the same topic share this stream.
     fn acquire_interest(&self, topic: &Topic) -> BroadcastGuard {
         let mut broadcasts = self.lock();
         if let Some(broadcast) = broadcasts.get(topic) {
@@ -331,9 +334,10 @@ impl Hub {
         BroadcastGuard::new(&broadcast)
     }
 
-    /// Runs one upstream watch stream, which several of the proxy's watchers share. Returns when no
-    /// watcher needs the stream, when the watch is canceled, or on a permanent failure. An
-    /// established watch reconnects after a transient failure.
+    /// Runs one watch stream from the proxy to the cluster. Several of the proxy's watchers share
+    /// this stream. Returns when no watcher needs the stream, when the watch is canceled, or when
+    /// the stream fails. The exception is a transient failure after the watch has been established:
+    /// the method then reconnects.
     async fn run(self, topic: Topic, broadcast: Arc<Broadcast>) {
         loop {
             let is_new = broadcast.opened.borrow().is_none();
@@ -352,8 +356,8 @@ impl Hub {
             };
             let last_update = match last_update {
                 None => return,
-                // The watch was already established, so reconnect to any member and resume after
-                // the last published revision.
+                // A retryable failure ended a watch that had been established. Reconnect to any
+                // member, and resume after the last revision that was sent to the subscribers.
                 Some(WatchUpdate::Failed(status))
                     if !broadcast.opened.borrow().is_none() && is_retryable(&status) =>
                 {
@@ -432,7 +436,8 @@ impl Hub {
         }
     }
 
-    /// Applies `change` to the subscriber list, and updates the metric of coalesced watchers.
+    /// Applies `change` to the subscribers of a shared upstream watch stream. Also updates the
+    /// `watchers_coalesced` metric, which counts each stream's subscribers except the first.
     fn update_subscribers(
         &self,
         state: &mut State,
@@ -450,9 +455,9 @@ impl Hub {
         }
     }
 
-    /// Removes the disconnected subscribers from `broadcast`, an upstream watch that several
-    /// clients can share. Then closes `broadcast` if no watcher holds a [`BroadcastGuard`] for it.
-    /// Returns whether it was closed.
+    /// Closes `broadcast`, a shared upstream watch, unless a watcher still holds a
+    /// [`BroadcastGuard`] for it. Returns whether `broadcast` was closed. In either case, its
+    /// disconnected subscribers are removed first.
     fn close_if_unused(&self, topic: &Topic, broadcast: &Arc<Broadcast>) -> bool {
         let mut broadcasts = self.lock();
         let mut state = broadcast.lock();
@@ -467,7 +472,8 @@ impl Hub {
         true
     }
 
-    /// Closes a shared stream, sending `update` to its subscribers as the final message.
+    /// Closes an upstream watch stream that the proxy's watchers share. Sends `update` to each of
+    /// those watchers as its final message.
     fn close(&self, topic: &Topic, broadcast: &Arc<Broadcast>, update: WatchUpdate) {
         let mut broadcasts = self.lock();
         broadcasts.remove(topic);

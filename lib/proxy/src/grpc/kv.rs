@@ -51,8 +51,9 @@ impl KvProxy {
         }
     }
 
-    /// Rejects an empty key if a namespace is set. A member rejects an empty key itself, but would
-    /// accept it once the namespace prefix has been added.
+    /// Rejects an empty key if a namespace is set. The proxy must check this itself, because it
+    /// adds the namespace prefix to the key, so the upstream member never sees that the key was
+    /// empty.
     fn check_key(&self, key: &[u8]) -> Result<(), Status> {
         if key.is_empty() && !self.namespace.is_root() {
             return Err(Status::invalid_argument("etcdserver: key is not provided"));
@@ -98,8 +99,8 @@ impl Kv for KvProxy {
             None => send().await?,
         };
         self.namespace.strip_all(&mut response.get_mut().kvs);
-        // Cache linearizable responses too, so that a later serializable read does not return older
-        // data.
+        // Cache the response even if the read was linearizable. Otherwise, a later serializable
+        // read could return a cached response that is older than this one.
         self.cache
             .insert(&caller, &range, generation, response.get_ref());
         Ok(response)

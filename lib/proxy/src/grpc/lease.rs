@@ -27,7 +27,8 @@ const QUEUE_MAX: usize = 256;
 /// The idle time after which an upstream keep-alive stream is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The error message for renewals whose upstream stream ended without a status.
+/// The error message for pending renewals if the keep-alive stream from the proxy to a member ends
+/// without a gRPC status.
 const STREAM_CLOSED: &str = "the upstream lease keep-alive stream was closed";
 
 type KeepAliveResult = Result<pb::LeaseKeepAliveResponse, Status>;
@@ -93,8 +94,8 @@ impl KeepAliveCoalescer {
     }
 }
 
-/// Forwards the renewals in `queue` on one upstream stream, with the credentials in `caller`. When
-/// the stream fails or becomes idle, fails all pending renewals.
+/// Forwards the lease renewals from `queue` over one upstream stream, using the credentials of
+/// `caller`. If the stream fails or becomes idle, all pending renewals get an error.
 async fn run_stream(upstream: Upstream, caller: Caller, mut queue: mpsc::Receiver<PendingRenewal>) {
     let mut waiting: HashMap<i64, Vec<oneshot::Sender<KeepAliveResult>>> = HashMap::new();
     let Some(first) = queue.recv().await else {

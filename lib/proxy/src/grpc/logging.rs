@@ -161,8 +161,8 @@ impl http_body::Body for LoggedBody {
 #[derive(Debug)]
 struct MessageDecoder {
     descriptor: MessageDescriptor,
-    /// The bytes received so far of an incomplete message. Empty while a large or compressed
-    /// message is being skipped.
+    /// The part of the current message that has arrived so far. The buffer stays empty while a
+    /// large or compressed message is being skipped.
     buffer: BytesMut,
     /// The number of bytes that remain to be discarded from the current message. The contents of a
     /// large or compressed message are discarded, and only its length is logged.
@@ -178,9 +178,9 @@ impl MessageDecoder {
         }
     }
 
-    /// Consumes a chunk of the body, and returns the text to log for each message that the chunk
-    /// completes. For a large or compressed message, the text is returned as soon as its length is
-    /// known.
+    /// Consumes a chunk of the body, and returns the log text for each message that the chunk
+    /// completes. For a large or compressed message, only the length is logged. That text is
+    /// returned as soon as the message's length prefix has arrived.
     fn read(&mut self, bytes: &[u8]) -> Vec<String> {
         let mut contents = Vec::new();
         // Process the input in bounded chunks, so that a large message is not copied into the

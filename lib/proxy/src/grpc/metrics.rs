@@ -31,8 +31,8 @@ impl Metric {
 pub(super) struct Metrics {
     pub(super) cache_hits: Metric,
     pub(super) cache_misses: Metric,
-    /// The number of events delivered to additional watchers of a shared upstream stream, beyond
-    /// the first watcher.
+    /// The number of event deliveries that needed no upstream stream of their own. If `n` watchers
+    /// receive an event from one shared upstream stream, that counts as `n - 1`.
     pub(super) events_coalesced: Metric,
     /// The number of watchers that currently share another watcher's upstream stream.
     pub(super) watchers_coalesced: Metric,

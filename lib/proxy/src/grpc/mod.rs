@@ -67,8 +67,9 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// A timeout long enough never to expire, used when the keepalive timeout is disabled.
 const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
-/// The cap on concurrent HTTP/2 streams per connection, even if `--max-concurrent-streams` is
-/// higher. It equals a member's default limit.
+/// The maximum number of concurrent HTTP/2 streams per connection. A higher
+/// `--max-concurrent-streams` is reduced to this value, which is also the default limit of a
+/// Quorate server.
 const STREAMS_MAX: u32 = 16_384;
 
 /// Runs the gRPC proxy until the process is terminated.
@@ -240,8 +241,8 @@ fn build_services(
     })
 }
 
-/// Fails if the certificate that the proxy presents to members has a Common Name. Members would
-/// authenticate every client of the proxy as the user with that name.
+/// Fails if the proxy's client certificate has a common name. Members treat a common name as a user
+/// name, so every client of the proxy would be authenticated as that user.
 fn check_no_common_name(cert_file: &str) -> Result<(), String> {
     if cert_file.is_empty() {
         return Ok(());

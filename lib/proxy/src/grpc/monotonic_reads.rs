@@ -12,14 +12,14 @@ use tracing::{info, warn};
 
 use super::upstream::{Caller, Upstream};
 
-/// The number of times to cycle through the members before a read fails because every member
-/// returned a stale revision.
+/// If a member returns a stale revision, the read is retried on the next member. The read fails
+/// after this many full passes over the members.
 const ROUNDS_MAX: usize = 5;
 /// The delay between attempts to read the cluster's revision at startup.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Tracks the highest revision returned to clients, and retries reads that return an older
-/// revision.
+/// Tracks the highest revision returned to clients. If a member responds to a read with an older
+/// revision, the read is retried on another member.
 #[derive(Debug)]
 pub(super) struct MonotonicReads {
     upstream: Upstream,
@@ -60,9 +60,10 @@ impl MonotonicReads {
         }
     }
 
-    /// Calls `send` on one member after another until the response is recent enough. The response's
-    /// revision must be at least the highest revision that was returned before this call began.
-    /// Fails if all members still return stale revisions after `ROUNDS_MAX` rounds.
+    /// Calls `send`, and retries with the next member as long as the response is stale. A response
+    /// is stale if its revision is lower than a revision that the proxy had returned to any client
+    /// before this call began. Fails if the response is still stale after every member has been
+    /// tried `ROUNDS_MAX` times.
     pub(super) async fn read<T, F>(
         &self,
         header: impl Fn(&T) -> Option<&pb::ResponseHeader>,

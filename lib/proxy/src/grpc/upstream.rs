@@ -19,7 +19,8 @@ use tonic::{Code, Request, Response, Status};
 use tower::{Service as _, ServiceExt as _};
 use tracing::{info, warn};
 
-/// The gRPC metadata keys that members use, and that the proxy therefore forwards.
+/// The gRPC metadata keys that the proxy forwards from clients to members. These are the keys that
+/// a member reads.
 const FORWARDED_METADATA: [&str; 4] = ["token", "authorization", "hasleader", "client-api-version"];
 
 /// The timeout for refreshing the endpoints from the member list.
@@ -144,8 +145,8 @@ impl Upstream {
         pending.await
     }
 
-    /// Runs `send` on the current connection. If the member is unavailable and `read_only` is set,
-    /// retries on the other members.
+    /// Calls `send` with the connection to the current member. If that member is unavailable and
+    /// the request is `read_only`, retries on the other members.
     pub(super) async fn call<T, F>(&self, read_only: bool, send: impl Fn(Channel) -> F) -> Reply<T>
     where
         F: Future<Output = Reply<T>>,

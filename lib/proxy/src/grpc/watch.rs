@@ -1,7 +1,7 @@
-//! The proxy's Watch service: multiplexes the watchers of each client stream.
+//! The proxy's Watch service, which serves many watchers on each client's gRPC stream.
 //!
 //! This module assigns watch IDs, and applies event filters and the `--namespace` prefix. The
-//! events come from [`Hub`], which manages the watch streams to the members.
+//! events come from [`Hub`], which manages the proxy's own watch streams to the cluster's members.
 
 use std::collections::HashMap;
 
@@ -161,9 +161,10 @@ impl ClientStream {
         if create_request.watch_id == 0 {
             self.next_id = id + 1;
         }
-        // The proxy shares one upstream watch stream among clients, and that stream may lag behind
-        // a revision that this client has already seen. Use at least the member's current revision
-        // as the starting point, so that old events are not reported as new.
+        // The proxy shares one upstream watch stream among clients. That stream can lag behind a
+        // revision that this client has already seen. Raise the header's revision to at least the
+        // member's current revision. A watch without a start revision begins after the header's
+        // revision, so it then does not report old events as new.
         let mut header = subscription.header;
         header.revision = header.revision.max(current_revision);
         self.send(pb::WatchResponse {

@@ -1,4 +1,4 @@
-//! Encoder and incremental decoder for the two rafthttp stream formats.
+//! Encoder and incremental decoder for the two stream formats of etcd's peer protocol (rafthttp).
 //!
 //! In the frame layouts below, the first byte of a msgapp frame is its type. `size`, `n` and
 //! `commit` are big-endian `u64`s, and `Message` and `Entry` are protobuf.
@@ -12,12 +12,13 @@
 //!
 //! A heartbeat on the message stream is a `MsgHeartbeat` whose `from` and `to` are 0.
 //!
-//! A full frame can carry any append. A delta frame continues the last append on the stream, so it
-//! omits the term and the previous index, which both ends remember. The encoder writes only full
-//! frames: they are always valid, and etcd exits on a frame that it cannot decode.
+//! A full frame can carry any `MsgApp`. A delta frame continues the stream's previous `MsgApp`. It
+//! omits the term and the previous index, because both ends remember them. This encoder writes only
+//! full frames, which are always valid. That is the safe choice, because etcd exits if it cannot
+//! decode a frame.
 //!
-//! The decoder works on a buffer that grows as bytes arrive. It reserves at most
-//! [`BUFFER_STEP_BYTES`] for a declared frame length, and never panics on any input.
+//! The decoder's buffer grows as bytes arrive. However long a frame claims to be, the decoder
+//! reserves at most [`BUFFER_STEP_BYTES`] in advance. No input makes it panic.
 
 use bytes::{Buf, BufMut, BytesMut};
 use prost::Message as _;
@@ -40,7 +41,7 @@ const U64_BYTES: usize = 8;
 /// most 1 MiB of entries per `MsgApp` and an entry takes at least four bytes.
 const DELTA_ENTRIES_MAX: u64 = 1 << 20;
 
-/// Carries all other messages. It also carries `MsgApp` messages while the `MsgApp` stream is down.
+/// One of the two long-lived HTTP streams on which a member sends Raft messages to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Stream {
     /// Carries only `MsgApp` (append) messages.
@@ -94,14 +95,15 @@ pub enum DecodeError {
     /// A frame's size exceeds [`MESSAGE_BYTES_MAX`].
     #[error("a frame of {0} bytes exceeds the limit")]
     TooLarge(u64),
-    /// A delta frame (a compact encoding of an append that continues the previous append) declares
-    /// more entries than etcd would ever send.
+    /// A delta frame declares more entries than etcd would ever send. A delta frame is the compact
+    /// encoding for a `MsgApp` that directly follows the previous `MsgApp` on the stream.
     #[error("a frame of {0} entries exceeds the limit")]
     TooManyEntries(u64),
     /// A msgapp frame starts with an unknown type byte.
     #[error("unknown frame type {0} in the msgapp stream")]
     UnknownKind(u8),
-    /// The stream's first append is a delta frame, which can only continue an earlier append.
+    /// The stream's first `MsgApp` arrived as a delta frame. A delta frame omits the term and the
+    /// previous index, so it can be decoded only after an earlier `MsgApp` on the same stream.
     #[error("received a delta frame before the first full frame")]
     DeltaFirst,
     /// A delta frame's entry indexes overflow `u64`.
@@ -125,16 +127,18 @@ pub struct Decoder {
     /// The peer's ID. A delta frame (the compact encoding of a `MsgApp`) omits the sender, so the
     /// decoder sets the message's `from` field to this ID.
     remote: MemberId,
-    /// The term and last index of the previous append, or `None` before the first append. A delta
-    /// frame is a compact append that omits its term and previous index, so the decoder takes them
-    /// from here.
+    /// The term and last entry index of the previous `MsgApp`, or `None` before the first `MsgApp`.
+    /// A delta frame (the compact encoding of a `MsgApp`) omits the `term` and `index` fields, so
+    /// the decoder fills them in from this position.
     last: Option<LogPosition>,
-    /// The delta frame that is being decoded, if it is incomplete.
+    /// The decoded part of a delta frame (the compact encoding of a `MsgApp`), while the rest of
+    /// that frame has not arrived yet.
     delta: Option<PartialDelta>,
 }
 
-/// The term and the last entry index of the latest `MsgApp` on a stream that carries only appends
-/// (etcd's "msgapp" stream).
+/// The position that etcd's "msgapp" stream has reached. That stream carries only `MsgApp`
+/// messages. The position is the term of the latest message, and the index of that message's last
+/// entry.
 #[derive(Clone, Copy, Debug)]
 struct LogPosition {
     term: u64,
@@ -157,9 +161,10 @@ struct PartialDelta {
     reason = "a message is moved once, and it is the usual case"
 )]
 enum Step {
-    /// More bytes are needed.
+    /// The buffer does not hold enough bytes to decode anything more.
     Incomplete,
-    /// A heartbeat or part of a frame was consumed, without producing a message.
+    /// The decoder consumed a keepalive frame or part of another frame, but has no message to
+    /// return.
     Continue,
     Message(Message),
 }

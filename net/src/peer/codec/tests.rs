@@ -107,8 +107,9 @@ fn malformed_frames_are_rejected() {
         "01 0000000000000001 0000000000000007 10021807220159 0000000000000006",
         "02 0000000000000002 0803 01 ffffffffffffffff",
         "02 0000000000000002 0803 01 0000000000000001 ffffffffffffffff",
-        // The first frame holds a complete `MsgApp` at index `u64::MAX`. The second is a delta
-        // frame, which continues the previous append, so the index of its one entry would overflow.
+        // The first frame is a complete `MsgApp` at index `u64::MAX`. The second frame is a delta
+        // frame (a compact `MsgApp`) with one entry. That entry would get the next index, which
+        // overflows.
         "02 000000000000000d 080330ffffffffffffffffff01 01 0000000000000001 0000000000000000 0000000000000000",
     ];
     let cases = message_stream

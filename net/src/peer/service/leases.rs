@@ -82,8 +82,8 @@ impl<N: LocalNode> Service<N> {
             .node
             .lease_time_to_live(LeaseId(request.id), request.keys);
         let mut response = within_apply_timeout(future).await?;
-        // The follower that forwarded the request replaces this header with its own, but an etcd
-        // follower requires the field to be present.
+        // Send an empty header, because an etcd follower requires the field to be present. The
+        // contents do not matter: the follower that forwarded the request fills in its own header.
         response.header = Some(pb::ResponseHeader::default());
         Ok(leasepb::LeaseInternalResponse {
             lease_time_to_live_response: Some(response),

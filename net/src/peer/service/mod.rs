@@ -9,10 +9,12 @@
 //! POST /leases, /leases/internal, /members/promote/ID             forwarded client requests
 //! ```
 //!
-//! Status codes and error messages match etcd's, because etcd peers act on them. An etcd member
-//! exits when it receives 403 or 410, so these codes are returned only to removed members or for a
-//! misaddressed message. The service only validates requests and passes them on, as [`PeerEvent`]s
-//! or through [`LocalNode`].
+//! This server only validates requests. It then passes them to the rest of the member, either as
+//! [`PeerEvent`]s or by calling [`LocalNode`].
+//!
+//! Status codes and error messages match etcd's, because etcd peers act on them. In particular, an
+//! etcd member exits when it receives 403 or 410. The server therefore returns these codes only if
+//! the sender was removed from the cluster, or if a message is addressed to another member.
 
 mod leases;
 mod queries;
@@ -60,8 +62,8 @@ pub trait LocalNode: Send + Sync + 'static {
     /// Returns this member's server, cluster and storage versions.
     fn versions(&self) -> Versions;
 
-    /// Renews a lease on the leader and returns its TTL in seconds. First waits until all entries
-    /// committed before the call have been applied.
+    /// Renews a lease, and returns its TTL in seconds. This member must be the leader. Before
+    /// renewing, it waits until it has applied all entries that were committed before the call.
     fn lease_renew(&self, id: LeaseId) -> impl Future<Output = Result<i64, RequestError>> + Send;
 
     /// Returns the remaining TTL of a lease, and its attached keys if `keys` is set. First waits
@@ -82,8 +84,8 @@ pub trait LocalNode: Send + Sync + 'static {
         B: Body<Data = Bytes> + Send + Unpin,
         B::Error: std::fmt::Display;
 
-    /// Promotes a learner on the leader, on behalf of the user that `token` identifies. Returns the
-    /// updated member list.
+    /// Handles a request to promote `learner` to a voter. This member must be the leader. `token`
+    /// identifies the user who made the request. Returns the updated member list.
     fn promote(
         &self,
         learner: MemberId,

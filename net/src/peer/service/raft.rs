@@ -1,4 +1,4 @@
-//! Handlers for Raft traffic (single messages, snapshots and streams), and its validation.
+//! Validates and handles the Raft requests of peers: single messages, snapshots and streams.
 
 use bytes::Bytes;
 use http::request::Parts;

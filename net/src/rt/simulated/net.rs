@@ -33,9 +33,10 @@ use tokio::net::ToSocketAddrs;
 /// socket buffer.
 const IN_FLIGHT_MAX: usize = 256 * 1024;
 
-/// A blocked sender resumes once the bytes in flight have fallen to this low watermark, as in a
-/// kernel. Each write takes a simulated millisecond, so resuming after every byte read would make
-/// transfers extremely slow.
+/// A blocked sender resumes only when the bytes in flight have fallen to this low watermark, as
+/// with a real kernel's socket buffer. Each write takes one simulated millisecond. If the sender
+/// resumed whenever the receiver read a byte, its many tiny writes would make transfers extremely
+/// slow.
 const IN_FLIGHT_LOW: usize = IN_FLIGHT_MAX / 2;
 
 /// Size of one read from the underlying madsim stream.
@@ -99,13 +100,14 @@ pub fn links() -> Vec<(SocketAddr, SocketAddr)> {
         .collect()
 }
 
-/// Resets the connections for which `selected(client, server)` is true, and returns their number.
+/// Resets each connection for which `selected(client, server)` is true. Returns how many
+/// connections were reset.
 pub fn reset(selected: impl Fn(SocketAddr, SocketAddr) -> bool) -> usize {
     set_condition(selected, Condition::Reset)
 }
 
-/// Turns the connections for which `selected(client, server)` is true into black holes: nothing
-/// more arrives, not even EOF. Returns their number.
+/// Turns each connection for which `selected(client, server)` is true into a black hole: neither
+/// end receives anything more, not even EOF. Returns the number of affected connections.
 pub fn silence(selected: impl Fn(SocketAddr, SocketAddr) -> bool) -> usize {
     set_condition(selected, Condition::Abandoned)
 }
@@ -367,8 +369,8 @@ impl TcpStream {
         }
         let capacity = IN_FLIGHT_MAX - direction.in_flight;
         let length_max = bytes.len().min(capacity);
-        // Simulate a short write, whose length `piece` chooses. Always write at least half of
-        // `length_max`, because each write takes a simulated millisecond and tiny writes would make
+        // Simulate a short write: `piece` chooses how many bytes are written. Always write at least
+        // half of `length_max`. Each write takes a simulated millisecond, so tiny writes would make
         // transfers extremely slow.
         let length = piece(length_max).max(length_max.div_ceil(2));
         direction.in_flight += length;

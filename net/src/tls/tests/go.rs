@@ -23,9 +23,14 @@ const STRICTER: [&str; 3] = [
     "RSA 1024 leaf key",
 ];
 
-/// Returns the test cases in `go/verdicts.txt`. The columns are Go's result for the chain as a
-/// server certificate, its result as a client certificate, the case name, the host, the trusted
-/// roots, and the presented chain.
+/// Returns the test cases in `go/verdicts.txt`. Each case has six columns:
+///
+/// - Go's verification result when a server presents the chain.
+/// - Go's verification result when a client presents the chain.
+/// - The name of the case.
+/// - The host.
+/// - The trusted root certificates.
+/// - The certificate chain.
 fn rows() -> impl Iterator<Item = [&'static str; 6]> {
     let lines = include_str!("go/verdicts.txt").lines();
     lines.filter(|line| !line.starts_with('#')).map(|line| {

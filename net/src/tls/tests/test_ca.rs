@@ -107,7 +107,8 @@ impl TestCa {
         path.to_str().unwrap().to_owned()
     }
 
-    /// Issues a certificate, and writes it to `<name>.pem` and its key to `<name>.key`.
+    /// Issues a certificate. Writes the certificate to `<name>.pem`, and its private key to
+    /// `<name>.key`.
     pub(super) fn issue(&self, name: &str, leaf: LeafParams<'_>) {
         let hosts: Vec<_> = leaf.hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut parameters = CertificateParams::new(hosts).unwrap();
@@ -168,8 +169,8 @@ impl TestCa {
         std::fs::write(self.path("crl.der"), list.der()).unwrap();
     }
 
-    /// Returns settings that use the certificate `name`, and that trust this CA if `trusts_ca` is
-    /// set.
+    /// Returns TLS settings that present the certificate called `name`. If `trusts_ca` is true, the
+    /// settings also trust this CA.
     pub(super) fn settings(&self, name: &str, trusts_ca: bool) -> TlsInfo {
         TlsInfo {
             cert_file: self.path(&format!("{name}.pem")),

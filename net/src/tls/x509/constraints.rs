@@ -12,8 +12,8 @@ use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 use super::{Certificate, invalid};
 
 /// The maximum number of comparisons when checking one CA's name constraints. Each constraint is
-/// compared with each name in the certificates below the CA, so the count is constraints times
-/// names. webpki has the same limit.
+/// compared with each name in the certificates below the CA in the chain. The number of comparisons
+/// is therefore the product of the two counts. webpki has the same limit.
 const COMPARISONS_MAX: usize = 250_000;
 
 /// Checks the name constraints of each CA in the certificate chain `path` (leaf first) against all
@@ -38,7 +38,8 @@ pub(super) fn check(path: &[&Certificate<'_>]) -> Result<(), CertificateError> {
     Ok(())
 }
 
-/// Returns whether all constraints are of supported kinds, or `None` if they are invalid.
+/// Returns `None` if `constraints` is invalid. Otherwise, returns whether every constraint applies
+/// to a supported kind of name.
 pub(super) fn validate(constraints: &NameConstraints<'_>) -> Option<bool> {
     let is_valid = bases(constraints).next().is_some() && bases(constraints).all(is_valid_base);
     is_valid.then(|| bases(constraints).all(is_supported))

@@ -1,11 +1,15 @@
 //! Certificate path validation by the rules of Go's `crypto/x509`, which etcd uses.
 //!
-//! rustls's own verifier, webpki, follows the rules of the public web, which differ from Go's for
-//! certificates from private CAs. Unlike Go, webpki rejects the wildcard name `*.etcd`, X.509
-//! version 1 and a CA certificate used as a leaf, and it accepts an expired root. This module
-//! therefore implements the rules itself, using x509-parser to decode certificates and the rustls
-//! crypto provider to check signatures. `tests/go/verdicts.txt` records Go's result for each test
-//! case.
+//! The default verifier of rustls, webpki, follows the rules of the public web. It treats
+//! certificates from private CAs differently than Go does:
+//!
+//! - webpki rejects the wildcard name `*.etcd`, X.509 version 1 certificates, and a CA certificate
+//!   that is used as a leaf. Go accepts all three.
+//! - webpki accepts an expired root certificate. Go rejects it.
+//!
+//! This module therefore implements Go's rules itself. It decodes certificates with x509-parser,
+//! and checks signatures with the rustls crypto provider. `tests/go/verdicts.txt` records Go's
+//! result for each test case.
 
 mod constraints;
 mod parse;
@@ -46,7 +50,7 @@ struct Root {
 }
 
 impl Roots {
-    /// Trusts a certificate, unless Go would fail to parse it.
+    /// Adds a trusted root certificate. Fails if Go's X.509 parser would reject the certificate.
     pub(super) fn add(&mut self, der: CertificateDer<'static>) -> Result<(), CertificateError> {
         let subject = Certificate::parse(&der)?.subject().to_vec();
         self.0.push(Root { subject, der });
@@ -111,7 +115,8 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     /// Extends `path`, a certificate chain that starts at the leaf, until it reaches a trusted
-    /// root. On failure, returns the first error that is more specific than "unknown issuer".
+    /// root. If no candidate issuer leads to a root, returns the first error other than
+    /// `UnknownIssuer`, or `UnknownIssuer` if there was no other error.
     fn extend(
         &self,
         path: &[&'a Certificate<'a>],

@@ -198,8 +198,9 @@ fn is_valid_name(name: &GeneralName<'_>) -> bool {
             uri.is_ascii() && constraints::is_valid_domain(constraints::uri_host(uri))
         }
         GeneralName::IPAddress(bytes) => matches!(bytes.len(), 4 | 16),
-        // x509-parser failed to decode this name. That is an error only for an email address (tag
-        // 1), a DNS name (2) or a URI (6), where it means invalid UTF-8.
+        // x509-parser failed to decode this name. The name is rejected only if it is an email
+        // address (tag 1), a DNS name (tag 2) or a URI (tag 6). For these types, a decoding failure
+        // means invalid UTF-8.
         GeneralName::Invalid(tag, _) => !matches!(tag.0, 1 | 2 | 6),
         _ => true,
     }

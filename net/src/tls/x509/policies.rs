@@ -19,12 +19,12 @@ const ANY_POLICY: &str = "2.5.29.32.0";
 #[derive(Default)]
 pub(super) struct Policies {
     asserted: BTreeSet<String>,
-    /// Policy mappings. Each pairs a policy of the issuer with the equivalent policy in the
-    /// certificates below this one.
+    /// The certificate's policy mappings. Each mapping pairs a policy of the issuer with the
+    /// equivalent policy that is used further down the chain, toward the leaf certificate.
     mappings: Vec<(String, String)>,
-    /// Number of further certificates in the chain after which an explicit policy is required. The
-    /// next two fields likewise give the number after which policy mapping and `anyPolicy` are no
-    /// longer allowed.
+    /// The `requireExplicitPolicy` constraint: the number of additional certificates that the chain
+    /// may contain before an explicit policy is required. The next two fields hold the
+    /// corresponding counts for `inhibitPolicyMapping` and `inhibitAnyPolicy`.
     require_explicit_after: Option<u32>,
     inhibit_mapping_after: Option<u32>,
     inhibit_any_after: Option<u32>,
@@ -57,8 +57,8 @@ impl Policies {
         Some(())
     }
 
-    /// Returns the policies that remain valid at this certificate, given the policies that are
-    /// `valid` at its issuer.
+    /// Returns the certificate policies that remain valid for the chain after this certificate is
+    /// added. `valid` holds the policies that were valid up to the certificate's issuer.
     fn narrow<'a>(&'a self, valid: &BTreeSet<&'a str>, allows_any: bool) -> BTreeSet<&'a str> {
         let asserted = self.asserted.iter().map(String::as_str);
         let mut narrowed: BTreeSet<_> = asserted
@@ -70,8 +70,9 @@ impl Policies {
         narrowed
     }
 
-    /// Applies this certificate's policy mappings to `valid`. Each policy that has a mapping is
-    /// replaced with its equivalents, or removed if `allows_mapping` is false.
+    /// Applies this certificate's policy mappings to `valid`, a set of certificate policies. Each
+    /// policy that has a mapping is replaced with the policies that it maps to. If `allows_mapping`
+    /// is false, such a policy is removed instead.
     fn map<'a>(&'a self, valid: &BTreeSet<&'a str>, allows_mapping: bool) -> BTreeSet<&'a str> {
         let mut mapped = valid.clone();
         for (from, _) in &self.mappings {

@@ -208,7 +208,7 @@ fn group_keys(group: &str) -> Option<Keys> {
     Some(keys)
 }
 
-/// Whether the configuration file sets the flag `name` inside a nested section, such as
+/// Returns whether the flag `name` belongs in a nested section of a configuration file, such as
 /// `client-transport-security`, rather than at the top level.
 fn is_nested(name: &str) -> bool {
     let mut keys = GROUPS.iter().flat_map(|(_, keys)| *keys);
@@ -224,9 +224,9 @@ fn flag_for_key(group: &str, key: &str) -> Option<&'static Flag> {
     find(flag)
 }
 
-/// Records the value of a configuration file setting that belongs to an older etcd version. If the
-/// value would enable a feature that has been removed, adds an unknown-key warning to `notices`
-/// instead.
+/// Handles a configuration file key that only older etcd versions have. Normally stores the key's
+/// value in `settings`. If the value would enable a removed feature, adds an "unknown key" warning
+/// to `notices` instead.
 fn add_legacy_key(
     path: &str,
     legacy: &'static LegacyFlag,
@@ -352,7 +352,8 @@ fn parse_integer(text: &str) -> Option<i128> {
     is_exact.then_some(sign * number as i128)
 }
 
-/// Parses a boolean in YAML 1.1 syntax, which etcd uses, or in command-line syntax.
+/// Parses a boolean. Accepts the spellings of YAML 1.1 (etcd's YAML version), such as `yes` and
+/// `off`, and the spellings that are valid on the command line.
 fn parse_yaml_1_1_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "y" | "yes" | "on" => Some(true),

@@ -104,9 +104,9 @@ fn parse_libyaml(text: &str) -> Result<Option<Node>, String> {
             Event::SequenceEnd => tree.close(false),
             Event::MappingEnd => tree.close(true),
             Event::StreamStart { .. } | Event::DocumentStart { .. } => Ok(()),
-            // The document has ended, but unparsable text follows, for example a key that is
-            // indented less than the first key. etcd silently ignores that text, although it may
-            // hold TLS settings. Report an error instead.
+            // The document has ended, but unparsable text follows. An example is a key that is
+            // indented less than the first key. etcd silently ignores such text. Report an error
+            // instead, because the text could contain TLS settings.
             Event::DocumentEnd { implicit: true } if parser.parse().is_err() => Err(
                 "unexpected text after the settings; use the same indentation for all top-level \
                  keys"
@@ -237,8 +237,8 @@ fn check_depth(depth: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Builds a mapping's key-value pairs. A later key replaces an earlier one, even if the later key
-/// comes from a `<<` merge.
+/// Builds the key-value pairs of a YAML mapping from `items`, which alternates between keys and
+/// values. If a key occurs twice, the later value wins, even if a `<<` merge supplies that value.
 fn pairs(items: &[Node]) -> Result<Vec<(Node, Node)>, String> {
     let mut pairs: Vec<(Node, Node)> = Vec::new();
     let mut insert = |key: &Node, value: &Node| {

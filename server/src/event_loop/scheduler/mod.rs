@@ -1,21 +1,24 @@
 //! Cooperative fair scheduling of the connections on one event loop.
 //!
-//! A connection runs for at most one [`QUANTUM`] at a time. `policy` classifies it as *new* (no RPC
-//! yet), *interactive* (a few short RPCs) or *bulk* (many or expensive RPCs). The first matching
-//! rule determines how it gets its next quantum:
+//! A connection runs in turns, and each turn lasts at most one [`QUANTUM`]. The `policy` module
+//! classifies each connection as *new* (no RPC yet), *interactive* (a few short RPCs) or *bulk*
+//! (many or expensive RPCs). The first matching rule determines when a connection gets its next
+//! turn:
 //!
 //! 1. A bulk connection waits in the bulk queue if interactive connections are active. Its
-//!    quantum is then split into short time slices.
-//! 2. A connection that used all of its previous quantum waits in the bulk queue.
+//!    turn is then split into short time slices.
+//! 2. A connection whose previous turn lasted a full quantum waits in the bulk queue.
 //! 3. A new connection waits in a separate queue.
 //! 4. Any other connection runs immediately.
 //!
-//! Each queue admits one connection at a time, after all other ready tasks and new IO events.
-//! Otherwise, a client that sends continuously would occupy the thread for megabytes of frames, and
-//! a thousand new connections that each send one byte would all run before the next RPC.
+//! Each queue admits one connection at a time, and only after all other ready tasks have run and
+//! new IO events have been handled. Without the queues, a client that sends continuously would
+//! occupy the thread for megabytes of frames. Likewise, a thousand new connections that each send
+//! one byte would all run before the next RPC.
 //!
-//! Other tasks run between time slices. The requests and writes of a time-sliced quantum are still
-//! sent as one batch, when the quantum ends. The scheduler never rejects a request.
+//! Other tasks run between the time slices of a turn. The requests and socket writes from all of
+//! its slices are still sent as one batch, when the turn ends. The scheduler never rejects a
+//! request.
 
 mod policy;
 
@@ -35,33 +38,36 @@ pub(crate) use self::policy::QUANTUM;
 use self::policy::{Activity, Plan, Policy, Usage};
 use super::EventLoop;
 
-/// How long a bulk (heavily loaded) connection runs before it yields to interactive (lightly
-/// loaded) ones. It may overrun this time to finish its current RPC.
+/// The time for which a connection with many or expensive RPCs runs before it yields to lightly
+/// loaded connections. The running connection is allowed to exceed this time in order to finish its
+/// current RPC.
 const TIME_SLICE: Duration = Duration::from_micros(20);
 
-/// The number of deadline checks at the start of a connection's time slice that always pass, even
-/// if the deadline has been reached. This guarantees that the connection makes progress even on a
-/// slow machine.
+/// A connection checks its deadline repeatedly during a time slice. This many initial checks always
+/// let the connection continue, even if the deadline has passed. The connection therefore makes
+/// progress even on a slow machine.
 const MIN_CHECKS_PER_SLICE: u32 = 3;
 
-/// The maximum number of extra times that a connection yields before it runs. Each yield lets the
-/// event loop flush the pending requests and responses of other connections. One RPC needs two
-/// flushes: one for the request and one for the response. Without this limit, the other connections
-/// could keep the yielding connection waiting forever.
+/// Limits how long a connection defers to lightly loaded connections. A connection that gives up
+/// the thread yields once, and then up to this many more times. Without a limit, it could starve.
+///
+/// Each yield lets the event loop flush the pending requests and responses of the other
+/// connections. One yield is not enough, because an RPC needs two flushes: one for the request and
+/// one for the response.
 const EXTRA_YIELDS_MAX: usize = 3;
 
 /// The scheduling state of one event loop.
 pub(super) struct Scheduler {
-    /// The time at which the running connection must yield to other tasks. This is the end of its
-    /// scheduling quantum or, if the quantum is split into time slices, the end of the current
-    /// slice.
+    /// The time at which the running connection must yield to other tasks. This is normally the end
+    /// of the connection's scheduling quantum. If the quantum is split into shorter time slices, it
+    /// is the end of the current slice.
     deadline: Cell<Instant>,
     /// Whether the running connection's quantum (the time for which it may run) is split into short
     /// time slices. Other tasks run between the slices.
     is_slice: Cell<bool>,
-    /// The number of deadline checks that will still pass in this time slice, even if the deadline
-    /// has expired. It counts down from [`MIN_CHECKS_PER_SLICE`], which guarantees progress on a
-    /// slow machine.
+    /// The number of remaining calls to `is_expired` that return `false` in this time slice
+    /// regardless of the deadline. The count starts at [`MIN_CHECKS_PER_SLICE`], so that a
+    /// connection makes progress even on a slow machine.
     free_checks: Cell<u32>,
     /// The number of RPCs that the currently running connection has started during its current
     /// poll.
@@ -70,16 +76,18 @@ pub(super) struct Scheduler {
     /// The queue for new connections, which have not made an RPC yet. Only one of these connections
     /// runs at a time.
     new_queue: Arc<Semaphore>,
-    /// Admits one connection at a time among those that have recently made many or expensive RPCs.
+    /// The queue for bulk connections, which have recently made many RPCs or expensive RPCs. Only
+    /// one bulk connection runs at a time.
     bulk_queue: Arc<Semaphore>,
-    /// Admits one request for an HTTP endpoint at a time.
+    /// The queue for requests to the HTTP endpoints, such as `/metrics`. It admits one request at a
+    /// time, across all endpoints.
     http_queue: Arc<Semaphore>,
     /// Admits one large response at a time for encoding.
     encoding_queue: Arc<Semaphore>,
-    /// The per-connection semaphore of the connection that is currently being polled. A request
-    /// must acquire this semaphore before waiting in `http_queue` or `encoding_queue`. A client
-    /// with thousands of concurrent requests therefore occupies only one position in those shared
-    /// queues.
+    /// The semaphore of the connection that is being polled. Each connection has its own. A request
+    /// must acquire its connection's semaphore before it waits in `http_queue` or `encoding_queue`.
+    /// A connection therefore has at most one request in those shared queues, even if its client
+    /// sends thousands at once.
     connection_queue: RefCell<Arc<Semaphore>>,
 }
 
@@ -102,18 +110,20 @@ impl Default for Scheduler {
 }
 
 impl Scheduler {
-    /// Returns whether the scheduling quantum of the running connection is split into shorter time
-    /// slices. If so, the connection's requests and socket writes are deferred until the whole
-    /// quantum ends.
+    /// Returns whether the current connection runs in short time slices. A connection normally uses
+    /// its whole share of thread time (its scheduling quantum) in one piece. If the quantum is
+    /// split into slices, the connection's requests and socket writes are deferred until the last
+    /// slice ends.
     pub(super) fn is_slice(&self) -> bool {
         self.is_slice.get()
     }
 
     /// Polls a connection once, and adds the duration and RPC count of that poll to `usage`.
     ///
-    /// A connection's turn on the thread is its quantum. With `is_slice`, the quantum is split into
-    /// shorter time slices. Returns `Continue` if the connection used up a slice but not its whole
-    /// quantum.
+    /// A connection may run for one scheduling quantum at a time. If `is_slice` is true, this poll
+    /// gets only a short time slice of that quantum. Returns `Continue` if the connection used up
+    /// the slice but has some of its quantum left. Otherwise, returns `Break` with the result of
+    /// the poll.
     fn run<T>(
         &self,
         is_slice: bool,
@@ -139,9 +149,10 @@ impl Scheduler {
         ControlFlow::Break(polled)
     }
 
-    /// Returns whether the running connection has used up its scheduling quantum or time slice, and
-    /// must yield. While `free_checks` is nonzero, a call decrements it and returns `false`, so
-    /// that the connection makes progress even on a slow machine.
+    /// Returns whether the running connection has passed its scheduling deadline, and must yield to
+    /// other connections. While `free_checks` is nonzero, this method ignores the deadline: it
+    /// decrements the counter and returns `false`. This lets the connection make progress even on a
+    /// slow machine.
     fn is_expired(&self) -> bool {
         if let Some(left) = self.free_checks.get().checked_sub(1) {
             self.free_checks.set(left);
@@ -150,9 +161,12 @@ impl Scheduler {
         Instant::now() >= self.deadline.get()
     }
 
-    /// Returns a future that acquires two semaphores in order: the semaphore of the connection that
-    /// is currently being polled, and then the shared `queue`. The connection is determined when
-    /// this method is called, so any task can await the future.
+    /// Returns a future that acquires a permit from two semaphores, in this order:
+    ///
+    /// - The semaphore of the connection that is being polled when this method is called.
+    /// - `queue`, which all connections of the event loop share.
+    ///
+    /// The future remembers the connection, so any task can await it.
     fn acquire(
         &self,
         queue: &Arc<Semaphore>,
@@ -162,8 +176,9 @@ impl Scheduler {
     }
 }
 
-/// Two permits: the first for the connection's own semaphore, and the second for a queue that all
-/// connections of the event loop share.
+/// A pair of semaphore permits that a request must hold to use a resource of the event loop. The
+/// first permit comes from the semaphore of the request's connection. The second comes from a
+/// semaphore that all connections of the event loop share.
 pub(crate) type QueuePermit = [OwnedSemaphorePermit; 2];
 
 async fn enter(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
@@ -171,12 +186,12 @@ async fn enter(queue: Arc<Semaphore>) -> OwnedSemaphorePermit {
     permit.expect("the semaphore is never closed")
 }
 
-/// Waits until a request for an HTTP endpoint may be served. Connections are served in round-robin
-/// order.
+/// Waits until the scheduler admits one more request to an HTTP endpoint. The scheduler admits
+/// requests from different connections in round-robin order.
 pub(crate) async fn wait_for_http_slot(event_loop: &EventLoop) {
-    // Acquire and release the permit in a separate task. A heavily loaded connection is slow to
-    // poll its requests. If the request held the permit, it would release the permit late and delay
-    // all requests behind it in the queue.
+    // Acquire and release the permit in a separate task, not in the request's own future. On a
+    // heavily loaded connection, that future is polled late. It would therefore release the permit
+    // late, and delay all other requests in the queue.
     let scheduler = &event_loop.local().scheduler;
     let permit = scheduler.acquire(&scheduler.http_queue);
     let mut task = JoinSet::new();
@@ -185,8 +200,8 @@ pub(crate) async fn wait_for_http_slot(event_loop: &EventLoop) {
         yield_to_io().await;
         drop(permit);
     });
-    // If the request is canceled, dropping the `JoinSet` aborts the task, which gives up its
-    // position in the queue.
+    // If the request is canceled, the `JoinSet` is dropped and aborts the task. The task then
+    // leaves the queue for the permit.
     task.join_next().await;
 }
 
@@ -236,10 +251,10 @@ pub(crate) async fn run_scheduled<F: Future>(event_loop: EventLoop, connection: 
             .policy
             .borrow_mut()
             .on_quantum_end(&mut activity, usage, now);
-        // Suspend the connection until its next scheduling quantum. If the connection used its
-        // whole quantum, it has more work, so it only lets the other ready tasks run first.
-        // Otherwise, it sleeps until it is woken. Both kinds of suspension consume any wakeup that
-        // arrived while the connection was running.
+        // Suspend the connection until its next scheduling quantum. A connection that used its
+        // whole quantum has more work, so it waits only until the other ready tasks have run. Any
+        // other connection sleeps until it is woken. In both cases, a wakeup that arrived while the
+        // connection was running is consumed here.
         match usage.is_full() {
             true => yield_to_ready().await,
             false => suspend_once(|_| ()).await,
@@ -247,9 +262,9 @@ pub(crate) async fn run_scheduled<F: Future>(event_loop: EventLoop, connection: 
     }
 }
 
-/// Waits until a connection may run. `plan` is the scheduler's decision on whether the connection
-/// runs immediately or waits in a queue. Returns the queue's permit, or `None` if the connection
-/// runs immediately.
+/// Waits until the scheduler lets a connection run. `plan` says whether the connection runs
+/// immediately, or which queue it must wait in. Returns the permit from that queue, or `None` if
+/// the connection did not have to wait in a queue.
 async fn wait_for_quantum(event_loop: &EventLoop, plan: Plan) -> Option<OwnedSemaphorePermit> {
     let queue = Arc::clone(match plan {
         Plan::Immediate => return None,
@@ -267,9 +282,9 @@ pub(crate) fn count_call(event_loop: &EventLoop) {
     calls.set(calls.get().saturating_add(1));
 }
 
-/// Yields to all other tasks. If an interactive (lightly loaded) connection is active, keeps
-/// yielding so that the event loop can flush its pending requests and responses before the caller
-/// resumes. The number of extra yields is bounded.
+/// Yields to all other tasks. If a lightly loaded ("interactive") connection is active, keeps
+/// yielding until the event loop has flushed its pending requests and responses. Gives up after
+/// `EXTRA_YIELDS_MAX` extra yields.
 async fn yield_to_interactive(event_loop: &EventLoop) {
     let must_wait = || {
         let local = event_loop.local();
@@ -288,8 +303,9 @@ async fn yield_to_interactive(event_loop: &EventLoop) {
     }
 }
 
-/// Wraps a future that belongs to a connection, so that the future is not polled after the
-/// connection has used up the run time that the scheduler gave it (a quantum or time slice).
+/// Wraps one of a connection's futures so that the scheduler can preempt it. Once the connection
+/// has used up its current share of run time, the future is not polled until the connection is
+/// scheduled again.
 pub(crate) fn preemptible(
     event_loop: EventLoop,
     future: impl Future<Output = ()> + Send + 'static,
@@ -316,10 +332,9 @@ impl Future for Preemptible {
     }
 }
 
-/// Returns whether the running connection has used up the time that the scheduler gave it (a
-/// quantum, or a shorter time slice within one). If so, also wakes the current task, so that the
-/// caller can return `Pending` and be polled again later. Futures that yield this way resume in
-/// their original order.
+/// Returns whether the running connection has used up the time that the scheduler gave it. If so,
+/// also wakes the current task, so that the caller can return `Pending` and be polled again later.
+/// Futures that yield this way resume in their original order.
 pub(crate) fn poll_expired(event_loop: &EventLoop, context: &mut Context<'_>) -> bool {
     let is_expired = event_loop.local().scheduler.is_expired();
     if is_expired {

@@ -13,23 +13,24 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a connection may run before it must yield. A shorter quantum lowers throughput, because
-/// batches get smaller.
+/// The scheduling quantum: how long the server works on one connection before it must let other
+/// connections run. A shorter quantum lowers throughput, because batches get smaller.
 pub(crate) const QUANTUM: Duration = Duration::from_micros(250);
 
-/// A connection that starts this many RPCs in one quantum is classified as bulk, and then gives way
-/// to lightly loaded connections.
+/// A connection that starts this many RPCs within one `QUANTUM` is classified as bulk (heavily
+/// loaded). The scheduler gives priority to lightly loaded connections over bulk connections.
 const BURST_CALLS: u32 = 8;
 
-/// How long a connection stays classified as bulk (heavily loaded) after it starts `BURST_CALLS`
-/// RPCs in one scheduling quantum, or runs for a whole quantum.
+/// How long a connection stays classified as bulk (heavily loaded). A connection becomes bulk when
+/// it uses up a whole scheduling quantum, or when it starts `BURST_CALLS` RPCs within one quantum.
 const BULK_DURATION: Duration = Duration::from_secs(1);
 
-/// After a lightly loaded (interactive) connection makes an RPC, heavily loaded (bulk) connections
-/// run only in short time slices for this long.
+/// How long bulk (heavily loaded) connections are restricted to short time slices. This period
+/// starts whenever an interactive (lightly loaded) connection makes an RPC.
 pub(super) const INTERACTIVE_WINDOW: Duration = Duration::from_millis(100);
 
-/// How a connection is scheduled for its next quantum (its next turn to run on the thread).
+/// How the scheduler treats a connection the next time that the connection is ready to run on its
+/// IO thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Plan {
     Immediate,
@@ -37,14 +38,15 @@ pub(super) enum Plan {
     NewQueue,
     /// The connection waits in the queue for bulk (heavily loaded) connections.
     BulkQueue,
-    /// The connection waits in the same queue as for `BulkQueue`. In addition, its quantum (the
-    /// time that it may run) is split into shorter time slices, and other tasks run between the
-    /// slices.
+    /// The connection waits in the queue for bulk (heavily loaded) connections, as with
+    /// `BulkQueue`. In addition, the connection's turn on the thread is split into short time
+    /// slices, and other tasks run between the slices.
     Sliced,
 }
 
-/// The resources that a connection used during one quantum (one turn on the thread): its run time,
-/// and the number of RPCs that it started.
+/// The resources that a connection used during one scheduling quantum, which is one period of
+/// running on the event loop's thread. `time` is how long the connection ran, and `calls` is the
+/// number of RPCs that it started.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
     pub(super) time: Duration,
@@ -71,7 +73,7 @@ impl Activity {
     }
 }
 
-/// The policy's state for one event loop.
+/// The state that the connection scheduling policy keeps for one event loop.
 #[derive(Debug, Default)]
 pub(super) struct Policy {
     interactive_until: Option<Instant>,
@@ -111,9 +113,9 @@ impl Policy {
 mod tests {
     use super::*;
 
-    /// Returns the recorded activity of a connection after it has run for the given scheduling
-    /// quanta. Each element of `quanta` is the time used and the number of RPCs started in one
-    /// quantum.
+    /// Reports to `policy` that a new connection ran several times, and returns the connection's
+    /// resulting `Activity`. Each element of `quanta` describes one run (a scheduling quantum): its
+    /// duration, and the number of RPCs that the connection started.
     fn after(policy: &mut Policy, quanta: &[(Duration, u32)], now: Instant) -> Activity {
         let mut connection = Activity::default();
         for &(time, calls) in quanta {

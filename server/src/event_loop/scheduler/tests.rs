@@ -35,8 +35,8 @@ async fn greedy_connection_yields_after_each_quantum() {
         let greedy = poll_fn(move |context| {
             while !poll_expired(&here, context) {}
             trace.write("greedy");
-            // Wake the `other` task only after `poll_expired` has rescheduled the greedy task.
-            // Although `other` is woken second, the scheduler must run it first.
+            // `poll_expired` has just rescheduled this greedy task, so `other` is woken second. The
+            // scheduler must nevertheless run `other` first.
             arrive.send(()).unwrap();
             quanta += 1;
             if quanta == 3 {
@@ -67,8 +67,8 @@ async fn other_tasks_run_between_full_quanta() {
     }
 }
 
-/// Runs greedy connections, which never yield before their scheduling quantum expires. `greedy` is
-/// the number of connections. Asserts that another task gets to run between their quanta.
+/// Runs `greedy` connections, each of which uses its whole scheduling quantum before it yields.
+/// Asserts that another task gets to run between one quantum and the next.
 async fn check_interleaving(event_loop: &EventLoop, greedy: usize) {
     let trace = Trace::default();
     let tasks: Vec<_> = (0..greedy)
@@ -225,11 +225,11 @@ async fn after_calls<F: Future>(event_loop: EventLoop, calls: usize, then: F) ->
     run_scheduled(event_loop.clone(), connection).await
 }
 
-/// Runs two tasks. The first simulates a bulk (heavily loaded) connection: it makes a request, and
-/// then works for one scheduling quantum. The second task yields in a loop.
+/// Runs two tasks. The first simulates a heavily loaded connection: it makes a Raft request, and
+/// then keeps the CPU busy for one scheduling quantum. The second task yields in a loop.
 ///
-/// Returns the longest time that the second task waited to run again, and whether the request was
-/// scheduled for sending before the quantum ended.
+/// Returns the longest time that the second task waited to run again. Also returns whether the
+/// event loop was due to flush the request before the quantum ended.
 async fn measure_bulk_connection(event_loop: &EventLoop) -> (Duration, bool) {
     let (here, mut left) = (event_loop.clone(), QUANTUM);
     let work = poll_fn(move |context| {

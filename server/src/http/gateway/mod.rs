@@ -36,8 +36,8 @@ use crate::rpc::Rpc;
 
 /// HTTP headers with this prefix are forwarded as gRPC metadata, with the prefix removed.
 const METADATA_PREFIX: &str = "grpc-metadata-";
-/// The metadata key that marks a call as coming from the gateway. The client certificate of such a
-/// call does not authenticate a user.
+/// The metadata key that marks a call as coming from the gateway. For such a call, the server does
+/// not use the TLS client certificate to identify the user.
 const GATEWAY_ACCEPT: HeaderName = HeaderName::from_static("grpcgateway-accept");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");

@@ -7,7 +7,9 @@ use serde_json::Value;
 /// The maximum number of decimal digits in a 64-bit integer.
 const DIGITS_MAX: usize = 20;
 
-/// Normalizes the bytes, enum and integer fields of a JSON message in place, recursively.
+/// Rewrites the `bytes`, enum and integer fields of a JSON message into the forms that
+/// prost-reflect accepts. For example, the integer `1.0` becomes `1`. Nested messages are rewritten
+/// too.
 pub(super) fn normalize(message: &MessageDescriptor, value: &mut Value) {
     let Value::Object(fields) = value else {
         return;
@@ -85,8 +87,9 @@ fn strip_line_breaks(text: &str) -> Option<String> {
     is_legal.then_some(joined)
 }
 
-/// Rewrites a JSON number that has a fraction or an exponent, such as `1e3`, as a plain integer.
-/// Returns `None` if the text is already plain or is not an integer.
+/// Rewrites a JSON number that is written with a decimal point or an exponent, such as `1e3`, as a
+/// plain integer. Returns `None` if `text` is already a plain integer, or if its value is not an
+/// integer.
 fn normalize_integer(text: &str) -> Option<String> {
     if !text.contains(['.', 'e', 'E']) || text.contains(char::is_whitespace) {
         return None;

@@ -22,8 +22,8 @@ pub(super) struct RequestBody {
     descriptor: MessageDescriptor,
     /// JSON that has been received but not yet transcoded.
     buffer: BytesMut,
-    /// For a call that takes a single request, that request as a gRPC frame, until the first poll
-    /// returns it. Always `None` for a client-streaming call.
+    /// The transcoded request as a gRPC frame, if the call takes a single request. The first poll
+    /// of this body takes the frame and leaves `None`. Always `None` for a client-streaming call.
     ready: Option<Bytes>,
     /// The HTTP body that supplies more JSON, or `None` once it has ended.
     body: Option<Body>,
@@ -79,8 +79,9 @@ impl RequestBody {
 }
 
 /// Reads a whole body of at most `bytes_max` bytes. Each chunk is copied and dropped immediately,
-/// because even a one-byte chunk can pin a large buffer: a client that sent its JSON byte by byte
-/// would otherwise hold thousands of times more memory.
+/// because even a one-byte chunk can keep a large buffer allocated. If the chunks were kept, a
+/// client that sent one byte at a time would make the server use thousands of times more memory
+/// than the body needs.
 pub(super) async fn read_all<B>(mut body: B, bytes_max: usize) -> Result<BytesMut, Status>
 where
     B: http_body::Body<Data = Bytes, Error: std::fmt::Display> + Unpin,

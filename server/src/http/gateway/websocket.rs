@@ -149,7 +149,8 @@ fn authorization(request_headers: &HeaderMap) -> Option<HeaderValue> {
     let token = protocol
         .split_once("Bearer,")
         .map(|(_, token)| token.trim());
-    // A subprotocol without `Bearer,` results in an empty token, which matches no user.
+    // If the `Sec-WebSocket-Protocol` header does not contain `Bearer,`, use an empty token. An
+    // empty token matches no user.
     let value = token.map_or(String::new(), |token| format!("{BEARER} {token}"));
     HeaderValue::try_from(value).ok()
 }

@@ -65,7 +65,8 @@ async fn incremental_and_buffered_encoding_agree() {
     let store = store();
     let echo = EchoServer::with_state(1, state_with_store(store.view(), Limits::default()));
     let plain = echo.client().await.max_decoding_message_size(usize::MAX);
-    // A gzip response is built in full, so this client covers the non-incremental path.
+    // The server encodes a gzip-compressed response all at once. This second client therefore tests
+    // the code path that does not encode incrementally.
     let compressed = plain.clone().send_compressed(Gzip).accept_compressed(Gzip);
     for range in ranges() {
         let expected = store.view().range(&range).unwrap();

@@ -1,4 +1,5 @@
-//! Renders per-client rate metrics for the most expensive clients.
+//! Renders the per-client metrics, such as requests per second, for the clients that cost the
+//! server the most time.
 
 use crate::clock::stopwatch;
 use crate::metrics::exposition::Exposition;

@@ -226,8 +226,9 @@ impl Metrics {
     }
 }
 
-/// Writes the snapshot transfer metrics for one peer. As in etcd, the send metrics are omitted
-/// until the first snapshot is sent, and the receive metrics until the first snapshot is received.
+/// Writes the snapshot transfer metrics for one peer. As in etcd, the send metrics appear only
+/// after the first snapshot is sent, and the receive metrics appear only after the first snapshot
+/// is received.
 pub(super) fn write_snapshots(remote: &str, peer: &PeerMetrics, out: &mut Exposition) {
     let names = [
         "etcd_network_snapshot_send_success",

@@ -47,8 +47,7 @@ fn rules() -> Vec<(String, String)> {
         .collect()
 }
 
-/// Returns each selector in a PromQL expression, as the metric name and the labels that it matches
-/// on.
+/// Returns the metric name and the label names of each selector in a PromQL expression.
 fn selectors(expression: &str) -> Vec<(String, Vec<String>)> {
     let mut found = Vec::new();
     let mut rest = expression;

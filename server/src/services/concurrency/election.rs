@@ -114,8 +114,9 @@ async fn campaign(
         lease,
     };
     let waited = wait_for_older(caller, &prefix, entry.create_revision).await;
-    // Keep the key even if the wait failed, so that the candidate can retry without losing its
-    // position. Only a canceled call deletes the key.
+    // Keep the candidate's key even if the wait failed, so that the candidate can retry without
+    // losing its position in the election queue. `guard` deletes the key only if this call is
+    // canceled.
     guard.keep();
     waited?;
     Ok(epb::CampaignResponse {

@@ -51,8 +51,8 @@ impl InternalWatch {
         }
     }
 
-    /// Returns the next response that has events, or `None` if the watch was canceled because its
-    /// revision was compacted.
+    /// Returns the next response that has events. Returns `None` if the watch was canceled because
+    /// a compaction removed revisions that the watch still needed.
     pub(super) async fn next_events(&mut self) -> Option<pb::WatchResponse> {
         loop {
             let mut response = self.next().await;

@@ -25,7 +25,8 @@ use super::{OrStatus as _, kv, lease, mismatch};
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 
-/// The TTL in seconds of the lease that is granted when the request has none, as in etcd.
+/// If a lock or election request specifies no lease, the server grants a lease with this TTL in
+/// seconds, as etcd does.
 const SESSION_TTL: i64 = 60;
 
 /// Replaces the status code with `Unknown`, which etcd uses for all Lock and Election errors.
@@ -58,16 +59,17 @@ fn end_of(prefix: &Bytes) -> Bytes {
     Bytes::from([&prefix[..prefix.len() - 1], b"0"].concat())
 }
 
-/// A guard that removes a canceled call from a lock or election queue. On drop, the guard deletes
-/// the call's key, unless `keep` was called.
+/// A guard that removes a canceled call from the queue of a lock or an election. Each waiting call
+/// has a key in the store. On drop, the guard deletes that key, unless `keep` was called.
 ///
-/// A client that retries with the same lease uses the same key. The new call claims the key by
-/// rewriting it, and the old call's guard then does not delete the key.
+/// If a client retries with the same lease, its new call uses the same key. The new call writes the
+/// key again, which changes the key's mod revision. The old call's guard then does not delete the
+/// key.
 struct QueueKeyGuard {
     event_loop: EventLoop,
     key: Bytes,
-    /// The key's mod revision when this call joined the queue. The guard deletes the key only if
-    /// the key still has this mod revision.
+    /// The mod revision that `key` had when this guard's RPC joined the queue for the lock or
+    /// election. The guard deletes the key only if the key still has this mod revision.
     claim_revision: i64,
     identity: Identity,
     is_kept: bool,
@@ -183,12 +185,12 @@ async fn enqueue(
             claim_revision: existing.mod_revision,
             is_first: first_created == Some(created),
         };
-        // The key already exists, because an earlier call created it. If that call is canceled
-        // while it waits, it deletes the key. Rewrite the key, because changing its mod revision
-        // prevents the deletion.
+        // An earlier call already created the key, and might still be waiting in the queue. If that
+        // call is canceled, it deletes the key unless the key's mod revision has changed. So write
+        // the key again, to protect it from that deletion.
         //
-        // The rewrite is unnecessary if the value is unchanged and the key has been first in the
-        // queue since it was created. In that case, no earlier call is still waiting.
+        // Skip the write if the value is unchanged and the key has been first in the queue since it
+        // was created. In that case, no earlier call is still waiting.
         if existing.value == value && was_first(caller, prefix, created).await {
             return Ok(entry);
         }
@@ -206,9 +208,9 @@ async fn enqueue(
     }
 }
 
-/// Returns whether the key with create revision `created` was first in the lock or election queue
-/// under `prefix` as soon as it was created. Returns `false` if the read fails, for example because
-/// that revision is compacted.
+/// Returns whether a key was first in its lock or election queue at revision `created`, the key's
+/// create revision. The queue consists of the keys under `prefix`. Also returns `false` if the
+/// queue cannot be read at that revision, for example after a compaction.
 async fn was_first(caller: &Caller, prefix: &Bytes, created: i64) -> bool {
     let at_creation = pb::RangeRequest {
         revision: created,

@@ -62,11 +62,11 @@ impl CheckCounts {
 pub struct LogChecker {
     /// The committed log, with the reference model's result for each entry.
     pub ledger: Ledger,
-    /// For each Raft entry, an upper bound on the time at which it was appended, if a bound is
-    /// known.
+    /// For each Raft entry, the latest time at which it can have been appended, or `None` if that
+    /// time is unknown.
     appended_by_ns: Vec<Option<u64>>,
     /// Maps each encoded request to the indexes of the Raft entries that contain it. Every put and
-    /// transaction writes a unique value, so no two of them have the same encoding.
+    /// transaction writes a unique value, so no two such requests have the same encoding.
     by_request: BTreeMap<Vec<u8>, Vec<u64>>,
     /// How often each property that `quorate-sim` defines was checked.
     pub facts: Facts,
@@ -78,9 +78,9 @@ pub struct LogChecker {
 }
 
 impl LogChecker {
-    /// Creates a checker by applying `entries` to the reference model of the store. For each entry,
-    /// `appended_by` returns the latest time at which the entry can have been appended to the Raft
-    /// log, in nanoseconds.
+    /// Creates a checker by applying `entries` to the reference model of the store. `appended_by`
+    /// returns an upper bound on the time at which an entry was appended to the Raft log, in
+    /// nanoseconds, or `None` if no bound is known.
     pub fn new(
         entries: Vec<Entry>,
         appended_by: impl Fn(&Committed) -> Option<u64>,
@@ -130,9 +130,10 @@ impl LogChecker {
     }
 
     fn check_calls(&mut self, calls: &[Call]) -> Result<(), Violation> {
-        // `completed` has one element per call, in completion order: the call's completion time,
-        // and the highest Raft index and revision acknowledged by then. A write that is invoked
-        // later must get a higher index, and a linearizable read must see at least that revision.
+        // `completed` has one element per call, in completion order. Each element holds the call's
+        // completion time, and the highest Raft index and revision acknowledged by that time. These
+        // bound every call that starts later: a write must get a higher index, and a linearizable
+        // read must see at least that revision.
         let mut completed: Vec<(u64, u64, i64)> = Vec::new();
         let (mut index_max, mut revision_max) = (0, 0);
         for (position, call) in calls.iter().enumerate() {
@@ -291,8 +292,8 @@ impl LogChecker {
         })
     }
 
-    /// Checks mutual exclusion: whenever a client acquired the lock, its key under the lock's
-    /// prefix existed and no other client held the lock.
+    /// Checks mutual exclusion. At the revision at which a client acquired a lock, the key that the
+    /// client created for the lock must exist, and no other client can hold the lock.
     fn check_locks(&mut self, calls: &[Call]) -> Result<(), Violation> {
         let mut locks = Locks::default();
         for call in calls {
@@ -315,9 +316,9 @@ impl LogChecker {
         Ok(())
     }
 
-    /// Checks that no lease expired early. At least one TTL must pass between the start of the
-    /// client's last successful renewal call and the appending of the Raft entry that expires the
-    /// lease.
+    /// Checks that no lease expired early. The TTL is counted from the time that the client sent
+    /// its last successful renewal, or the grant if there was no renewal. The Raft entry that
+    /// expires the lease must not be appended before the TTL has passed.
     fn check_leases(&mut self, calls: &[Call]) -> Result<(), Violation> {
         for grant in calls {
             let (Request::Grant(request), Outcome::Answered(CallResponse::Grant(granted))) =
@@ -357,9 +358,10 @@ impl LogChecker {
     }
 }
 
-/// Returns whether the response that a client received matches the response that the reference
-/// model computed for the same Raft entry. A compaction may report a later revision than the model,
-/// because etcd fills in the response header after it has compacted.
+/// Returns whether the response that a client received matches the reference model's response to
+/// the same Raft entry. The responses must be equal, except for a compaction. There, the received
+/// revision is allowed to be later than the model's, because etcd fills in the response header only
+/// after compacting.
 fn matches_applied(received: &Response, applied: &Response) -> bool {
     let revision = |it: &pb::CompactionResponse| it.header.as_ref().map(|it| it.revision);
     match (received, applied) {

@@ -1,4 +1,5 @@
-//! Tests that the log-based checker reports a violation of each property that it checks.
+//! Tests for the checker that verifies a client history against the committed Raft log. For each
+//! property, a test confirms that the checker reports a violation.
 
 use quorate_proto::v3lockpb;
 

@@ -225,8 +225,9 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Injects one fault. Returns `false` if the fault is a member replacement that was skipped,
-    /// because another is in progress or too many members have been replaced already.
+    /// Injects one fault. Returns `false` if the fault was skipped. Only a member replacement can
+    /// be skipped, which happens if another replacement is in progress or too many members have
+    /// been replaced already.
     fn inject(
         &mut self,
         number: usize,

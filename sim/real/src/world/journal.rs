@@ -28,8 +28,9 @@ pub(super) enum JournalEvent {
     /// A fault started. Holds the fault's index in the scenario and the name of its kind.
     FaultStarted(usize, &'static str),
     FaultEnded(usize),
-    /// A process crashed, restarted or paused. The HTML report matches on the text, so it must be a
-    /// phrase that the simulator also uses, such as "crashes" or "restarts".
+    /// A process crashed, restarted or paused. The string must be a phrase that the simulator also
+    /// uses, such as "crashes" or "restarts", because the HTML report recognizes events by these
+    /// phrases.
     Lifecycle(&'static str),
     /// A member reported a changed status.
     Status(MemberStatus),

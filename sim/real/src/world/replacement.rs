@@ -67,7 +67,8 @@ async fn try_replace_member(
     remove(&others, id).await?;
     let (new_name, peer_url) = {
         let mut cluster = cluster.borrow_mut();
-        // Reuse the machine even if the old member has not yet learned of its removal.
+        // Give the old member's machine to the new member. This kills the old member, even if it
+        // has not yet learned that it was removed.
         cluster.replace(index);
         (cluster.name(index).to_owned(), cluster.peer_url(index))
     };

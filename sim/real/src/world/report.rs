@@ -1,9 +1,9 @@
-//! Converts a real-process run into a `Record`, the event trace from which the simulator renders
-//! its HTML report.
+//! Converts the results of a run with real server processes into a `Record`. A `Record` is the list
+//! of events from which the simulator renders its HTML report.
 //!
-//! Peer messages and disk writes cannot be observed from outside the servers. The trace therefore
-//! contains only client calls, watch responses, faults, polled member status and the committed Raft
-//! log.
+//! Peer messages and disk writes cannot be observed from outside the servers. The `Record`
+//! therefore contains only client calls, watch responses, faults, polled member status and the
+//! committed Raft log.
 
 use std::collections::BTreeMap;
 

@@ -57,7 +57,8 @@ pub struct RunConfig {
     pub doable: SupportedScenario,
     /// The path of the server binary.
     pub binary: PathBuf,
-    /// An optional limit on the duration of the workload and fault phase.
+    /// An optional limit on the duration of the phase in which clients send requests and faults are
+    /// injected.
     pub safety_max: Option<Duration>,
     /// An existing, empty directory for the members' data and log files.
     pub directory: PathBuf,
@@ -76,7 +77,8 @@ pub struct RunResult {
     pub calls: (usize, usize),
     /// The number of watch responses received.
     pub watched: usize,
-    /// How often each property that `quorate-sim` defines was checked.
+    /// The number of times that each correctness property was checked. This field covers only the
+    /// properties that the `quorate-sim` crate defines.
     pub facts: Facts,
     /// How often each property that `quorate-sim-clients` defines was checked.
     pub own: CheckCounts,
@@ -178,9 +180,9 @@ async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
     for (number, start) in (FIRST_WATCH_CLIENT..).zip(workload.watchers.iter().copied()) {
         tasks.start(watchers::watch(Arc::clone(&recorder), start, number));
     }
-    // This extra client watches all keys. An event's Raft entry was appended no later than the time
-    // at which this client receives the event. The checker needs that upper bound to detect leases
-    // that expire early.
+    // An extra client watches all keys. The time at which it receives an event is an upper bound on
+    // the time at which the event's Raft entry was appended. The checker needs this bound to detect
+    // leases that expire early.
     tasks.start(watchers::watch_everything(
         Arc::clone(&recorder),
         OBSERVER_CLIENT,
@@ -320,9 +322,9 @@ fn read_logs(
         .collect::<Result<BTreeMap<_, _>, _>>()?;
     let entries = committed_log(&logs, applied)?;
     let delivered_at = first_delivery_times(recorder);
-    // Estimate when a Raft entry was appended from the time at which a watcher first received the
-    // entry's events. An entry that does not advance the revision has no events, so it gets no
-    // estimate.
+    // A Raft entry must have been appended before any watcher received its events. Use the earliest
+    // such delivery as an upper bound on the append time. An entry that does not advance the
+    // revision has no events, so it gets no bound.
     let previous_revision = Cell::new(1);
     let appended_by = |it: &Committed| {
         let has_events = previous_revision.replace(it.revision) < it.revision;
@@ -350,7 +352,8 @@ fn first_delivery_times(recorder: &HistoryRecorder) -> BTreeMap<i64, u64> {
     delivered_at
 }
 
-/// Converts a black-box checker failure into a violation that includes the offending operation.
+/// Converts an error from the linearizability checker into a `Violation`, whose text includes the
+/// offending operation.
 fn to_violation(history: &History, fault: &HistoryError) -> Violation {
     let operation = match fault {
         HistoryError::Violation { operation, .. }

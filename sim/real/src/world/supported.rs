@@ -22,7 +22,8 @@ pub struct SupportedScenario {
     pub options: Options,
     /// The clients to run.
     pub crowd: ClientWorkload,
-    /// Notes for the report on how this run differs from a simulated one.
+    /// Notes that describe how this run against real processes differs from a simulated run. They
+    /// are shown in the report.
     pub remarks: Vec<&'static str>,
 }
 
@@ -169,9 +170,11 @@ fn check_triggers(fault: &Fault) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns whether `field` can be observed from outside the server, so that a fault's start or end
-/// condition can use it. `Last` (the last appended Raft index) and `Durable` (the last fsynced Raft
-/// index) count as observable, because the commit index approximates them.
+/// Returns whether `field` can be observed from outside the server process. Only such a field can
+/// be used in the condition that starts or ends a fault.
+///
+/// `Last` (the last appended Raft index) and `Durable` (the last fsynced Raft index) count as
+/// observable, because the commit index can be used as an approximation for both.
 fn is_observable(subject: Subject, field: Field) -> bool {
     match field {
         Field::Begun

@@ -42,8 +42,8 @@ impl fmt::Display for Position {
     }
 }
 
-/// The log starts with entries that add the initial members, and this is the index of the last such
-/// entry. The entries up to this index count as committed without a quorum.
+/// Checks Raft's safety invariants across all members. The checker observes each member's messages,
+/// WAL writes and reported state.
 #[derive(Debug)]
 pub struct Raft {
     members: MemberMap<TrackedMember>,
@@ -86,8 +86,8 @@ struct TrackedMember {
 }
 
 impl Raft {
-    /// Creates the checker for a cluster of `voters`, whose entries up to `bootstrap_index` are
-    /// committed from the start.
+    /// Creates the checker for a cluster whose initial members are `voters`. The Raft entries up to
+    /// `bootstrap_index` count as committed from the start.
     pub fn new(voters: &[MemberId], bootstrap_index: u64) -> Self {
         let members = voters.iter().map(|&id| (id, TrackedMember::default()));
         Self {
@@ -114,7 +114,7 @@ impl Raft {
         self.members[&member].position
     }
 
-    /// Starts tracking a new node that may join the cluster.
+    /// Starts tracking a new member, which might not have joined the cluster yet.
     pub fn add(&mut self, member: MemberId) {
         self.members.insert(member, TrackedMember::default());
     }
@@ -150,8 +150,9 @@ impl Raft {
         }
     }
 
-    /// Checks that each entry in a member's log is identical to the first entry with the same index
-    /// and term that any member wrote.
+    /// Checks that entries with the same index and term are identical on all members. The checker
+    /// remembers the first version of each entry that any member wrote, and compares the log of
+    /// `member` with those versions.
     pub(crate) fn check_written(
         &self,
         facts: &mut Facts,
@@ -271,9 +272,10 @@ impl Raft {
             .try_for_each(|entry| intersection::check_proposed(facts, leader, log, applied, entry))
     }
 
-    /// Checks that `learner` had caught up when `leader` accepted its promotion. This check uses
-    /// the leader's recorded log length, so it must run before the next call to
-    /// [`Self::on_position`] for the leader updates that length.
+    /// Checks that `learner` had caught up when `leader` accepted the request to promote it.
+    ///
+    /// The check uses the leader's last durable index, which [`Self::on_position`] overwrites. Call
+    /// this method before the next `on_position` call for the leader.
     pub fn check_promotion(
         &self,
         facts: &mut Facts,
@@ -424,11 +426,11 @@ impl Raft {
         Ok(())
     }
 
-    /// Checks that a new leader has every entry that was committed in an earlier term.
+    /// Checks that a new leader has every entry that was committed in a term before its own.
     ///
-    /// Entries committed in later terms are exempt, as in section 5.4.3 of the Raft paper. A
-    /// candidate's votes can arrive so late that the leader of a newer term has already committed
-    /// more entries.
+    /// The leader is allowed to lack entries that were committed in a later term, as in section
+    /// 5.4.3 of the Raft paper. This happens if its votes arrive so late that the leader of a newer
+    /// term has already committed more entries.
     fn check_leader_completeness(
         &self,
         facts: &mut Facts,
@@ -490,9 +492,10 @@ impl Raft {
                     intersection::check_step(facts, index, before, after)?;
                 }
                 self.applied_before_commit.push(before.applied);
-                // Record the term in which the entry was committed. If the member was leader in its
-                // previously observed state (`before`), use the term of that state. The member may
-                // have committed the entry as leader, and moved to a higher term only afterward.
+                // Record the term in which the entry was committed. Between two observations, a
+                // leader can commit an entry and then move to a higher term. If the member was
+                // leader at the previous observation (`before`), therefore use the term from that
+                // observation.
                 let as_leader = if before.leads { before } else { position };
                 self.commit_terms.push(as_leader.term);
                 ledger.push(entry);
@@ -554,8 +557,9 @@ impl Raft {
     }
 }
 
-/// Describes how a member's Raft state became invalid between `before` and `now`, as the message
-/// for a violation of the property `raft.monotone`. `last` is the last index of the member's log.
+/// Returns the message for a violation of the property `raft.monotone`. The message describes the
+/// invalid change from `before` to `now` in a member's Raft state, such as a term that decreased.
+/// `last` is the last index of the member's log.
 fn describe_regression(before: Position, now: Position, last: u64) -> String {
     let counters = [
         ("term", before.term, now.term),
@@ -571,8 +575,9 @@ fn describe_regression(before: Position, now: Position, last: u64) -> String {
     }
 }
 
-/// Rebuilds the Raft log that ends with the entry at (`index`, `term`), working backward. `entries`
-/// maps an (index, term) to its entry and the term of the preceding entry.
+/// Rebuilds the Raft log whose last entry has the given `index` and `term`, working backward from
+/// that entry. In `entries`, each key is an (index, term), and each value is (the entry, the term
+/// of the preceding entry).
 fn log_ending_at(
     entries: &BTreeMap<(u64, u64), (Entry, u64)>,
     mut index: u64,

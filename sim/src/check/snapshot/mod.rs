@@ -31,7 +31,8 @@ pub struct CheckpointChecker {
     processed_index: u64,
 }
 
-/// A committed change to cluster metadata, which the reference model does not track.
+/// A committed change to the cluster's metadata. These changes are tracked here because the
+/// reference model ignores them.
 #[derive(Clone, Debug)]
 enum MetadataUpdate {
     Version(String),
@@ -40,8 +41,9 @@ enum MetadataUpdate {
 }
 
 impl CheckpointChecker {
-    /// Checks a checkpoint at Raft index `index` that a member has written or received. Both its
-    /// raw contents and a store restored from it must match the committed log.
+    /// Checks a checkpoint that `member` has written or received. `index` is the checkpoint's Raft
+    /// index. Both the checkpoint's raw contents and a store restored from it must match the
+    /// committed log.
     pub fn check(
         &mut self,
         facts: &mut Facts,
@@ -70,7 +72,8 @@ impl CheckpointChecker {
         self.check_written(facts, (ledger, history), member, index, (contents, rows))
     }
 
-    /// Checks the raw contents of a checkpoint, without restoring a store from it.
+    /// Checks the metadata and key versions that `member` wrote to its checkpoint at `index`. The
+    /// check inspects the decoded file directly, without loading it into a store.
     pub(crate) fn check_written(
         &mut self,
         facts: &mut Facts,
@@ -161,8 +164,9 @@ impl CheckpointChecker {
         }
     }
 
-    /// Checks that a checkpoint has the latest committed cluster version and member attributes, and
-    /// that it was not taken during a compaction.
+    /// Checks that a checkpoint's cluster version and member attributes match the committed Raft
+    /// log as of `index`. Also checks that no compaction was in progress when the checkpoint was
+    /// taken.
     fn check_metadata(
         &self,
         facts: &mut Facts,
@@ -221,8 +225,9 @@ pub(crate) fn load(checkpoint_bytes: Bytes) -> Result<(Contents, Vec<Row>), Data
     Ok((contents, rows.collect::<Result<_, _>>()?))
 }
 
-/// Checks that `rows`, the key versions in a checkpoint, are exactly the versions that the
-/// reference model keeps after compaction. The check also covers versions that no read can return.
+/// Checks that a checkpoint's key versions (`rows`) are exactly those that the reference model
+/// keeps after compaction. This includes versions that remain stored although no read can return
+/// them.
 fn check_rows(
     facts: &mut Facts,
     ledger: &Ledger,

@@ -1,5 +1,6 @@
-//! Chooses the indeterminate writes (writes that received no response) that could explain another
-//! operation's response, and the revisions at which they could have taken effect.
+//! Finds possible explanations for a response in the history. An explanation is a write that
+//! received no response (an indeterminate write), together with a revision at which that write
+//! could have taken effect.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -7,18 +8,19 @@ use super::GroupSearch;
 use crate::history::compile::{ABSENT, Action, ActionResult, Completed, Condition};
 use crate::history::state::State;
 
-/// A condition that a key must satisfy for the store's state to explain a response in the history.
+/// A condition on one key of the store. A response in the history is consistent with the store's
+/// state only if the key meets this condition.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Requirement {
     Is(Condition),
-    /// The key must change from its current state, in any way.
+    /// The key must be in any state other than its current one.
     Different,
 }
 
 impl GroupSearch<'_> {
-    /// Returns the keys whose value in `state` may not fit the response of the operation
-    /// `completed`. Each result holds the key's index in the group of keys being searched, and the
-    /// requirement that the key must meet to explain the response.
+    /// Finds the keys that might have to change in `state` to explain the response to the operation
+    /// `completed`. Returns, for each such key, its index among the keys being searched and the
+    /// requirement that it must meet.
     pub(super) fn requirements(
         &self,
         state: &State,
@@ -52,9 +54,9 @@ impl GroupSearch<'_> {
         for (key, condition) in compares.clone().filter(|_| completed.succeeded) {
             need(self.local_index(*key), *condition);
         }
-        // Two kinds of result do not reveal the state of any particular key: a failed comparison,
-        // and the number of keys that a delete removed. In both cases, any change to one of the
-        // keys involved might explain the response.
+        // A failed comparison does not reveal the exact state of any key, and neither does a
+        // delete's count of removed keys. For such a result, any change to one of the keys involved
+        // might explain the response.
         let deletes = completed.executed().filter_map(|(action, _)| match action {
             Action::Delete(keys) => Some(keys.clone()),
             _ => None,
@@ -67,9 +69,9 @@ impl GroupSearch<'_> {
         requirements
     }
 
-    /// Returns the writes that could satisfy `requirements`, chosen from the writes that received
-    /// no response. Each result is a write ID and a revision, at most `last`, at which that write
-    /// could have taken effect.
+    /// Returns the writes that received no response and could satisfy `requirements`. Each result
+    /// is a write ID and a revision at which that write could have taken effect. No returned
+    /// revision exceeds `last`.
     pub(super) fn candidates(
         &self,
         state: &State,
@@ -126,20 +128,19 @@ impl GroupSearch<'_> {
         write_ids.find(|write_id| self.is_available(state, *write_id, last))
     }
 
-    /// Returns the writes that the search should try as explanations for a change to the key at
-    /// `index`. A write is a candidate only if it received no response, and no operation read or
-    /// compared its value.
+    /// Returns the writes that could explain a change to the key at `index`. A write is a candidate
+    /// only if it received no response, and no operation read or compared its value.
     ///
     /// The order of preference is:
     ///
     /// - A compare-and-swap that would succeed, and for which an unused revision is available.
-    ///   Choosing it saves the put, which is more likely to remain usable later.
-    /// - An unconditional put.
+    /// - An unconditional put. Puts come second because an unused put is more likely than a
+    ///   compare-and-swap to explain a later change.
     /// - The remaining compare-and-swaps, such as those that would fail. They are returned only if
     ///   there is no other candidate.
     ///
-    /// If `is_thorough` is set, both of the first two choices are returned, because choosing the
-    /// put can leave a revision free for another write.
+    /// If `is_thorough` is set, the result includes both the preferred compare-and-swap and the
+    /// put, because choosing the put can leave a revision free for another write.
     fn unobserved_puts(&self, state: &State, index: usize, last: i64) -> Vec<u32> {
         let writers = &self.writers[index];
         let available = writers.swaps.iter().copied();
@@ -205,10 +206,12 @@ impl GroupSearch<'_> {
             }
         }
         if may_be_unobserved {
-            // Try two revisions for the write. The first is the earliest unused revision, which
-            // leaves the later revisions for other writes. The second is the first unused revision
-            // after the last transaction that compared this key, because placing the write before
-            // that transaction might change the comparison's outcome.
+            // This write got no response, so its revision is unknown. Try two candidates:
+            //
+            // - The earliest unused revision. This choice leaves the later revisions for other
+            //   writes.
+            // - The first unused revision after the last transaction that compared this key. An
+            //   earlier revision might change the outcome of that comparison.
             let last_compared = key.comparisons.iter().map(|(at, ..)| *at).max();
             for after in [Some(after), last_compared.filter(|at| *at > after)] {
                 let Some(after) = after else { continue };

@@ -31,14 +31,14 @@ use candidates::Requirement;
 /// have taken effect while it tries to explain one response.
 const ASSUMED_WRITES_MAX: u32 = 8;
 
-/// The indeterminate writes to one key. Such a write got no response, so it may or may not have
-/// taken effect. Each list holds indexes into [`Compiled::indeterminate`], sorted by the start time
-/// of the write.
+/// The writes to one key that got no response, and so may or may not have taken effect. Each write
+/// is stored as its index in [`Compiled::indeterminate`]. Every list is sorted by the writes' start
+/// times.
 #[derive(Clone, Debug, Default)]
 struct Writers {
-    /// The writes that do not belong in `puts`, `swaps` or `deletions`, such as a write to several
-    /// keys, or a write whose value some operation read. The map key is the ID of the written
-    /// value, or [`ABSENT`] for a delete.
+    /// The writes that do not belong in `puts`, `swaps` or `deletions`. Examples are a write to
+    /// several keys, and a write whose value was read by some operation. The map is indexed by the
+    /// ID of the written value, or by [`ABSENT`] for a delete.
     by_value: BTreeMap<u32, Vec<u32>>,
     /// Unconditional puts whose written value was never read or compared by any operation in the
     /// history.
@@ -52,7 +52,8 @@ struct Writers {
 /// A description of why a response does not match a state.
 struct Mismatch(String);
 
-/// The search over one independent group of keys.
+/// The search for a linearization of the operations on one group of keys. No operation spans two
+/// groups, so each group is searched independently.
 struct GroupSearch<'a> {
     compiled: &'a Compiled,
     /// Maps a key ID to the key's index within its group. If an operation uses a key range, all
@@ -65,19 +66,19 @@ struct GroupSearch<'a> {
     writers: Vec<Writers>,
     steps: u64,
     steps_max: u64,
-    /// Whether the search for the current operation stopped early, because it reached `steps_max`
-    /// or [`ASSUMED_WRITES_MAX`]. If so, the history might be linearizable even if the search found
-    /// no state that explains the operation's response.
+    /// Whether the search for the current operation stopped early because it reached `steps_max` or
+    /// [`ASSUMED_WRITES_MAX`]. After an early stop, a failed search is inconclusive: the history
+    /// might still be linearizable.
     hit_limit: bool,
-    /// Whether to try both a put and a compare-and-swap when either write could have produced an
-    /// observed result. If `false`, the search tries only the compare-and-swap, which is faster but
-    /// can miss a valid linearization.
+    /// Controls the linearizability search when a response could be explained by either a put or a
+    /// compare-and-swap. If `true`, the search tries both writes. If `false`, it tries only the
+    /// compare-and-swap, which is faster but can miss a valid linearization.
     is_thorough: bool,
 }
 
-/// Checks that the history is linearizable. The keys are partitioned into groups that no operation
-/// spans, and each group is searched separately. All searches together take at most `steps_max`
-/// steps.
+/// Checks that the history is linearizable. The keys are split into groups so that each operation
+/// touches only one group. Each group is then searched separately for a valid order of its
+/// operations. All searches together take at most `steps_max` steps.
 pub(super) fn search(compiled: &Compiled, steps_max: u64) -> Result<CheckStats, HistoryError> {
     let mut stats = CheckStats {
         unknown: compiled.indeterminate.len(),
@@ -176,8 +177,9 @@ impl<'a> GroupSearch<'a> {
         self.local_index_of[key as usize] as usize
     }
 
-    /// Replays the completed operations on this group of keys in revision order. Returns one final
-    /// store state that is consistent with all their responses.
+    /// Replays the completed operations on this group of keys, in revision order. Returns a final
+    /// state of the store that is consistent with every operation's response. Several such states
+    /// can exist.
     fn run(
         &mut self,
         completed: &[&Completed],
@@ -227,9 +229,11 @@ impl<'a> GroupSearch<'a> {
         Ok(states.swap_remove(0))
     }
 
-    /// Searches for a way to make `state` match the response of `completed`. Some writes received
-    /// no response, so their outcome is unknown. The search assumes that up to `depth_left` of them
-    /// took effect, and adds each resulting state that matches to `into`.
+    /// Tries to explain the response of `completed` by assuming that some writes with an unknown
+    /// outcome took effect. These are the writes that received no response.
+    ///
+    /// Applies up to `depth_left` such writes to `state`. Each resulting state that matches the
+    /// response is added to `into`.
     fn explain(
         &mut self,
         state: &State,
@@ -256,9 +260,11 @@ impl<'a> GroupSearch<'a> {
         }
     }
 
-    /// Assumes that `write_id`, a write that got no response, took effect at `write_revision`, and
-    /// returns the possible resulting states. If the write's comparisons do not hold in `state`,
-    /// first applies other writes without a response that make the comparisons hold.
+    /// Assumes that the write `write_id` took effect at `write_revision`, and returns the states
+    /// that can result. The write got no response, so its real outcome is unknown.
+    ///
+    /// If the write is a transaction whose comparisons fail in `state`, this method first tries to
+    /// satisfy them by applying other writes whose outcome is unknown.
     fn assume(
         &mut self,
         state: &State,
@@ -418,8 +424,9 @@ impl<'a> GroupSearch<'a> {
         Ok(())
     }
 
-    /// Applies a completed operation to `state`. The operation's response must match `state`. Also
-    /// records what the operation's reads and comparisons revealed about each key.
+    /// Applies a completed operation to `state`, and records what the operation's reads and
+    /// comparisons revealed about each key. The caller must ensure that the operation's response is
+    /// consistent with `state`.
     fn apply_completed(&self, state: &mut State, completed: &Completed) {
         let revision = completed.revision;
         let is_single = completed.request.compares.len() == 1;

@@ -23,8 +23,9 @@ impl Auth {
         let header = Some(response_header);
         if let Some(auth_request) = &request.authenticate {
             let token = self.authenticate(auth_request).map(|()| {
-                // The token ends with the Raft index just before this entry. A member uses that
-                // index to tell whether it has applied enough of the log to recognize the token.
+                // The token's suffix is the index of the Raft entry that precedes this
+                // `Authenticate` entry. A member that receives the token uses the suffix to tell
+                // whether it has applied enough of the log to recognize the token.
                 format!("{}.{}", auth_request.simple_token, index - 1)
             });
             let to_response = |token| pb::AuthenticateResponse { header, token };

@@ -129,10 +129,10 @@ impl Auth {
             let Some(furthest) = furthest else {
                 return true;
             };
-            // The permissions cover everything from `key` up to `furthest`. That is enough if the
-            // requested range ends at or before `furthest`, but not if the range is unbounded
-            // (`end` is `\0`). If `end` is empty or sorts before `key`, only `key` itself needs
-            // permission.
+            // The permissions cover everything from `key` up to `furthest`. The request is allowed
+            // if its range ends at or before `furthest`. That includes an `end` that is empty or
+            // sorts before `key`, because then only `key` itself needs permission. An `end` of `\0`
+            // means an unbounded range, which is not covered yet.
             if end != b"\0" && (end.is_empty() || end <= &furthest[..]) {
                 return true;
             }
@@ -373,10 +373,10 @@ impl Auth {
         had.then_some(true).ok_or(RequestError::RoleNotGranted)
     }
 
-    /// Grants a permission to a role. Only the role's first permission with the same start key is
-    /// checked for a match. If its range end is also the same, its type is updated in place.
-    /// Otherwise, the new permission is inserted after all permissions with that start key, even if
-    /// this duplicates the range of one of the others.
+    /// Grants a permission to a role. The new permission is compared only with the first existing
+    /// permission that has the same start key. If the two also have the same range end, the
+    /// existing permission takes the new type. Otherwise, the new permission is inserted after all
+    /// permissions with that start key, even if one of them already covers exactly the same range.
     fn grant_permission(&mut self, grant: &pb::AuthRoleGrantPermissionRequest) -> Changed {
         let permission = grant.perm.clone();
         let permission = permission.ok_or(RequestError::PermissionNotGiven)?;

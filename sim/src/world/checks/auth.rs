@@ -37,12 +37,11 @@ impl Checkers {
         Ok(true)
     }
 
-    /// Checks that a member allowed or denied a user's access to a lease as the reference model
-    /// does.
+    /// Checks that a member and the reference model agree on whether a user has access to a lease.
     ///
-    /// The decision depends on the keys that are attached to the lease at that moment. The checker
-    /// knows those keys only if the member had applied all committed entries before it processed
-    /// its current inputs. Otherwise, the check is skipped.
+    /// The decision depends on the keys that were attached to the lease when the member decided.
+    /// The checker knows those keys only if the member had applied all committed entries before its
+    /// current batch of inputs. Otherwise, the check is skipped.
     pub(crate) fn check_lease_permission(
         &mut self,
         process: &Process,

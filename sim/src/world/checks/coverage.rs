@@ -15,8 +15,8 @@ use crate::network::Network;
 use crate::world::machine::Machines;
 use crate::world::workload::call::Call;
 
-/// The counters of a run, and the earlier observations that are needed to detect transitions such
-/// as a leader change.
+/// Counts the faults and notable situations in a run. Also remembers earlier observations, in order
+/// to detect changes such as a new leader.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage {
     /// The counters by name. Using a `HashMap` does not break determinism, because no behavior
@@ -26,7 +26,8 @@ pub(crate) struct Coverage {
     membership_changes: usize,
     /// The most recently elected leader.
     leader: Option<MemberId>,
-    /// The highest Raft log index that `newly_committed` has returned.
+    /// The highest committed Raft index that has already been examined for coverage. The
+    /// `newly_committed` method advances it.
     committed: u64,
     /// The client that last acquired a lock, and the Raft term at that time.
     lock: Option<(u64, u64)>,
@@ -46,7 +47,8 @@ impl Coverage {
         self.counts.into_iter().collect()
     }
 
-    /// Adds the network and disk fault counters.
+    /// Adds the number of faults of each kind that the network and the disks have injected to the
+    /// run's counters.
     pub(crate) fn add_fault_counts(&mut self, network: &Network, machines: &Machines) {
         let disks = machines.values().flat_map(|it| it.disk.counts().kinds());
         for (kind, count) in network.counts().kinds().into_iter().chain(disks) {
@@ -64,7 +66,8 @@ impl Coverage {
         std::mem::replace(&mut self.committed, last) + 1..=last
     }
 
-    /// Counts a leader change. `leaders` is the number of members that now act as leader.
+    /// Updates the coverage counters after `member` has become leader. `leaders` is the number of
+    /// members that now act as leader.
     pub(crate) fn on_new_leader(&mut self, member: MemberId, leaders: usize) {
         if self.leader.replace(member).is_some_and(|it| it != member) {
             self.count("leader changed");
@@ -74,9 +77,9 @@ impl Coverage {
         }
     }
 
-    /// Records that `client` acquired a lock or won an election in Raft term `term`. Increments a
-    /// coverage counter if the previous holder was another client and acquired it in an earlier
-    /// term.
+    /// Records that `client` acquired a lock during Raft term `term`. Winning an election through
+    /// the election API counts as acquiring a lock. Increments a coverage counter if the previous
+    /// holder was another client that acquired the lock in an earlier term.
     pub(crate) fn on_lock_acquired(&mut self, client: u64, term: u64) {
         let before = self.lock.replace((client, term));
         if before.is_some_and(|(holder, since)| holder != client && since < term) {

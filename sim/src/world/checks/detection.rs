@@ -44,9 +44,9 @@ impl Checkers {
         Some((view(leader)?, others.collect()))
     }
 
-    /// Looks for a peer whose store differs from the leader's in a way that the leader's periodic
-    /// `HashKV` check must detect, and describes the mismatch. Returns `None` if there is no such
-    /// peer, or if that check is disabled.
+    /// Describes a data mismatch between the leader and a peer, if the leader's periodic `HashKV`
+    /// check is required to detect it. Returns `None` if there is no such mismatch, or if the
+    /// periodic check is disabled.
     pub(crate) fn full_check_mismatch(&self, machines: &Machines) -> Option<String> {
         if self.setup.options.comparisons.everything.is_zero() {
             return None;
@@ -54,9 +54,9 @@ impl Checkers {
         let (leader_view, others) = self.views(machines)?;
         let hash = leader_view.hash_kv(Revision(0)).ok()?;
         let differing = others.iter().find(|(_, other)| {
-            // A peer that is ahead of the leader also counts as a mismatch. The exception is a peer
-            // that has compacted the revision that the leader hashed. Such a peer returns only an
-            // error, so the leader cannot tell that the peer is ahead.
+            // A peer also counts as a mismatch if its revision or compact revision is higher than
+            // the leader's. The leader can detect that only if the peer returns a hash. If the
+            // requested revision is already compacted on the peer, the peer returns only an error.
             let can_hash = other.hash_kv(hash.hash_revision).is_ok();
             let is_ahead = other.revision() > leader_view.revision()
                 || other.compact_revision() > leader_view.compact_revision();
@@ -66,9 +66,9 @@ impl Checkers {
         Some(format!("{member} has different data than the leader"))
     }
 
-    /// Compares the leader's latest compaction hash with the hashes of its peers, and describes a
-    /// mismatch if there is one. The leader's own compaction hash check is required to detect that
-    /// mismatch. Returns `None` if there is no mismatch or the check is disabled.
+    /// Returns a description of the mismatch if a peer disagrees with the leader's latest
+    /// compaction hash. The simulator expects the leader's own hash check to detect any such
+    /// mismatch. Returns `None` if the hashes agree, or if the leader's check is disabled.
     pub(crate) fn compaction_check_mismatch(&self, machines: &Machines) -> Option<String> {
         self.setup.options.comparisons.compactions?;
         let (leader_view, others) = self.views(machines)?;
@@ -82,8 +82,9 @@ impl Checkers {
     }
 
     /// Returns an error message if no member has stored a hash for the compaction at revision
-    /// `compacted`. The simulator requested that compaction while the cluster was idle, so the
-    /// compaction must have produced a hash. Does nothing if the run has no compaction hash checks.
+    /// `compacted`. Such a hash must exist, because the simulator requested the compaction while
+    /// the cluster was idle. Returns `None` if the members in this run are not configured to
+    /// compare compaction hashes.
     pub(crate) fn missing_compaction_hash(
         &self,
         machines: &Machines,

@@ -1,8 +1,8 @@
 //! Checks the data that members write to disk: WALs, checkpoints, snapshots and backups.
 //!
-//! A normal run does not call the `inspect_` methods, because they are too slow. It therefore often
-//! fails long after the state first became incorrect. When a failure is investigated, these methods
-//! are used to find the first event that left the state incorrect. They do not change the run.
+//! The `inspect_` methods are too slow to call in a normal run, so such a run often fails long
+//! after the state first became incorrect. Failure analysis calls these methods to find the first
+//! event that left the state incorrect. Calling them does not change the course of the run.
 
 use bytes::Bytes;
 use quorate_core::checkpoint::DATABASE;
@@ -44,8 +44,9 @@ impl Checkers {
         durability::check_power_loss(&mut self.facts, member, disk, &options, shadow)
     }
 
-    /// Checks `copies`, the ranges of entries that the member read from its WAL for backups. The
-    /// number of ranges must equal `requested`, and each range must match the member's Raft log.
+    /// Checks the ranges of Raft entries that the member read from its WAL in order to back them
+    /// up. `copies` must hold exactly `requested` ranges, and each range must match the member's
+    /// Raft log.
     pub(crate) fn check_wal_copies(
         &mut self,
         member: MemberId,
@@ -115,8 +116,8 @@ impl Checkers {
             .map_err(|it| it.with_summary("a snapshot was sent with the wrong membership"))
     }
 
-    /// Checks that every WAL write that the member has reported as complete is in its WAL, and
-    /// would survive a power loss.
+    /// Checks the WAL of `member` on `disk`. Every write that the member has reported as complete
+    /// must be in the WAL, and must be able to survive a power loss.
     pub(crate) fn inspect_wal(&self, member: MemberId, disk: &SimDisk) -> Result<(), Violation> {
         let (facts, shadow) = (&mut Facts::new(), self.raft.shadow(member));
         self.raft.check_written(facts, member)?;
@@ -125,8 +126,8 @@ impl Checkers {
     }
 
     /// Checks the checkpoint (`db` file) that would be on the member's disk after a power loss. The
-    /// file must be valid, and its Raft index must not be lower than the checkpoint index that the
-    /// member has reported.
+    /// file must be valid. It must also be at least as new, by Raft index, as the last checkpoint
+    /// that the member reported.
     pub(crate) fn inspect_checkpoint(
         &self,
         member: MemberId,

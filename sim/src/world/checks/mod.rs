@@ -53,9 +53,9 @@ pub(crate) struct Checkers {
     pub(crate) corruption: Corruption,
     pub(crate) leases: Leases,
     pub(crate) history: HistoryRecorder,
-    /// Whether the quota check is disabled, so that writes are not rejected for lack of space. This
-    /// is set in the phase of a run that tests corruption detection: the CORRUPT alarm must be
-    /// raised, and writes must then be rejected.
+    /// Whether the storage quota is ignored, so that writes are not rejected for lack of space.
+    /// This is set while the run tests corruption detection. In that phase, the CORRUPT alarm must
+    /// be raised, and writes must then be rejected because of that alarm.
     pub(crate) is_quota_bypassed: bool,
     hashes: Hashes,
     snapshots: CheckpointChecker,
@@ -94,8 +94,8 @@ impl Checkers {
         }
     }
 
-    /// Counts one check of `property`, and returns a violation with the message `detail` unless
-    /// `holds` is true.
+    /// Counts one check of `property`. If `holds` is false, returns a violation with the message
+    /// that `detail` produces.
     pub(crate) fn expect(
         &mut self,
         property: &'static str,
@@ -136,11 +136,12 @@ impl Checkers {
     }
 
     /// Returns whether the members in `healed`, which no longer have faults, form a quorum. They
-    /// must do so in every Raft configuration that one of them could still be using.
+    /// must form a quorum in every Raft configuration that any member in `healed` could still be
+    /// using.
     ///
     /// Several configurations can be in use, because a membership change takes effect on a member
-    /// only when that member applies it. A lagging member still holds elections under the old
-    /// configuration, in which a newly promoted voter does not count.
+    /// only when that member applies it. A lagging member still campaigns under the old
+    /// configuration, so it does not count the vote of a newly promoted voter.
     pub(crate) fn has_quorum(&self, machines: &Machines, healed: &BTreeSet<MemberId>) -> bool {
         let oldest = healed.iter().map(|member| {
             let machine = &machines[member];
@@ -209,9 +210,8 @@ impl Checkers {
         });
     }
 
-    /// Checks that the clients' history of single-key operations is linearizable. This check runs
-    /// at the end of the run, and is a black-box check: it is based on the responses that clients
-    /// received.
+    /// Checks, at the end of the run, that the clients' single-key operations are linearizable.
+    /// This is a black-box check, based on the responses that the clients received.
     pub(crate) fn check_client_history(&mut self) -> Result<(), Violation> {
         let recorded = self.history.take();
         record::add(|record| record.registers = recorded.clone());
@@ -230,17 +230,17 @@ impl Checkers {
         Ok(())
     }
 
-    /// Checks that a member's hash equals the hashes that other members computed for the same
-    /// revisions.
+    /// Checks that a member's key-value hash matches the hashes that other members computed at the
+    /// same revision and compact revision.
     pub(crate) fn check_hash(
         &mut self,
         member: MemberId,
         hashed: MemberHash,
     ) -> Result<(), Violation> {
         let hash = hashed.hash;
-        // Skip a member with injected corruption. Also skip a revision at which no key exists,
-        // because the hash then depends on whether the member has compacted yet, as in etcd (see
-        // `core/src/mvcc/hash.rs`).
+        // Skip the check if the simulator has corrupted this member's data. Also skip it if the
+        // store had no keys at the hashed revision. As in etcd, such a hash depends on whether the
+        // member has compacted yet (see `core/src/mvcc/hash.rs`).
         let has_stable_hash = !self.ledger.model().is_empty_at(hash.hash_revision.0);
         if self.corruption.is_altered(member) || !has_stable_hash {
             return Ok(());
@@ -311,9 +311,9 @@ impl Checkers {
     }
 }
 
-/// Creates the lease checker. With lease checkpointing, leaders write the remaining TTLs to the
-/// Raft log, so a new leader knows them. A fault-free run can then use a stricter check for leases
-/// that expire late.
+/// Creates the lease checker. The checker uses a stricter limit on how late a lease can expire if
+/// the run has no faults and lease checkpointing is enabled. With lease checkpointing, the
+/// remaining TTLs are in the Raft log, so a new leader does not restart them from the beginning.
 fn lease_checker(setup: &Setup) -> Leases {
     let options = &setup.options;
     let has_fault_free_ending = !options.core_first && !options.final_power_loss;

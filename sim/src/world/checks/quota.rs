@@ -9,7 +9,8 @@ use crate::check::quota::{self, QuotaUsage};
 use crate::check::{Violation, show, state};
 use crate::world::machine::{Machines, PendingRequest, Process};
 
-/// Applying an entry grows the database by at most twice the entry's size plus this many bytes.
+/// A constant for estimating database growth: applying an entry adds at most
+/// `2 * payload size + ROW_BYTES_MAX` bytes.
 const ROW_BYTES_MAX: u64 = 4096;
 
 impl Checkers {
@@ -33,8 +34,9 @@ impl Checkers {
         quota::check_success(&mut self.facts, member, request, usage)
     }
 
-    /// Returns whether a write that failed with a no-space error was in fact applied. If so, checks
-    /// that the member could have been over its quota when it applied the write.
+    /// Handles a write that returned a no-space error. Such a write can still have been applied.
+    /// Returns whether it was, and if so, checks that the member could have been over its quota at
+    /// that moment.
     pub(crate) fn check_no_space_error(
         &mut self,
         process: &Process,
@@ -52,9 +54,9 @@ impl Checkers {
         }
         let first = process.applied_before + 1;
         let last = self.raft.position(member).applied;
-        // The database can grow and then shrink while the node processes one batch of inputs (a
-        // step), so the checker cannot observe the peak size. Compute an upper bound on the peak
-        // from the entries that were applied in the step.
+        // The database can grow and then shrink while the member processes one batch of inputs, so
+        // the checker cannot observe the peak size. Compute an upper bound on the peak from the
+        // entries that the member applied during that batch.
         let applied = (first..=last).filter_map(|index| self.ledger.get(index));
         let added: u64 = applied
             .map(|it| 2 * it.entry.payload().len() as u64 + ROW_BYTES_MAX)
@@ -70,9 +72,9 @@ impl Checkers {
         Ok(true)
     }
 
-    /// Checks that the database size that `member` reports is at least the size of an empty
-    /// database plus the member's current keys and values. Does nothing unless the run sets
-    /// `quota_room_bytes`.
+    /// Checks a lower bound on the database size that `member` reports. The bound is the size of an
+    /// empty database plus the size of the member's current keys and values. Does nothing if the
+    /// run does not test the storage quota.
     pub(crate) fn check_reported_size(
         &mut self,
         member: MemberId,
@@ -105,13 +107,13 @@ impl Checkers {
         Ok(())
     }
 
-    /// Returns a member that applied a write over its quota and has not raised NOSPACE yet. The run
-    /// cannot end while such a member exists.
+    /// Returns a member that must still raise the NOSPACE alarm, because it applied a write that
+    /// exceeded its storage quota. The run cannot end while such a member exists.
     pub(crate) fn owes_alarm(&self) -> Option<MemberId> {
         self.owes_alarm.first().copied()
     }
 
-    /// Returns whether the NOSPACE alarm is raised in the committed log.
+    /// Returns whether a NOSPACE alarm is active once all committed entries have been applied.
     pub(crate) fn has_no_space(&self) -> bool {
         self.ledger.model().has_alarm(pb::AlarmType::Nospace)
     }

@@ -15,9 +15,11 @@ use crate::world::workload::call::Call;
 use crate::world::workload::client::ReadResult;
 
 impl Checkers {
-    /// Serves a read directly from the member's store, without a ReadIndex round.
-    /// `last_read_revision` is the revision of the previous read that this member served in this
-    /// way. Returns `None` if the read fails.
+    /// Serves a read directly from the member's store without ReadIndex, and checks the result.
+    /// Returns `None` if the store rejects the read.
+    ///
+    /// `last_read_revision` is the revision of the previous read that this member served without
+    /// ReadIndex. A serializable read must not return an older revision.
     pub(crate) fn local_read(
         &mut self,
         process: &Process,

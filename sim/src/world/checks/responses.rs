@@ -32,8 +32,8 @@ impl Checkers {
         }
     }
 
-    /// Checks that a response belongs to a pending request and has the right type for it. Returns
-    /// that request.
+    /// Checks that a response belongs to a pending request, and that the response's type matches
+    /// the request's type. Returns that request.
     pub(crate) fn match_response(
         &mut self,
         member: MemberId,
@@ -58,8 +58,10 @@ impl Checkers {
         Ok(pending.expect("a valid response has a pending request"))
     }
 
-    /// Runs the checks that apply to every response. `is_fault_free` is true while clients are
-    /// active in a run that injects no faults other than leadership transfers.
+    /// Runs the checks that apply to every response.
+    ///
+    /// `is_fault_free` is true if the run is still in its workload phase and injects no faults.
+    /// Leadership transfers do not count as faults here.
     pub(crate) fn check_response(
         &mut self,
         now_ns: u64,
@@ -119,9 +121,11 @@ impl Checkers {
         contract::check_error(&mut self.facts, kind, error, waited, timeout)
     }
 
-    /// Returns whether `error` is a `NotLeader` error that the member should not have returned.
-    /// That is the case if the member has been leader ever since the request arrived, and had
-    /// already applied all entries from earlier terms.
+    /// Returns whether `error` is a `NotLeader` error that the member should not have returned. The
+    /// error is wrong if both of these hold:
+    ///
+    /// - The member has been the leader ever since the request arrived.
+    /// - Before responding, it had applied all entries from earlier terms.
     fn is_false_not_leader(
         &self,
         process: &Process,
@@ -136,17 +140,18 @@ impl Checkers {
             && last_applied.is_some_and(|last_applied| last_applied.entry.term == position.term)
     }
 
-    /// Returns whether only an injected fault can explain `error`. That is the case if the error is
-    /// a timeout or a failed leadership transfer, and the request arrived after the cluster had
-    /// elected a leader.
+    /// Returns whether `error` should be impossible without an injected fault. This is true for a
+    /// timeout, provided that a leader had been elected before the request arrived. With the same
+    /// condition, it is also true for a failed leadership transfer if the network and disk are
+    /// fast.
     fn needs_fault(&self, pending: &PendingRequest, error: &RequestError) -> bool {
         let is_late = matches!(
             error,
             RequestError::Timeout | RequestError::TimeoutDueToLeaderFail
         );
-        // A leadership transfer needs several messages and fsyncs. A failed transfer therefore
-        // counts only if the network delay and the fsync latency are each at most 1% of the
-        // election timeout.
+        // A leadership transfer needs several messages and fsyncs, so it can fail on a slow cluster
+        // without any fault. A failed transfer therefore implies a fault only if the network delay
+        // and the fsync latency are each at most 1% of the election timeout.
         let Options { network, disk, .. } = &self.setup.options;
         let step_ns = network.delay_ns.max(disk.sync_ns);
         let is_failed_transfer = matches!(pending.call, Call::Transfer)
@@ -176,8 +181,8 @@ impl Checkers {
         })
     }
 
-    /// Checks that a linearizable read or a lease renewal was served only after a quorum confirmed
-    /// the leader.
+    /// Checks that a quorum confirmed the leader before `member` served a linearizable read or a
+    /// lease renewal.
     fn check_leadership_confirmed(
         &mut self,
         member: MemberId,
@@ -247,7 +252,8 @@ impl Checkers {
         request: &pb::InternalRaftRequest,
         result: &Reply,
     ) -> Result<(), Violation> {
-        // A write over the quota can be applied and still return a no-space error.
+        // A write that exceeds the quota can take effect even though its response is a no-space
+        // error. `check_no_space_error` handles that case, and returns `true` for it.
         let is_no_space = matches!(result, Err(RequestError::NoSpace));
         if is_no_space && self.check_no_space_error(process, ticket.0, request)? {
             return Ok(());
@@ -299,9 +305,9 @@ impl Checkers {
         check_listed(facts, &self.ledger, member, committed, about, &reported)
     }
 
-    /// Checks a `LeaseLeases` response against the reference model. The model knows only which
-    /// leases exist after the last committed entry. The check is therefore skipped unless the
-    /// member had already applied that entry before it processed the current batch of inputs.
+    /// Checks a `LeaseLeases` response against the reference model. The model keeps no history of
+    /// leases, only the set that exists after the last committed entry. The check therefore runs
+    /// only if the member had applied that entry before it started on the current batch of inputs.
     fn check_lease_list(&mut self, process: &Process, result: &Reply) -> Result<(), Violation> {
         let member = process.member;
         let last = self.ledger.last();

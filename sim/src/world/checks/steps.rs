@@ -17,11 +17,12 @@ use crate::world::machine::{Machine, Machines, PendingRequest, Process, Promotio
 use crate::world::recorder::Recorder;
 use crate::world::workload::watcher::{Watcher, watcher_on};
 
-/// The probability that a member's whole store is compared with the reference model after a
-/// simulation step of that member, in parts per million.
+/// The probability, in parts per million, of a full store check after a member has processed a
+/// batch of inputs. The check compares the member's whole store with the reference model.
 const AUDIT_CONTENT_PPM: u32 = 5_000;
-/// The probability that the simulator verifies a member's durable WAL after the member has
-/// processed a batch of inputs, in parts per million.
+/// The probability of a WAL durability check after a member has processed a batch of inputs, in
+/// parts per million. The check verifies that the WAL would keep all synced entries if power were
+/// lost.
 const AUDIT_DURABLE_PPM: u32 = 300;
 /// How often a member's internal invariants are checked. After a member has processed a batch of
 /// inputs, the checks run if the number of simulation events so far is a multiple of this value. On
@@ -75,9 +76,9 @@ impl Checkers {
                 Output::Reply { ticket, .. } => *ticket == promotion.ticket,
                 _ => false,
             };
-            // Check only the learner promotions that the leader accepted: the request is still
-            // pending, and `outputs` has no reply to it. Skip a request that is no longer pending,
-            // because it may have timed out.
+            // Check a learner promotion only if the leader accepted it. A rejection would be a
+            // reply in `outputs`. Also skip a request that is no longer pending, because it might
+            // have timed out.
             let is_pending = process.pending.contains_key(&promotion.ticket);
             if is_pending && !outputs.iter().any(is_response) {
                 self.raft
@@ -87,7 +88,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// Checks the node's term, role, commit index and applied index, and returns them.
+    /// Checks the Raft node's term, role, commit index and applied index against the safety
+    /// invariants. Returns these four values as a `Position`.
     pub(crate) fn check_position(
         &mut self,
         now_ns: u64,
@@ -119,9 +121,11 @@ impl Checkers {
         Ok(position)
     }
 
-    /// Updates the coverage counters if `member` has just become leader, and examines the newly
-    /// committed entries. Called after the member's node has processed a batch of inputs. `before`
-    /// holds the member's term, role and indexes from before that batch.
+    /// Checks each newly committed entry. If `member` has just become the leader, also counts that
+    /// in the run's coverage statistics.
+    ///
+    /// Called after the member's Raft state machine has processed a batch of inputs. `before` holds
+    /// the member's term, role, commit index and applied index from before that batch.
     pub(crate) fn on_progress(
         &mut self,
         machines: &Machines,
@@ -229,9 +233,11 @@ impl Checkers {
         configuration::check(&mut self.facts, member, applied, &found, expected)
     }
 
-    /// Runs three checks after a member has processed a batch of inputs. No request was committed
-    /// twice, no lease expired at the wrong time, and each revocation deleted exactly the lease's
-    /// keys.
+    /// Checks the following after a member has processed a batch of inputs:
+    ///
+    /// - No request was committed twice.
+    /// - No lease expired at the wrong time.
+    /// - Each lease revocation deleted exactly the lease's keys.
     pub(crate) fn check_leases_after_step(
         &mut self,
         now_ns: u64,
@@ -306,7 +312,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// Compares the member's membership, auth state and store with the reference model.
+    /// Compares the member's membership, auth state and store with the reference model. Skips a
+    /// member whose data the simulator has deliberately corrupted.
     pub(crate) fn audit_content(
         &mut self,
         process: &Process,
@@ -335,9 +342,9 @@ impl Checkers {
         let view = process.node.view();
         state::check_content(&mut self.facts, &self.ledger, member, &view)?;
         self.check_reported_size(member, &view)?;
-        // Hash at the current revision, which is requested by passing 0. Also hash at that revision
-        // rounded down to a multiple of 8, so that members at slightly different revisions have a
-        // hash in common to compare.
+        // Compute two hashes. The first is at the current revision, for which the argument is 0.
+        // The second is at the current revision rounded down to a multiple of 8, so that members at
+        // slightly different revisions can still be compared.
         let current = view.revision().0;
         for revision in [0, current / 8 * 8] {
             let at = if revision == 0 { current } else { revision };
@@ -356,8 +363,8 @@ impl Checkers {
         Ok(())
     }
 
-    /// Checks that, for each watch on `process`, the next revision that the member would deliver is
-    /// consistent with the events that the client has received.
+    /// Checks each watch on the member `process`. The member tracks the next revision to deliver to
+    /// the watch. That revision must be consistent with the events that the client has received.
     fn inspect_watches(&self, process: &Process, watchers: &[Watcher]) -> Result<(), Violation> {
         let member = process.member;
         for (stream, number) in &process.streams {
@@ -419,9 +426,10 @@ impl Checkers {
         convergence::check(&mut self.facts, &states)
     }
 
-    /// Returns the revision halfway between the compact revision and the current revision, and the
-    /// store's hash at that revision. Returns `None` if no key exists at that revision, because the
-    /// hash then depends on whether the member has compacted yet (see `core/src/mvcc/hash.rs`).
+    /// Returns the revision halfway between the compact revision and the current revision, together
+    /// with the store's hash at that midpoint. Returns `None` if the store had no keys at the
+    /// midpoint, because the hash then depends on whether the member has compacted yet (see
+    /// `core/src/mvcc/hash.rs`).
     fn earlier_hash(&self, view: &View) -> Option<(i64, u32)> {
         let (now, compacted) = (view.revision().0, view.compact_revision().0);
         let at = (now + compacted.max(1)) / 2;

@@ -14,7 +14,8 @@ use quorate_proto::mvccpb::KeyValue;
 use crate::plan::Alteration;
 use crate::random::Stream;
 
-/// The temporary file to which the corrupted checkpoint is written.
+/// The temporary file for a deliberately corrupted checkpoint. The file is then renamed over the
+/// member's real checkpoint.
 const TEMP_CHECKPOINT: &str = "member/snap/altered";
 const SNAP_DIRECTORY: &str = "member/snap";
 
@@ -32,7 +33,8 @@ pub(crate) fn replace_checkpoint(
     disk.sync_directory(SNAP_DIRECTORY)
 }
 
-/// Returns `rows` with one live key corrupted, or `None` if there is no live key.
+/// Corrupts the newest version of one key in `rows`, and returns the modified rows. Deleted keys
+/// are never chosen. Returns `None` if there is no key to choose.
 pub(crate) fn alter_rows(
     mut rows: Vec<Row>,
     alteration: Alteration,

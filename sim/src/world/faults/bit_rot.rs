@@ -1,10 +1,11 @@
-//! Injects bit rot into the file-backed values of a running member.
+//! Injects bit rot into a file from which a running member reads its values.
 //!
 //! A member serves large values from memory-mapped files, so it sees corruption in those files
-//! without restarting. If it reads a corrupted value, it must exit with a message that names the
-//! file. If it never reads the value, the simulator restarts it when the faults end.
+//! without restarting. A member that reads a corrupted value must exit with a message that names
+//! the file. A member that never reads the value is restarted by the simulator when the faults end.
 //!
-//! The checkers treat this member like any other, so serving a corrupted value fails the run.
+//! The checkers treat the affected member like any other, so serving a corrupted value fails the
+//! run.
 
 use std::any::Any;
 
@@ -14,19 +15,19 @@ use quorate_core::types::MemberId;
 use super::state::Faults;
 use crate::world::machine::Machines;
 
-/// Part of the message with which a member panics when it reads a corrupted value from a file. The
-/// message starts with the file's name.
+/// A member panics when it reads a corrupted value from a file. The panic message starts with the
+/// file's name and contains this text.
 const CORRUPTION_MESSAGE: &str = "has changed on the disk";
 /// The path prefixes of the files from which a member may read values instead of holding them in
 /// memory.
 const BACKING_FILES: [&str; 2] = [DATABASE, "member/wal"];
 
 impl Faults {
-    /// Flips a bit in one stored value that a member reads from the file at `path`. The member is
-    /// the target of the fault with index `number`. Returns whether a value was corrupted.
+    /// Simulates bit rot on the member that the fault at index `number` targets. Flips a bit in one
+    /// value that this member stores in the file at `path`. Returns whether a value was corrupted.
     ///
-    /// A later read of the value panics, and the panic does not identify the member. To keep the
-    /// member identifiable, only one member at a time is allowed to hold a corrupted value.
+    /// Reading the value later panics, but the panic does not say which member failed. So that the
+    /// simulator can tell, it lets only one member at a time hold a corrupted value.
     pub(super) fn corrupt_file_backed_value(
         &mut self,
         number: usize,
@@ -48,16 +49,17 @@ impl Faults {
         has_rotted
     }
 
-    /// Returns the member, if any, that is at risk of reading a value that an injected bit flip
-    /// corrupted on disk. Returns `None` once the process that was running at the time of the bit
-    /// flip has exited.
+    /// Returns the member whose running process could read a value that an injected bit flip has
+    /// corrupted on disk. Returns `None` if no bit was flipped, or if the affected process has
+    /// since exited.
     pub(crate) fn member_with_bit_rot(&self, machines: &Machines) -> Option<MemberId> {
         let (member, incarnation) = self.rotted_process?;
         (machines[&member].incarnation == incarnation).then_some(member)
     }
 }
 
-/// Returns the message of a panic, if the panic reports a corrupted file-backed value.
+/// Returns the message of `panic` if the panic reports that a value stored in a file is corrupt.
+/// Returns `None` for any other panic.
 pub(super) fn corruption_message(panic: &(dyn Any + Send)) -> Option<&String> {
     let message = panic.downcast_ref::<String>()?;
     let names_a_file = BACKING_FILES.iter().any(|file| message.starts_with(file));

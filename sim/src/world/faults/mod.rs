@@ -108,9 +108,8 @@ impl World {
             }
             Kind::ClockRate(rate) => {
                 machine.clock.set_rate(self.now_ns, rate);
-                // Report the new clock rate to the lease checker now, instead of when the member's
-                // node next runs. A paused process does not run its node, but its leases still age
-                // at the new rate.
+                // Report the new clock rate to the lease checker immediately. The member may be
+                // paused, and then runs no code, but its leases still age at the new rate.
                 self.checks.leases.on_rate(rate);
                 self.wake(member); // Waking the member reschedules its timers for the new clock rate.
             }
@@ -352,11 +351,12 @@ impl World {
         }
     }
 
-    /// Handles `event` while one of `member`'s values might be corrupted on disk. The member panics
-    /// if it reads that value, and this function treats that panic as an exit of the member's
-    /// process. Other panics propagate.
+    /// Handles `event` at a time when bit rot might have corrupted a value that `member` reads from
+    /// disk. Reading that value makes the member panic. This function catches the panic and treats
+    /// it as an exit of the member's process. Other panics propagate.
     ///
-    /// If `event` is `Event::Heal`, which ends all faults, the member is crashed first.
+    /// If `event` is `Event::Heal`, which ends all faults, this function crashes the member before
+    /// it handles the event.
     pub(super) fn handle_with_bit_rot(
         &mut self,
         member: MemberId,

@@ -61,7 +61,8 @@ pub(super) struct RecoveryTest<'a> {
 }
 
 impl RecoveryTest<'_> {
-    /// Runs the test. Returns `false` if no member's disk is suitable to recover the cluster from.
+    /// Runs the disaster recovery test. Returns `false` if the test is skipped, because the cluster
+    /// has only one voter or no surviving member has a usable disk.
     pub(super) fn run(&mut self) -> Result<bool, Violation> {
         let voters = self.checks.raft.history.last().voters.clone();
         let quorum = voters.len() / 2 + 1;
@@ -97,10 +98,10 @@ impl RecoveryTest<'_> {
         Ok(true)
     }
 
-    /// Checks that `quorateutl recover` would refuse to recover from `survivor` while another
-    /// member is still leader. The check uses the state of the running cluster, and no member is
-    /// actually lost. For each running peer, it randomly chooses what the tool would see: the
-    /// peer's status, an error response, or no response.
+    /// Checks that `quorateutl recover` would refuse to build a new cluster from the data of
+    /// `survivor` while another member is still leader. The check uses the state of the running
+    /// cluster and does not stop any member. For each running peer, the check randomly chooses what
+    /// `quorateutl` would receive: the peer's status, an error response, or no response.
     fn check_no_split_brain(&mut self, survivor: &Survivor) -> Result<(), Violation> {
         let mut evidence = Vec::new();
         let mut may_serve = None;
@@ -149,8 +150,9 @@ impl RecoveryTest<'_> {
         })
     }
 
-    /// Reads a member's durable data as recovery would, and checks that it matches the committed
-    /// log up to the member's commit index. Returns `None` if the member was never initialized.
+    /// Reads a member's durable data in the same way as recovery from a quorum loss. Checks that
+    /// the data matches the cluster's committed log, up to the member's own commit index. Returns
+    /// `None` if the member has not finished bootstrapping or joining.
     fn read_survivor(&mut self, member: MemberId) -> Result<Option<Survivor>, Violation> {
         let lease = self.setup.lease_config();
         let read = |last: Option<u64>| {
@@ -177,9 +179,9 @@ impl RecoveryTest<'_> {
             return Ok(None);
         };
         let committed = found.summary().committed;
-        // Read the data directory again, keeping only the WAL entries up to the commit index. The
-        // last index of the result can still be higher, because the checkpoint can be ahead of the
-        // commit index stored in the WAL.
+        // Read the data directory again, but this time drop the WAL entries after the commit index.
+        // The last index in the result can still exceed the commit index, because the checkpoint
+        // can include entries that the WAL does not yet mark as committed.
         let Some(known) = read(Some(committed.0))? else {
             return Ok(Some(found));
         };
@@ -203,8 +205,9 @@ impl RecoveryTest<'_> {
         Ok(Some(found))
     }
 
-    /// Restores the survivor's data as a new single-member cluster, and checks that the cluster has
-    /// new IDs and responds to a write.
+    /// Restores the data of the member that survived the loss of quorum as a new single-member
+    /// cluster. Checks that the new cluster has a new cluster ID and member ID, and that it
+    /// responds to a write.
     fn check_recovered_cluster(&mut self, survivor: Survivor) -> Result<(), Violation> {
         let old = survivor.own().clone();
         let number = self.fault.number;
@@ -277,8 +280,8 @@ impl RecoveryTest<'_> {
     }
 }
 
-/// Drives a single-member cluster until it responds to a put. Returns the resulting revision or
-/// error, or `None` on a timeout or WAL error.
+/// Sends a put to `node`, the only member of its cluster, and runs the member until it responds.
+/// Returns the put's revision or error. Returns `None` on a timeout or a WAL error.
 fn write_alone(mut node: Node, mut replica: Replica<SimDisk>) -> Option<Result<i64, RequestError>> {
     let ticket = Ticket(1 << 60);
     let put = pb::InternalRaftRequest {

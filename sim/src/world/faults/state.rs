@@ -13,9 +13,9 @@ pub(crate) struct Faults {
     /// The indexes in `states` of the faults that will start or end when a condition on the
     /// cluster's state becomes true.
     pub(super) conditional: Vec<usize>,
-    /// The member and `Machine::incarnation` of the last process that had a file-backed value
-    /// corrupted by bit rot. A file-backed value is one that the store reads from the WAL or a
-    /// checkpoint instead of from the heap.
+    /// The last process in which injected bit rot corrupted a file-backed value, as (member,
+    /// `Machine::incarnation`). The store reads such a value directly from the WAL or a checkpoint,
+    /// instead of keeping it on the heap.
     pub(super) rotted_process: Option<(MemberId, u64)>,
 }
 
@@ -27,9 +27,9 @@ pub(crate) struct FaultState {
     pub(super) stream: Stream,
     /// The member that the fault was injected into.
     pub(super) target: Option<MemberId>,
-    /// Identifies the process of the target member: this is the machine's `incarnation` right after
-    /// the fault was injected. When the fault ends, this number is checked so that a process that
-    /// was started later is not affected.
+    /// The `incarnation` of the target's machine right after the fault was injected. That counter
+    /// increases whenever the member's process exits, so it identifies one process. Ending the
+    /// fault must not affect a process that was started later.
     pub(super) incarnation: u64,
     pub(super) stage: FaultStage,
     /// The number of steps taken by a multi-step fault.
@@ -69,8 +69,8 @@ impl Faults {
         }
     }
 
-    /// Returns the latest start time of each fault. A fault that has a start condition starts
-    /// earlier if the condition becomes true before that time.
+    /// Returns, for each fault, the time by which it must start. A fault that has a start condition
+    /// starts earlier if the condition becomes true before that time.
     pub(crate) fn start_times(&self) -> Vec<u64> {
         let faults = self.states.iter();
         faults.map(|fault| fault.plan.from.latest_ns()).collect()
@@ -82,11 +82,12 @@ impl Faults {
         faults.any(|it| it.stage != FaultStage::Pending && !it.plan.kind.spec().changes_members)
     }
 
-    /// Marks fault `number` as ended, and stops evaluating the condition that it was waiting for.
-    /// Returns `false` and changes nothing if the fault is not in `stage`.
+    /// Marks fault `number` as ended, and stops evaluating its start or end condition. Returns
+    /// `false` and changes nothing if the fault is not in `stage`.
     ///
-    /// This method is also the first step in starting a fault. If the fault has a duration, the
-    /// caller then calls `activate`, which marks it as active instead.
+    /// This method is also called when a fault starts. An instantaneous fault then stays marked as
+    /// ended. For a fault with a duration, the caller next calls `activate`, which marks the fault
+    /// as active.
     pub(super) fn leave_stage(&mut self, number: usize, stage: FaultStage) -> bool {
         if self.states[number].stage != stage {
             return false;

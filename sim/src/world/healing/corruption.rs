@@ -4,8 +4,8 @@
 //! member therefore skips the usual convergence checks, and ends with these steps:
 //!
 //! - All faults end, and all members catch up.
-//! - The simulator restarts the corrupted members and requests a compaction. Together, these
-//!   actions give each kind of corruption check a chance to run.
+//! - The simulator restarts the corrupted members and requests a compaction, so that each of the
+//!   cluster's corruption checks can run.
 //! - If the members' hashes differ, the cluster must raise the CORRUPT alarm.
 //! - Once the alarm is raised, all members must reject writes.
 
@@ -20,12 +20,14 @@ use crate::check::{Violation, show};
 use crate::world::World;
 use crate::world::workload::call::{Call, compact, delete_key, grant_lease, probe_key, probe_put};
 
-/// The step number at which `run_detection_step` compacts the store. Compaction can remove the
-/// corrupted revision, whereas the earlier steps cannot.
+/// `run_detection_step` takes a series of steps to expose the injected corruption. This is the
+/// number of the step that compacts the store. Unlike the earlier steps, compaction can remove the
+/// corrupted revision.
 const COMPACTION_STEP: u64 = 3;
 
 impl World {
-    /// Heals all faults and starts the phase in which the injected corruption must be detected.
+    /// Heals the network and disk faults. Then starts the phase of the run in which the cluster
+    /// must detect the data corruption that was injected earlier.
     pub(super) fn begin_corruption_detection(&mut self) {
         self.heal_network_and_disks();
         self.healing.phase = Phase::DetectingCorruption(Detection::default());
@@ -34,12 +36,12 @@ impl World {
         self.schedule_poll();
     }
 
-    /// Checks whether the cluster has detected the injected corruption. If not, takes the next of
-    /// four steps that expose it: checkpoint, restart, write and compaction. Returns `false` when
-    /// the run is over.
+    /// Checks whether the cluster has detected the injected corruption. If not, this method takes
+    /// the next step that could expose the corruption. The four steps are a checkpoint, a restart,
+    /// a write and a compaction. Returns `false` when the run is over.
     ///
-    /// `steps` is the number of steps taken so far. `compacted` is the revision of the compaction
-    /// step, or `None` until that compaction has happened.
+    /// `steps` is the number of steps taken so far. `compacted` is the revision at which the last
+    /// step compacted the store, or `None` until that compaction has happened.
     pub(super) fn poll_corruption_detection(
         &mut self,
         steps: u64,
@@ -60,12 +62,12 @@ impl World {
             self.checks.expect("converge.live", is_live, || missing)?;
             return Ok(!is_late);
         }
-        // The next step compacts the store, which can remove the corrupted revision. So first wait
-        // for the leader's periodic `HashKV` comparison to find the corruption.
+        // The next step of this test compacts the store, which can remove the corrupted revision.
+        // So first wait for the leader's periodic `HashKV` comparison to find the corruption.
         //
-        // The other periodic check, which compares compaction hashes, might not find it yet. That
-        // check compares each hash only once, and it might have done so before the corruption was
-        // injected.
+        // The leader also periodically compares the hashes of past compactions, but that check
+        // might miss the corruption. It compares each hash only once, possibly before the
+        // corruption was injected.
         if steps == COMPACTION_STEP && !failed_start {
             let difference = self.checks.full_check_mismatch(&self.machines);
             if self.await_corrupt_alarm(is_late, difference)? {
@@ -93,9 +95,11 @@ impl World {
         Ok(waits)
     }
 
-    /// Returns whether to keep waiting for the CORRUPT alarm. `difference` describes a mismatch
-    /// between the members' hashes that the cluster should detect. If it is `None`, there is
-    /// nothing to wait for. Otherwise, reports a violation if the deadline has passed (`is_late`).
+    /// Returns whether to keep waiting for the CORRUPT alarm.
+    ///
+    /// `difference` describes a hash mismatch between members, which should raise the alarm. If
+    /// `difference` is `None`, no alarm is expected and the result is `false`. If an alarm is
+    /// expected and its deadline has passed (`is_late`), returns a violation.
     fn await_corrupt_alarm(
         &mut self,
         is_late: bool,
@@ -114,9 +118,12 @@ impl World {
     /// Runs one of four steps that give the members' corruption checks a chance to find the
     /// injected corruption. `steps` is the number of steps already taken.
     ///
-    /// Step 0 checkpoints the corrupted members and step 1 restarts them, so that the hash
-    /// comparison at startup covers all of their data. Step 2 writes a new revision and step 3
-    /// compacts at that revision. The compaction hashes all data that it keeps.
+    /// - Step 0 makes each corrupted member write a checkpoint.
+    /// - Step 1 restarts those members. Because of the checkpoint, the hash comparison at startup
+    ///   covers all of their data.
+    /// - Step 2 writes a new revision.
+    /// - Step 3 compacts at that revision. The compaction hash covers all data that the compaction
+    ///   keeps.
     fn run_detection_step(&mut self, steps: u64) -> Result<(), Violation> {
         let Some(leader) = self.leader().filter(|it| self.machines.can_be_probed(*it)) else {
             return Ok(());
@@ -151,9 +158,9 @@ impl World {
         Ok(())
     }
 
-    /// Checks that every member reports the CORRUPT alarm once it is raised, and that every member
-    /// then rejects writes but still serves reads. Returns `true` if the run must continue, and
-    /// `false` if it is over.
+    /// Checks that every member reports the raised CORRUPT alarm, rejects writes and still serves
+    /// reads. Returns `true` if the simulation must keep running to finish this check, and `false`
+    /// if the check is finished.
     fn check_writes_rejected(&mut self) -> Result<bool, Violation> {
         let alarms = self.checks.ledger.model().alarms();
         let last = self.checks.ledger.last();

@@ -2,13 +2,13 @@
 //!
 //! To *heal* a member is to end the faults that affect it. The run goes through these phases:
 //!
-//! 1. Some runs first heal only a quorum, which must converge while the other members stay faulty.
+//! 1. Some runs first heal only a quorum, which must converge while the others stay faulty.
+//!    If too many disks are corrupted for a quorum to work, this requirement is dropped.
 //! 2. All members are healed and must converge. They must then hold equal state.
-//! 3. All members write a checkpoint, and the files must be byte-identical.
+//! 3. All members write a checkpoint (`db` file), and the files must be byte-identical.
 //! 4. Some runs then cut power on all machines and repeat phases 2 and 3.
 //! 5. The remaining leases must expire on time.
 //!
-//! A run that includes phase 1 waives it only if too many disks are corrupted for a quorum to work.
 //! A run with injected data corruption ends differently; see `corruption.rs`.
 //!
 //! The healed members have *converged* when:
@@ -36,20 +36,21 @@ use crate::check::{Violation, convergence, show};
 use crate::network::LinkFault;
 use state::{Phase, Round};
 
-/// Some runs end by healing only a quorum at first, while the other members stay faulty. The link
-/// faults of those other members are registered under this index, which no entry in the run's list
-/// of faults has.
+/// A placeholder fault index, which no scheduled fault has. When fault injection stops, some runs
+/// first heal only a quorum of members and keep the links of the others faulty. Those link faults
+/// are registered with the network under this index.
 const UNHEALED_FAULT: usize = usize::MAX;
-/// The approximate maximum latency of a member's links, if that member stays slow while only a
-/// quorum is healed. A linearizable read on the member needs four messages in sequence, each with a
-/// long-tailed delay. The value is chosen so that the read outlasts the member's retry interval,
-/// but finishes before the client's timeout.
+/// Some runs first heal only a quorum, and keep the links of another member slow. This is the
+/// approximate maximum latency of those links. A linearizable read on the slow member needs four
+/// messages in sequence, each with a long-tailed delay. With this value, the read takes longer than
+/// the member's retry interval, but finishes before the client's timeout.
 const SLOW_NS_MAX: u64 = 100_000_000;
 /// The interval between convergence checks.
 const POLL_NS: u64 = 100_000_000;
 
 impl World {
-    /// Stops the workload and all faults, and starts the first recovery phase.
+    /// Stops the workload and ends all faults. Then starts the first of the phases in which the
+    /// cluster must recover.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.recorder
             .cluster_event(9, "workload and faults stop", "load and faults end");
@@ -109,10 +110,11 @@ impl World {
         Ok(())
     }
 
-    /// Skips the check that a quorum makes progress while the other members are still faulty. The
-    /// check cannot pass when too many disks are corrupted. This function first verifies that at
-    /// most half of the members have intact disks. It then repairs all disks and ends the faults of
-    /// all members.
+    /// Handles a run in which too many disks are corrupted to form a quorum. Such a run must skip
+    /// the check that a quorum makes progress while the other members are still faulty.
+    ///
+    /// Verifies that at most half of the members have intact disks. Then repairs all disks and ends
+    /// all faults.
     fn waive_liveness(&mut self) -> Result<(), Violation> {
         let (intact, members) = (self.machines.intact().len(), self.machines.members().len());
         convergence::check_stall_is_justified(&mut self.checks.facts, intact, members)?;
@@ -122,15 +124,15 @@ impl World {
     }
 
     /// Injects a lasting fault into `member`: a crash, a full or one-way partition, or slow links.
-    /// Some runs end by first repairing only a quorum, and this method keeps the other members
-    /// faulty.
+    /// At the end of some runs, only a quorum of the members is repaired at first. This method is
+    /// called for each of the other members.
     fn keep_faulty(&mut self, member: MemberId) {
         let mut fault = self.healing.stream.below(5);
         if !self.setup.options.pre_vote {
             fault = fault.min(1); // Allow only a crash (0) or a full partition (1). Without pre-vote, a partly connected member would depose every leader.
         }
         if self.machines[&member].disk.is_corrupted() {
-            fault = 0; // Keep this member down. If it became leader, it might have no intact snapshot to send to a lagging follower.
+            fault = 0; // Keep this member down, because its disk is corrupted. As leader, it might have no intact snapshot to send to a lagging follower.
         }
         let delay_factor = (SLOW_NS_MAX / self.setup.options.network.delay_ns).clamp(1, 20);
         self.recorder
@@ -189,7 +191,8 @@ impl World {
         members
     }
 
-    /// Restarts the timeout of the current recovery phase.
+    /// Restarts the timeout for the current phase of the cluster's recovery from the injected
+    /// faults.
     fn reset_deadline(&mut self) {
         self.healing.deadline_ns = self.now_ns + self.setup.convergence_timeout_ns();
     }
@@ -222,13 +225,13 @@ impl World {
         }
     }
 
-    /// Runs the periodic check of the run's current phase, such as whether the members have
-    /// converged after the faults ended. Advances to the next phase if the check passes. Returns
-    /// `false` when the run is over.
+    /// Checks whether the run's current phase is complete, and if so advances to the next phase.
+    /// For example, one phase is complete when the members have converged after the faults ended.
+    /// This method is called periodically, and returns `false` when the run is over.
     pub(super) fn poll_healing(&mut self) -> Result<bool, Violation> {
-        // Track how long the current leader has been the leader. Some runs first undo the faults on
-        // only a quorum of members. The leader is then allowed to be a member that is still faulty,
-        // provided that the quorum serves requests.
+        // Record when the leader last changed. The leader does not have to be healthy: some runs
+        // first undo the faults on only a quorum of members, and a member that is still faulty may
+        // lead as long as that quorum serves requests.
         let leader = self.leader();
         if self.healing.leader.0 != leader {
             self.healing.leader = (leader, self.now_ns);
@@ -245,7 +248,8 @@ impl World {
         }
     }
 
-    /// Adds members that joined after the faults ended to the set of members that must converge.
+    /// Requires new members to converge too. A member is new if it joined the cluster after the
+    /// injected faults ended.
     fn include_new_members(&mut self) {
         if let Phase::Converging(round) = &mut self.healing.phase
             && !round.is_partial
@@ -294,21 +298,22 @@ impl World {
         unmet.or_else(|| healing.unstable_leader(self.now_ns, self.setup.election_ns()))
     }
 
-    /// Returns whether both of these conditions hold: a member that is required to recover
-    /// (`round.healed`) is down with a corrupted disk, and too few members have intact disks to
-    /// form a quorum.
+    /// Returns whether disk corruption prevents recovery. That is the case if both conditions hold:
+    ///
+    /// - A member that must recover (a member in `round.healed`) is down and has a corrupted disk.
+    /// - The members with intact disks are too few to form a quorum.
     fn healed_quorum_is_corrupted(&self, round: &Round) -> bool {
         let machines = &self.machines;
         let is_lost = |it: &MemberId| !machines.is_running(*it) && machines[it].disk.is_corrupted();
         round.healed.iter().any(is_lost) && 2 * machines.intact().len() <= machines.members().len()
     }
 
-    /// Sends the requests that prove liveness after the faults have ended.
+    /// Sends test requests to check that the cluster makes progress after the faults have ended.
     ///
-    /// Each member in `round.healed` is sent a write, a read and a request to list leases. A member
-    /// is skipped once it has served a write and a read and has delivered a watch event. One member
-    /// is also sent a request to grant the lease `round.lease`, unless that lease has already been
-    /// granted.
+    /// Sends a write, a read and a request to list leases to each member in `round.healed`. Skips
+    /// the members that have already served a write, served a read and delivered a watch event. If
+    /// the lease `round.lease` has not been granted yet, also sends its grant request to one
+    /// member.
     fn send_probes(&mut self, round: &Round) {
         for &member in &round.healed {
             let (writes, reads) = round.served.get(&member).copied().unwrap_or_default();
@@ -340,9 +345,9 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the members' checkpoint files are byte-identical, once all members have written
-    /// a checkpoint at the same index. Until then, it schedules another attempt. Returns `true` if
-    /// the run continues, and `false` if the run is over.
+    /// Checks that the members' checkpoint files are byte-identical. If the members have not all
+    /// written a checkpoint at the same index yet, schedules another attempt instead. Returns
+    /// `true` if the simulation must continue, and `false` if it is over.
     fn compare_final_checkpoints(&mut self, is_final: bool) -> Result<bool, Violation> {
         let members = self.machines.members();
         if let Some(member) = members.iter().find(|it| !self.machines.can_be_probed(**it)) {
@@ -364,8 +369,9 @@ impl World {
             self.schedule_poll();
             return Ok(true);
         }
-        // The Raft log can advance between two members' checkpoints, for example when a lease
-        // expires. If the checkpoint indexes differ, request new checkpoints.
+        // All members must have written their checkpoints at the same Raft index. They can differ
+        // if an entry was committed after one member wrote its checkpoint and before another did,
+        // for example because a lease expired. Request new checkpoints in that case.
         let checkpoint_index = |member| self.machines[member].checkpoint_index;
         let indexes: BTreeSet<_> = members.iter().map(checkpoint_index).collect();
         if indexes.len() > 1 {

@@ -27,9 +27,9 @@ pub(super) const DETECTION_STEPS: u64 = 4;
 /// The state of the cluster's recovery from the injected faults.
 pub(crate) struct Healing {
     pub(crate) phase: Phase,
-    /// Whether the cluster still needs a leader to start the periodic corruption check, which
-    /// compares the `HashKV` results of all members. The cluster does not count as converged until
-    /// then.
+    /// Whether the simulator is still waiting for a leader to start the periodic corruption check,
+    /// which compares the `HashKV` results of all members. The cluster does not count as converged
+    /// until that check has started.
     pub(crate) awaits_corruption_check: bool,
     /// Randomness for choosing which members heal first.
     pub(super) stream: Stream,
@@ -60,39 +60,41 @@ pub(crate) enum Phase {
     ExpiringLeases,
 }
 
-/// A recovery phase, in which the simulator waits for a set of members to catch up and serve
-/// requests again. A run has up to three rounds: one for a quorum, one for all members, and one
-/// after a final power loss.
+/// A round of recovery, in which the simulator waits for a set of members to catch up and serve
+/// requests again. A run has up to three rounds: after the faults end on a quorum, after they end
+/// on all members, and after a final power loss.
 #[derive(Clone)]
 pub(crate) struct Round {
     /// The members that must catch up and serve requests again in this round: either all members or
     /// a quorum.
     pub(crate) healed: BTreeSet<MemberId>,
-    /// Whether faults have ended on only a quorum of the members. The other members stay faulty.
+    /// Whether the simulator has repaired only enough members to form a quorum. The other members
+    /// stay faulty.
     pub(super) is_partial: bool,
-    /// Whether this is the last time in the run that the members must converge. If not, another
-    /// round follows, after the remaining members' faults are healed or after all machines lose
-    /// power.
+    /// Whether this is the run's last round of waiting for the members to converge. Otherwise, the
+    /// simulator will either heal the members that are still faulty or cut the power of all
+    /// machines, and then start another round.
     pub(super) is_final: bool,
-    /// The ID of the test lease that the simulator requests to check that the cluster makes
-    /// progress. The cluster must grant the lease. If only a quorum is healed (`is_partial`), the
-    /// cluster must also expire it.
+    /// The ID of a lease that the simulator requests in order to test liveness. The cluster must
+    /// grant the lease. If faults have ended on only a quorum of the members (`is_partial`), the
+    /// lease must also expire.
     pub(super) lease: i64,
-    /// The number of writes and the number of reads, in that order, that each member has served
-    /// while the simulator waits for the members in `healed` to converge.
+    /// The number of `(writes, reads)` that each member has served in this round, that is, since
+    /// the simulator started to wait for the members in `healed` to converge.
     pub(super) served: BTreeMap<MemberId, (u64, u64)>,
 }
 
-/// The state of the run's phase in which the cluster must detect injected corruption. It includes
-/// how each member responded to the simulator's test requests.
+/// The state of the simulation phase in which the cluster must detect injected corruption. During
+/// this phase the simulator sends test requests to the members, and this struct counts their
+/// responses.
 #[derive(Default)]
 pub(crate) struct Detection {
-    /// The number of steps that the simulator has taken so far to trigger the members' corruption
-    /// checks. The steps are a checkpoint, a restart, a write and a compaction.
+    /// To trigger the members' corruption checks, the simulator takes four steps: a checkpoint, a
+    /// restart, a write and a compaction. This field counts the steps taken so far.
     pub(super) steps: u64,
-    /// The revision of the compaction that the simulator requests as its final step to expose the
-    /// corruption. `None` until that compaction has succeeded. The cluster is otherwise idle during
-    /// the compaction.
+    /// The revision at which the simulator compacted the store, or `None` until that compaction has
+    /// succeeded. The compaction is the last of the steps that trigger the corruption checks. It
+    /// runs while the cluster is otherwise idle.
     pub(super) compacted: Option<Revision>,
     /// The number of writes that each member rejected because of the CORRUPT alarm.
     pub(super) rejected_writes: BTreeMap<MemberId, u64>,
@@ -132,7 +134,8 @@ impl Healing {
         });
     }
 
-    /// Counts a write or read that `member` served during the convergence phase.
+    /// Counts a write or read that `member` served. Does nothing unless the simulator is waiting
+    /// for the members to converge after the injected faults.
     pub(crate) fn count_served(&mut self, member: MemberId, is_write: bool) {
         if let Phase::Converging(round) = &mut self.phase {
             let (writes, reads) = round.served.entry(member).or_default();
@@ -140,8 +143,8 @@ impl Healing {
         }
     }
 
-    /// Records a member's response to a request that the simulator sent to test the cluster. Does
-    /// nothing unless the run is in the phase in which the cluster must detect injected corruption.
+    /// Records a member's response to a probe, which is a request that the simulator itself sends.
+    /// Does nothing unless the run is in its corruption detection phase.
     pub(crate) fn track_corruption_probe(&mut self, member: MemberId, call: &Call, result: &Reply) {
         let Phase::DetectingCorruption(probes) = &mut self.phase else {
             return;
@@ -157,8 +160,8 @@ impl Healing {
                 let compaction = request.compaction.as_ref();
                 probes.compacted = compaction.map(|it| Revision(it.revision));
             }
-            // Ignore all other results. They do not show a bug, because the member may not have
-            // applied the CORRUPT alarm yet.
+            // Ignore all other results. For example, a successful write is not a bug, because the
+            // member might not have applied the CORRUPT alarm yet.
             _ => {}
         }
     }

@@ -1,8 +1,8 @@
-//! The auth workload: clients manage users and roles, enable and disable auth, and send
-//! permitted and forbidden requests.
+//! The auth workload: clients manage users and roles, enable and disable auth, and send permitted
+//! and forbidden requests.
 //!
-//! The first three operations of each auth client create the root user and enable auth. All other
-//! clients then act as root.
+//! Each client of this workload starts with three operations that create the root user and enable
+//! auth. While auth is enabled, the clients of all other workloads send their requests as root.
 
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb as pb;
@@ -18,8 +18,10 @@ const USERS: [&str; 3] = ["ann", "bob", ""];
 const ROLES: [&str; 3] = ["one", "two", "three"];
 /// The base64-encoded password hash that `add_user` gives every user.
 const PASSWORD_HASH: &str = "cGFzc3dvcmQ=";
-/// Password hashes for the login workload, including two of etcd's edge cases. Go's base64 decoder
-/// skips line breaks, and a hash with invalid characters leaves the user without a password.
+/// Base64-encoded password hashes for the login workload. Two of them test edge cases in etcd:
+///
+/// - A hash with a line break is valid, because Go's base64 decoder skips line breaks.
+/// - A hash with invalid characters leaves the user without a password.
 const PASSWORD_HASHES: [&str; 5] = [PASSWORD_HASH, "bmV3", "b2xk\r\nZXI=", "", "?"];
 
 impl Client {

@@ -8,7 +8,8 @@ use super::call::{Call, delete, get_range, key, operation, put_key, txn};
 use super::client::Client;
 use crate::load::BULK_KEYS;
 
-/// The maximum number of keys in one transaction, below etcd's limit of 128 operations.
+/// The maximum number of keys in one transaction. This value is below etcd's limit of 128
+/// operations.
 const TXN_KEYS_MAX: u64 = 100;
 
 impl Client {
@@ -40,7 +41,8 @@ impl Client {
         }
     }
 
-    /// Generates a transaction that puts `count` keys, either consecutive or evenly spaced.
+    /// Generates a transaction that puts `count` numbered keys under `parent`. The numbers start at
+    /// `first` and increase by a fixed step, which is chosen at random.
     fn sample_bulk_put(&mut self, parent: &Bytes, first: u64, count: u64) -> pb::TxnRequest {
         let step = self.stream.between(1, 5);
         let length = self.stream.below(self.group.value_bytes_max + 1) as usize;

@@ -36,8 +36,9 @@ pub(crate) enum Call {
     TimeToLive(i64),
     /// Lists all leases.
     Leases,
-    /// Checks whether the user may access the lease with this ID, or may list all leases if the ID
-    /// is `None`. The `bool` is `true` for a renewal and `false` for a read.
+    /// A permission check for a lease request. With `Some(id)`, checks whether the user may access
+    /// that lease. With `None`, checks whether the user may list all leases. The `bool` is `true`
+    /// for a renewal and `false` for a read.
     Permit(Option<i64>, bool),
     /// Forces an immediate checkpoint.
     Checkpoint,
@@ -50,8 +51,8 @@ pub(crate) enum Call {
 }
 
 impl Call {
-    /// Encodes the operation as bytes, which are added to the hash of the run's event trace. A
-    /// proposal is encoded as its protobuf request without the header.
+    /// Encodes this call as bytes for the run's hash, which is used to verify determinism. For a
+    /// proposal, the bytes are the protobuf request without its header.
     pub(crate) fn digest(&self) -> Vec<u8> {
         match self {
             Self::Propose(request) => request.encode_to_vec(),

@@ -132,8 +132,9 @@ impl Client {
             .filter(|_| self.operation == operation)
     }
 
-    /// Updates the client's state with an operation's result. If the client now believes that it
-    /// holds a lock or has won an election, returns that claim for the checkers to verify.
+    /// Updates the client's state with an operation's result. If the result says that the client
+    /// acquired a lock or won an election, returns a description of that acquisition, which the
+    /// checkers then verify.
     pub(crate) fn on_result(
         &mut self,
         now_ns: u64,

@@ -46,9 +46,9 @@ impl Workload {
         }
     }
 
-    /// Returns the user and auth revision for a request from `client`, as the member's `process`
-    /// would determine them from its current auth state. The identity is empty if auth is disabled
-    /// or the client is anonymous.
+    /// Returns the user name and auth revision to attach to a request from `client`. `process` is
+    /// the member that receives the request, and its current auth state is used. The identity is
+    /// empty if auth is disabled or the client is anonymous.
     pub(crate) fn identity(&self, process: &Process, client: usize) -> Identity {
         let rules = process.node.auth().rules();
         let client = self.clients.get(client);
@@ -77,8 +77,9 @@ impl Workload {
         number
     }
 
-    /// Handles the removal of `member`. The liveness check restricts one watcher to that member.
-    /// This lifts the restriction, so that the watcher can connect to other members.
+    /// Call this when `member` is removed from the cluster. To test liveness, the simulator lets
+    /// one watcher connect only to `member`. This method frees that watcher to connect to other
+    /// members.
     pub(crate) fn unpin_probe_watcher(&mut self, member: MemberId) {
         for watcher in &mut self.watchers {
             watcher.probed_member = watcher.probed_member.filter(|probed| *probed != member);

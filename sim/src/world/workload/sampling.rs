@@ -13,11 +13,12 @@ use super::call::{
 use super::client::Client;
 use crate::load::Work;
 
-/// The size of each client's range of lease IDs.
+/// The number of lease IDs that are reserved for each client, so that different clients use
+/// different IDs.
 pub(crate) const LEASES_PER_CLIENT: u64 = 100_000;
-/// The prefix of the keys that serve as read/write registers for the linearizability check. The
-/// prefix sorts before all other workload keys, so a range delete that starts at one of those keys
-/// never removes a register, even if the range has no upper bound.
+/// The key prefix of the registers, which are the keys whose history is checked for
+/// linearizability. Registers sort before all other workload keys. A range delete that starts at
+/// another workload key therefore never removes a register, even if the range has no upper bound.
 const REGISTER_PREFIX: &str = "cell-";
 
 /// Returns the key of the register with this number. A register is a key whose history is checked
@@ -101,9 +102,9 @@ impl Client {
         Call::Read(get)
     }
 
-    /// Generates a put, read, compare-and-swap or delete of a single key, for the linearizability
-    /// check. No other workload writes these keys, so their history can be checked without the Raft
-    /// log.
+    /// Generates a put, read, compare-and-swap or delete of a single key. The linearizability
+    /// checker treats each of these keys as a register. No other workload writes to them, so their
+    /// history can be checked without the Raft log.
     fn sample_register_call(&mut self) -> Call {
         let key = register(self.stream.below(self.group.keys));
         let value = Bytes::from(format!("{}.{}", self.number, self.operation));
@@ -252,8 +253,8 @@ impl Client {
         equals(key, TargetUnion::ModRevision(seen))
     }
 
-    /// Generates a read-only transaction. At least half of these have no operations, only
-    /// comparisons.
+    /// Generates a read-only transaction. On average, at least half of the generated transactions
+    /// have no operations, only comparisons.
     fn sample_read_txn(&mut self) -> pb::TxnRequest {
         let compares = self.stream.below(3);
         let compare = (0..compares).map(|_| self.sample_compare()).collect();

@@ -1,15 +1,15 @@
-//! Client sessions: each keeps a lease alive and uses it to attach keys, hold a lock or campaign in
-//! an election.
+//! Simulated client sessions. A session keeps a lease alive, and uses the lease to attach keys,
+//! hold a lock or campaign in an election.
 //!
 //! Locks and elections follow etcd's `client/v3/concurrency` package. Each contender creates a key
-//! named after its lease under a common prefix, and the key with the lowest create revision wins.
-//! The other contenders wait until all earlier keys are gone. They then confirm that their own key
-//! still exists, because their lease may have expired during the wait.
+//! under a common prefix, and names the key after its lease. The key with the lowest create
+//! revision wins. Every other contender waits until all keys older than its own are gone. It then
+//! confirms that its own key still exists, because its lease may have expired during the wait.
 //!
 //! A contender normally goes through the states `Granting`, `Acquiring`, `Waiting`, `Confirming`,
-//! `Holding` and `Releasing`, and then returns to `Acquiring`. Instead of releasing, it may enter
-//! `Abandoned`, in which it lets its lease expire. It returns to `Granting` after that, and
-//! whenever it finds that its lease or its key is gone.
+//! `Holding` and `Releasing`, and then returns to `Acquiring`. Instead of `Releasing`, it sometimes
+//! enters `Abandoned`, lets its lease expire, and returns to `Granting`. It also returns to
+//! `Granting` whenever it finds that its lease or its key is gone.
 
 use bytes::Bytes;
 use quorate_core::boundary::Response;
@@ -79,8 +79,8 @@ enum SessionState {
 }
 
 impl Session {
-    /// Creates the session for a lease, lock or election workload. Returns `None` for other
-    /// workloads.
+    /// Creates a simulated client's session, which holds a lease and can use it for a lock or an
+    /// election. Returns `None` unless `work` is a lease, lock or election workload.
     pub(crate) fn new(number: u64, work: &Work) -> Option<Self> {
         let (kind, work) = match work {
             Work::Lease(work) => (SessionKind::Lease, *work),
@@ -296,9 +296,9 @@ impl Session {
         grant_lease(id, stream.between(1, self.work.ttl_max) as i64)
     }
 
-    /// Returns the session's next call, which is usually a put that attaches a key to `lease`.
-    /// Occasionally the session instead revokes the lease, or stops renewing it and queries its
-    /// TTL.
+    /// Returns this simulated client's next request, which is usually a put that attaches a key to
+    /// `lease`. Occasionally the client revokes the lease instead, or it stops renewing the lease
+    /// and queries the remaining TTL.
     fn put_with_lease(&mut self, lease: &Lease, stream: &mut Stream) -> Call {
         if stream.chance(60_000) {
             if stream.chance(self.work.silent_ppm) {

@@ -19,9 +19,9 @@ use crate::world::machine::Process;
 
 /// The watch ID of a deliberately invalid create request, which every member must reject.
 const INVALID_WATCH_ID: i64 = 1_000;
-/// Only one run in every `RUNS_PER_PROGRESS`, on average, checks that idle watches receive a
-/// progress notification before the run ends. The check is rare because notifications take a long
-/// time to arrive.
+/// On average, one run out of this many waits at its end to check that idle watches receive a
+/// progress notification. The other runs skip the check, because the notification takes a long time
+/// to arrive.
 const RUNS_PER_PROGRESS: u64 = 8;
 
 /// A simulated client with one watch stream.
@@ -30,8 +30,8 @@ pub(crate) struct Watcher {
     /// The typical delay before the watcher reads available responses.
     pub(crate) think_ns: u64,
     target: Target,
-    /// The probability that the watcher sends a progress request or reconnects after reading
-    /// responses, in parts per million.
+    /// Each time that the watcher has read its responses, it sends a progress request or reconnects
+    /// with this probability, in parts per million.
     pub(crate) churn_ppm: u32,
     /// If set, the watcher connects only to this member. The simulator uses such a watcher to
     /// verify that the member delivers events after the faults end.
@@ -57,7 +57,8 @@ pub(crate) struct Watcher {
     sends_invalid_requests: bool,
     /// The member and stream that the watcher is connected to.
     pub(crate) connection: Option<(MemberId, StreamId)>,
-    /// Whether the watcher's next read is already in the event queue.
+    /// Whether the simulator has already scheduled the event at which the watcher next reads from
+    /// its watch stream.
     pub(crate) is_read_scheduled: bool,
 }
 
@@ -92,8 +93,8 @@ impl Watcher {
     }
 
     /// Creates a watcher that verifies that `probed_member` delivers events after the faults end.
-    /// It connects only to that member, and watches a key that the simulator itself writes to check
-    /// that members still serve requests.
+    /// The watcher connects only to that member, and watches `probe_key()`. The simulator writes
+    /// that key to check that members still serve requests.
     pub(crate) fn probe(seed: u64, number: u64, probed_member: MemberId) -> Self {
         let mut watcher = Self::new(seed, number, &Group::of(Work::Put), WatchWork::DEFAULT);
         watcher.probed_member = Some(probed_member);
@@ -131,7 +132,7 @@ impl Watcher {
         self.probed_member.unwrap_or_else(choose)
     }
 
-    /// Opens a stream on `process` and creates all watches on it.
+    /// Opens a watch stream to `process`, and creates all of this client's watches on that stream.
     pub(crate) fn connect(&mut self, number: usize, process: &mut Process, now: Time) {
         let view = process.node.view();
         self.resolve_start_revisions(view.revision().0, view.compact_revision().0);
@@ -259,8 +260,8 @@ impl Watcher {
         Ok(status)
     }
 
-    /// Returns the member that the watcher is connected to. If it is disconnected but always
-    /// connects to the same member, returns that member.
+    /// Returns the member that the watcher is connected to. For a disconnected watcher, returns the
+    /// member that the watcher always connects to, or `None` if the watcher has no fixed member.
     pub(crate) fn member(&self, number: usize, members: &[MemberId]) -> Option<MemberId> {
         let pinned = (self.target == Target::Each).then(|| members[number % members.len()]);
         let pinned = self.probed_member.or(pinned);

@@ -1,7 +1,8 @@
-//! Tests that the Helm chart's values, schema and templates are consistent. If `helm` is on the
-//! PATH, they also lint and render the chart.
+//! Checks that the Helm chart's values, schema and templates are consistent. If `helm` is on the
+//! PATH, the tests also lint and render the chart.
 //!
-//! The ignored tests need helm, curl and the workspace's binaries. `ci/chart.sh` runs them.
+//! The tests marked `#[ignore]` need helm, curl and the workspace's binaries. `ci/chart.sh` runs
+//! those tests.
 
 mod lifecycle;
 mod membership;

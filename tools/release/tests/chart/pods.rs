@@ -191,8 +191,9 @@ impl Pods {
             }
             paths.push(path);
         }
-        // The caller redirects everything under the returned paths to `root`. Exclude `/tmp` from
-        // the list, because the test's own temporary directory is usually inside `/tmp`.
+        // The caller rewrites every path below a returned mount path so that it points into `root`.
+        // Do not return `/tmp`, because the test's own temporary directory is usually inside
+        // `/tmp`.
         paths.retain(|path| *path != "/tmp");
         paths
     }
@@ -251,8 +252,8 @@ pub(crate) fn root_password(release: &Release) -> String {
     String::from_utf8(STANDARD.decode(text(encoded)).unwrap()).unwrap()
 }
 
-/// Returns the command line of a container. The container image has a default command, but no
-/// entrypoint.
+/// Returns a container's command line: its `command` followed by its `args`. If both are empty,
+/// returns the image's default command, `etcd`. The image has no entrypoint to prepend.
 fn arguments(container: &Value) -> Vec<&str> {
     let command_line = items(&container["command"]).iter();
     let command_line: Vec<_> = command_line

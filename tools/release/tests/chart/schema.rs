@@ -1,7 +1,9 @@
-//! Tests every setting in the Helm chart's schema with sample values. For each sample, either the
-//! rendered chart starts a working member, or Helm rejects it with an error that names the setting.
+//! Tests every setting in the Helm chart's schema with sample values. Each sample value must either
+//! produce a chart that starts a working member, or make Helm fail with an error that names the
+//! setting.
 //!
-//! The cases are derived from the schema, so a new setting is covered as soon as it is declared.
+//! The test cases are derived from the schema, so a new setting is covered as soon as it is
+//! declared.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -85,8 +87,8 @@ fn collect_cases(schema: &Value, path: &[String], found: &mut Vec<Case>) {
     }
 }
 
-/// Returns a sample for the list-typed Helm setting at `path`. The chart passes most lists to
-/// Kubernetes unchanged, so only a few need realistic content.
+/// Returns an example value for the Helm setting at `path`, which is a list. The chart passes most
+/// lists to Kubernetes unchanged, so only a few lists need realistic content.
 fn list_example(path: &str) -> Value {
     match path {
         "command" => json!(["etcd", "--snapshot-count=5000"]),

@@ -88,8 +88,8 @@ async fn a_restore_drill_with_the_same_cluster_id_does_not_hide_an_idle_cluster(
     until_restorable(target, revision).await;
 
     // Rehearse a restore while the `production` member is running. Restore the backup into a second
-    // member, `drill`, using the peer URL of `production` so that both get the same cluster ID.
-    // Then start `drill` on its own address.
+    // member, `drill`. During the restore, `drill` uses the peer URL of `production`, so that both
+    // members get the same cluster ID. Then start `drill` with its own peer URL.
     let mut drill = backed_up_to(target, Member::single());
     let drill_url = std::mem::replace(&mut drill.peer_url, production.peer_url.clone());
     restore(target, &drill, &[]);
@@ -164,9 +164,9 @@ async fn a_write_keeps_its_time_when_the_next_leader_uploads_it() {
     let later = put(&members[next], 1).await.unwrap();
     until_restorable(target, later).await;
 
-    // Restoring to `time` must include the first write, and must never yield an older state. An
-    // error is also acceptable, because after a machine stall the backup might not know when that
-    // write happened.
+    // A restore to `time` must include the first put. The command may instead fail with "at unknown
+    // times", because after a machine stall the backup might not know when that put happened. The
+    // command must never restore a state from before the put.
     let arguments = ["backup", "verify", &target.address, "--time", &time];
     let output = quorateutl(".", &arguments);
     let combined = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -227,8 +227,8 @@ async fn a_relative_symlink_with_foreign_files_works_as_the_target() {
 #[tokio::test]
 async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
     let target = &TestTarget::new();
-    // Enable backups on only one member, `first`, and make it the leader. If `first` shuts down
-    // without uploading some writes, no later leader can upload them in its place.
+    // Enable backups on only one member, `first`, and make it the leader. No later leader can then
+    // upload the writes that `first` fails to upload before it shuts down.
     let mut members = Cluster::temporary(3).started();
     let follower = (members.leader().await + 1) % 3;
     let mut first = members.remove(follower);
@@ -236,8 +236,8 @@ async fn a_leader_uploads_its_last_writes_before_it_transfers_leadership() {
     let mut first = backed_up_to(target, first).started();
     let target_id = first.id().await;
     for member in members.iter() {
-        // Send the leadership transfer to each of the other members. Only the leader accepts it, so
-        // errors are ignored.
+        // Ask each of the other members to transfer leadership to `first`. Only the leader accepts
+        // this request, so ignore the errors.
         let mut maintenance = member.maintenance();
         let _ = maintenance
             .move_leader(pb::MoveLeaderRequest { target_id })

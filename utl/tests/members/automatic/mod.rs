@@ -46,8 +46,8 @@ impl TestTarget {
     }
 }
 
-/// The recovery point objective: if the whole cluster is lost, only writes from this last period
-/// may be missing from the backup.
+/// The recovery point objective. If the whole cluster is lost, the backup must contain every write
+/// that is older than this duration.
 const LOSS_MAX: Duration = Duration::from_secs(10);
 
 /// The message that a member logs once its backup is restorable.

@@ -26,7 +26,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(5);
 /// A function that runs an attack on one connection.
 type AttackFn = fn(TcpStream) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
 
-/// A named attack and its concurrency.
+/// An attack on the server: its name, and the function to run on each of its connections.
 #[derive(Clone, Copy)]
 pub(super) struct Attack {
     pub(super) name: &'static str,

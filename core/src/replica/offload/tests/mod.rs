@@ -28,8 +28,9 @@ fn log() -> wal::Options {
     }
 }
 
-/// A store with its WAL and offloader, plus an in-memory oracle store that receives the same
-/// writes.
+/// A store under test, with its WAL. `offloader` replaces the store's values with references to
+/// their copies on disk. `oracle` receives the same writes but keeps everything in memory, so it
+/// provides the expected results.
 struct Member {
     disk: TestDisk,
     wal: Wal<TestDisk>,
@@ -205,9 +206,10 @@ fn rows_moved_by_compaction_do_not_pin_old_files() {
     }
     member.run_until_idle();
     member.checkpoint();
-    // Compact while the offloader is scanning the rows to replace their values with references to
-    // the checkpoint. The compaction can move a row to a position that the scan has already passed.
-    // Such a row must still end up referring to the checkpoint.
+    // The offloader scans the store's rows (key versions) and replaces their values with references
+    // to the checkpoint. Compact in the middle of that scan. The compaction can move a row to a
+    // position that the scan has already passed, and that row must still end up referring to the
+    // checkpoint.
     member.offloader.poll();
     (0..4).for_each(|_| assert!(member.offloader.step()));
     member.compact();

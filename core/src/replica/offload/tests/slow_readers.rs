@@ -1,5 +1,6 @@
-//! Tests that a slow client does not keep an old checkpoint file on disk. The checkpoint is
-//! replaced while the client's range response is still being sent.
+//! Tests that a slow client does not prevent an old checkpoint file from being freed. In these
+//! tests, a new checkpoint replaces the old one while the client is still receiving a range
+//! response.
 
 use super::*;
 use crate::mvcc::{Listing, StreamedListing};

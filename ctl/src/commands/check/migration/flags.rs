@@ -1,5 +1,6 @@
-//! Classifies the flags on a member's command line: flags that Quorate rejects, flags that it
-//! ignores, and flags to drop when the member restarts.
+//! Classifies the flags on a member's command line for a migration to Quorate. The classes are the
+//! flags that Quorate rejects, the flags that Quorate ignores, and the flags to remove when the
+//! member is restarted.
 
 /// Flags that Quorate accepts but ignores, as listed in `docs/reference/compatibility.md`.
 const IGNORED: [&str; 16] = [
@@ -22,9 +23,10 @@ const IGNORED: [&str; 16] = [
     "experimental-snapshot-catchup-entries",
 ];
 
-/// Flags to remove when a member switches from etcd to Quorate or back. Quorate does not know
-/// etcd's legacy discovery flags, and etcd does not know Quorate's own flags. `force-new-cluster`
-/// would make the member leave its cluster at every start.
+/// The flags to remove when a member switches between etcd and Quorate, in either direction.
+/// Quorate does not support etcd's legacy discovery flags, and etcd does not support Quorate's own
+/// flags. `force-new-cluster` is removed because it would make the member leave its cluster at
+/// every start.
 const DROPPED_ON_RESTART: [&str; 9] = [
     "discovery",
     "discovery-proxy",
@@ -106,8 +108,8 @@ pub(super) fn ignored(arguments: &[String]) -> Vec<&str> {
         .collect()
 }
 
-/// Returns the flags in `arguments` that enable the v2 API or the v2 proxy. Quorate rejects these
-/// flags. etcd 3.6 does not have these features either.
+/// Returns the flags in `arguments` that Quorate rejects: those that enable the v2 API or the v2
+/// proxy. etcd 3.6 lacks these two features too.
 pub(super) fn rejected(arguments: &[String]) -> Vec<&str> {
     let is_rejected = |parsed: &Flag<'_>| match (parsed.name, parsed.value) {
         ("enable-v2", value) => {

@@ -1,12 +1,15 @@
 //! The `check migration` command: inspects a running etcd cluster, reports anything that blocks a
-//! migration to Quorate, and prints the migration and rollback steps.
-//!
-//! `facts` collects each member's version and configuration. From that information, `obstacles`
-//! finds blockers and their remedies, `outcome` predicts how data from old etcd versions is
-//! converted, and `plan` builds the steps. The report is printed as text or JSON.
+//! migration to Quorate, and prints the migration and rollback steps as text or JSON.
 //!
 //! The command is read-only. The steps describe a rolling, in-place replacement: members restart
 //! one at a time while the others serve clients.
+//!
+//! The submodules divide the work:
+//!
+//! - `facts` collects each member's version and configuration, which the other modules use.
+//! - `obstacles` finds blockers and their remedies.
+//! - `outcome` predicts how data from old etcd versions is converted.
+//! - `plan` builds the steps.
 
 mod facts;
 mod flags;
@@ -92,9 +95,10 @@ async fn inspect(member: &Member, now: i64) -> InspectedMember {
     let fetched = health::fetch_state(member).await;
     let (facts, findings) = match (&fetched, &member.client) {
         (Ok(state), Ok(client)) => {
-            // Pass 0 as the cluster's commit index, so that replication lag is never reported. Lag
-            // matters only while a member is stopped for migration, and the migration procedure
-            // already waits for a passing health check before it stops the next member.
+            // Pass 0 as the cluster's commit index, so that no member is reported as lagging. A
+            // lagging member is a risk only while another member is stopped for migration. The
+            // migration procedure covers that risk: it requires a passing health check before each
+            // member is stopped.
             let findings = diagnosis::diagnose_member(state, 0, now);
             (Some(Facts::fetch(client, state).await), findings)
         }

@@ -155,8 +155,8 @@ fn check_cluster(members: &[InspectedMember], notes: &mut ObstacleMap) {
         downgrade.enabled.then(|| downgrade.target_version.clone())
     });
     // A downgrade in progress does not always block the migration, because a rollback from Quorate
-    // to an older etcd also starts a downgrade. The migration is blocked only while some etcd
-    // member is not yet running the downgrade's target version.
+    // to an older etcd also starts a downgrade. Report a blocker only if some etcd member does not
+    // yet run the version that the downgrade targets.
     if let Some(target) = target
         && versions
             .iter()

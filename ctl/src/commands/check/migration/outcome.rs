@@ -1,9 +1,9 @@
-//! Predicts what happens when Quorate takes over a data directory of etcd 3.5 or older: which
-//! membership it starts with, and which v2 keys it drops.
+//! Predicts the result of starting Quorate on a data directory from etcd 3.5 or older: the
+//! membership that Quorate starts with, and the v2 keys that it drops.
 //!
-//! These etcd versions build their member list from the v2 store and the WAL, not from the
-//! `members` bucket in bbolt. Quorate rebuilds the membership from the same sources, so it will
-//! start with the member list that etcd currently reports.
+//! Those etcd versions build their member list from the v2 store and the WAL, and ignore the
+//! `members` bucket in bbolt. Quorate also uses the v2 store and the WAL, so it will start with the
+//! member list that etcd currently reports.
 
 use std::collections::BTreeSet;
 

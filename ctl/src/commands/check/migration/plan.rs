@@ -14,10 +14,12 @@ use crate::cobra::NAME;
 /// The etcd version that Quorate is compatible with. Rolling back to it needs no downgrade.
 const COMPATIBLE_VERSION: (u64, u64) = (3, 7);
 
-/// The downgrades needed to roll back to an older etcd, one minor version at a time. The operator
-/// enables the downgrade to 3.6 while the members run Quorate, and the downgrade to 3.5 while they
-/// run etcd 3.6. Once a member has persisted the target version, `endpoint status` prints
-/// `expected_output` for that member.
+/// The steps for rolling back to an older etcd. Each step lowers the cluster version by one minor
+/// version. The operator enables the downgrade to 3.6 while the members run Quorate, and later
+/// enables the downgrade to 3.5 while they run etcd 3.6.
+///
+/// `expected_output` is the text that `endpoint status` prints for a member once that member has
+/// persisted the target version.
 const DOWNGRADES: [Downgrade; 2] = [
     Downgrade {
         minor: 6,
@@ -44,13 +46,14 @@ struct Downgrade {
 /// One step of a migration or rollback plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Step {
-    /// The member on whose machine the step runs; empty if it can run anywhere.
+    /// The name of the member whose machine must run this step. Empty if the step can run on any
+    /// machine.
     pub(super) member: String,
     #[serde(rename = "do")]
     pub(super) action: Action,
-    /// The binary and its arguments.
+    /// The command to run in this step: the name of the binary, followed by its arguments.
     pub(super) command: Vec<String>,
-    /// If set, the operator repeats the command until its output contains this text for every
+    /// If set, the operator must repeat the command until its output shows this text once for each
     /// member.
     #[serde(rename = "shows", skip_serializing_if = "Option::is_none")]
     pub(super) expected_output: Option<&'static str>,
@@ -89,8 +92,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns the steps that migrate the cluster to Quorate; empty if every member already runs
-    /// it.
+    /// Returns the steps that migrate the cluster to Quorate. Returns no steps if every member
+    /// already runs Quorate.
     pub(super) fn migration(&self) -> Vec<Step> {
         let pending = self.order.iter().filter(|member| !member.is_quorate());
         let steps = pending.flat_map(|member| self.replace(member, "quorate"));

@@ -12,15 +12,15 @@ use url::{Url, form_urlencoded};
 
 use crate::storage::http::{Failure, HttpClient, Request, xml_text};
 
-/// Credentials are refreshed this long before they expire, or halfway through their lifetime if
-/// that is later.
+/// Credentials are refreshed this long before they expire. Short-lived credentials are an
+/// exception: they are not refreshed until half of their lifetime has passed.
 const REFRESH_MARGIN: SignedDuration = SignedDuration::from_mins(5);
 
 /// The timeout for refreshing credentials that are still valid. It limits how long the refresh can
 /// delay a request.
 const EARLY_REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The delay before retrying a failed refresh of credentials that are still valid.
+/// The delay before retrying a failed refresh, if the current credentials are still valid.
 const EARLY_REFRESH_PAUSE: SignedDuration = SignedDuration::from_secs(30);
 
 #[derive(Debug)]
@@ -29,7 +29,8 @@ pub(super) enum Provider {
     WebIdentity(Box<WebIdentity>),
 }
 
-/// A client of STS's AssumeRoleWithWebIdentity that caches the result.
+/// A client for the `AssumeRoleWithWebIdentity` action of the AWS Security Token Service (STS). The
+/// client caches the temporary credentials that it obtains.
 #[derive(Debug)]
 pub(super) struct WebIdentity {
     pub(super) http: HttpClient,
@@ -80,7 +81,9 @@ impl WebIdentity {
             return Ok(cached.insert(session).credentials.clone());
         };
         if now >= session.refresh_at {
-            // An STS outage must not stop backups while the current credentials are valid.
+            // Try to refresh the credentials before they expire. If the refresh fails, keep using
+            // the current credentials, which are still valid, so that an AWS STS outage does not
+            // stop backups.
             match timeout(EARLY_REFRESH_TIMEOUT, self.assume_role(now)).await {
                 Ok(Ok(fresh)) => *session = fresh,
                 _ => session.refresh_at = now + EARLY_REFRESH_PAUSE,

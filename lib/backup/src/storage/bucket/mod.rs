@@ -67,8 +67,8 @@ impl Bucket {
         Ok(Self(Arc::new(inner)))
     }
 
-    /// Returns the path, relative to the target's root, and the size of every object under
-    /// `prefix`.
+    /// Lists the objects under `prefix`. Returns each object's path and size. Paths are relative to
+    /// the root of the backup target.
     pub(super) async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, BackupTargetError> {
         let key_prefix = self.key(prefix);
         let mut objects = Vec::new();

@@ -11,8 +11,8 @@ pub(super) struct RetryPolicy {
     pub(super) attempts_max: u32,
     pub(super) backoff_first: Duration,
     pub(super) backoff_max: Duration,
-    /// No retry starts later than this long after the first attempt. This bounds the total time if
-    /// the attempts are slow because they time out.
+    /// The time limit for starting a retry, measured from the first attempt. It bounds the total
+    /// time when each attempt is slow, for example because it times out.
     pub(super) elapsed_max: Duration,
 }
 
@@ -30,9 +30,11 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// Returns the delay before the next attempt after `failures` transient failures, or `None` to
-    /// give up. `jitter` must be uniform in `0.0..=1.0`. Only half of the delay is randomized, so
-    /// the attempts always span a minimum time.
+    /// Returns the delay before the next attempt, or `None` to give up. `failures` is the number of
+    /// transient failures so far. `jitter` must be a uniformly random number in `0.0..=1.0`.
+    ///
+    /// The delay is between 50% and 100% of the exponential backoff. The lower bound keeps the
+    /// attempts from being used up too quickly.
     pub(super) fn backoff(
         &self,
         failures: u32,

@@ -15,8 +15,9 @@ impl Environment<'_> {
     /// Returns the endpoint, region and addressing style for `bucket`.
     pub(super) fn address(&self, bucket: &str) -> Result<Address, String> {
         let custom = self.endpoint("AWS_ENDPOINT_URL_S3")?;
-        // Default to path-style URLs in two cases. Servers other than AWS rarely have a host name
-        // for each bucket, and AWS's wildcard certificate does not cover bucket names with dots.
+        // Default to path-style URLs for a custom endpoint, because servers other than AWS rarely
+        // have a host name for each bucket. Do the same for a bucket name with dots, because AWS's
+        // wildcard certificate does not cover such names.
         let is_virtual_by_default = custom.is_none() && !bucket.contains('.');
         let endpoint = custom.map_or_else(|| self.aws_endpoint("s3"), Ok)?;
         let is_virtual = match self.first(&["AWS_S3_ADDRESSING_STYLE"]).as_deref() {

@@ -1,7 +1,8 @@
-//! Uploads to S3: one PUT for an object that fits in a single part, otherwise a multipart upload.
+//! Uploads objects to S3. An object that fits in one part is sent in a single PUT, and a larger
+//! object uses a multipart upload. Each request of an upload is idempotent, so it can be retried.
 //!
-//! Every body carries `Content-MD5`. S3 Object Lock requires a checksum, and MD5 is the checksum
-//! that all S3-compatible servers verify. Every step can be repeated without changing the result.
+//! Every request body has a `Content-MD5` header. S3 Object Lock requires a checksum, and all
+//! S3-compatible servers verify MD5.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

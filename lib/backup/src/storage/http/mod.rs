@@ -26,8 +26,8 @@ pub(super) use self::proxy::Proxy;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The total timeout for the handshakes, sending the request and receiving the response headers.
-/// The largest request is one part of a multipart upload.
+/// The total timeout for the handshakes, sending the request and receiving the response headers. It
+/// must be long enough for the largest request, which uploads one part of a multipart upload.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest wait for the next bytes of a response body.
@@ -72,7 +72,8 @@ impl HttpClient {
         Ok((head.headers, String::from_utf8_lossy(&whole).into_owned()))
     }
 
-    /// Sends a request, and returns a successful response. Read its body with [`next_chunk`].
+    /// Sends a request. Returns the response if its HTTP status indicates success, and an error
+    /// otherwise. Read the response body with [`next_chunk`].
     pub(super) async fn send(&self, request: Request) -> Result<Response<Incoming>, Failure> {
         let server = host_and_port(&request.url);
         let response = timeout(RESPONSE_TIMEOUT, self.exchange(request)).await;

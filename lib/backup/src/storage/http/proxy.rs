@@ -52,7 +52,8 @@ impl Proxy {
         Ok(Some(proxy))
     }
 
-    /// Splits a proxy URL into its address and its `Proxy-Authorization` header.
+    /// Parses a proxy URL. Any credentials are removed from the URL and become the value of the
+    /// `Proxy-Authorization` header.
     fn new(url: &Url) -> Option<Self> {
         let matcher = Matcher::builder().all(url.as_str()).build();
         let found = matcher.intercept(&http::Uri::from_static("http://any/"))?;
@@ -64,8 +65,8 @@ impl Proxy {
 }
 
 fn is_excluded(endpoint: &Url, no_proxy: &str) -> bool {
-    // hyper-util's `Matcher` handles domains, addresses and CIDR blocks, but neither ports nor
-    // wildcards, so strip those from the `NO_PROXY` items first.
+    // hyper-util's `Matcher` supports domains, addresses and CIDR blocks, but not ports or
+    // wildcards. Strip the endpoint's port and any leading `*.` from each `NO_PROXY` item first.
     let port = format!(":{}", endpoint.port_or_known_default().unwrap_or_default());
     let entries: Vec<_> = no_proxy
         .split([',', ' '])

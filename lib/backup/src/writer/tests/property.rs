@@ -1,5 +1,5 @@
-//! Property test with random fault injection: a restore either returns the acknowledged state or
-//! fails.
+//! Property test with random fault injection. A restore must either fail, or produce the state that
+//! was acknowledged to clients. It must never succeed with wrong data.
 //!
 //! Set `BACKUP_SEEDS=FIRST..END` to run other seeds.
 
@@ -23,8 +23,9 @@ const QUIET_SECONDS: i64 = 110;
 ///
 /// - A deposed leader deletes expired objects.
 /// - Log segments in the backup overlap.
-/// - A clone of the cluster appends to the original cluster's timeline (the directory with the
-///   backup of its Raft log), either while the original still writes there or after it has left.
+/// - A clone of the cluster appends to the original cluster's backup directory while the original
+///   is still writing there.
+/// - A clone does the same after the original has stopped writing there.
 const REGRESSION_SEEDS: [u64; 7] = [140, 274, 1199, 1227, 1619, 1897, 3206];
 
 struct Run {
@@ -36,8 +37,8 @@ struct Run {
     has_deletions: bool,
     /// The maximum clock skew, in milliseconds.
     skew_max: i64,
-    /// The store states that a leader has reported as fully backed up. Each is paired with the time
-    /// at which it was most recently reported.
+    /// The store states that a leader has reported as fully backed up. Each state is paired with
+    /// the time of the latest such report.
     reported_durable: Vec<(State, i64)>,
     event_counts: BTreeMap<&'static str, u32>,
 }
@@ -107,10 +108,10 @@ impl Run {
                     let state = world.clusters[cluster].state_at(applied);
                     world.add_restored(state, Duration::from_secs(1))
                 };
-                // Sometimes the clone replaces the production cluster and takes over the production
-                // retention period. Skip this if the cluster that was cloned has a different
-                // retention period. A copy initially shares the backup of its source cluster, so
-                // both must use the same retention period.
+                // Sometimes the clone replaces the production cluster, and switches to the
+                // production retention period, `RETENTION`. A copy initially shares the backup of
+                // its source cluster, so the two must have the same retention period. The
+                // replacement is therefore skipped unless the source cluster also uses `RETENTION`.
                 let is_drill = world.clusters[cluster].retention != RETENTION;
                 if world.random.one_in(3) && !is_drill {
                     world.clusters[clone].retention = RETENTION;
@@ -171,9 +172,11 @@ impl Run {
         }
     }
 
-    /// Restores three points from the backup: the newest state, a past revision and a past time.
-    /// Checks that each successful restore returns the expected state. The restores do not specify
-    /// which Raft log history (timeline) to use, so call this only while there is a single cluster.
+    /// Runs three restores from the backup: to the newest state, to a past revision and to a past
+    /// time. Checks that each successful restore returns the expected state.
+    ///
+    /// Call this only while the test has a single cluster, because the restores do not specify
+    /// which cluster's Raft log to use.
     fn check_restores(&mut self) {
         let time = self.world.now - self.world.random.below(70_000) as i64;
         let (world, inventory) = (&self.world, self.world.inventory());
@@ -241,8 +244,9 @@ impl Run {
         self.check_recovery();
     }
 
-    /// Checks that after the faults end, either the latest state is restorable or the leader
-    /// reports a conflict with another cluster's backup.
+    /// Ends the faults, and checks that the backup recovers. The cluster's latest state must be
+    /// restorable from the backup, unless the leader reports a conflict with another cluster's
+    /// backup.
     fn check_recovery(&mut self) {
         let (world, production) = (&mut self.world, self.production);
         let clones = (0..world.clusters.len()).filter(|it| *it != production);

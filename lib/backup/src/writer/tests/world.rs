@@ -82,7 +82,8 @@ pub(super) struct Member {
     /// The time at which the member's network partition ends. Until then, the member neither
     /// applies entries nor learns that it was deposed.
     pub(super) partitioned_until: i64,
-    /// The earliest time at which the member's requests to the backup target take effect.
+    /// Simulates a slow backup target: none of this member's requests to the target takes effect
+    /// before this time.
     pub(super) delayed_until: i64,
     running: Vec<(Lane, Action, i64)>,
     finished: Vec<(Lane, Result<Outcome, String>)>,
@@ -99,8 +100,9 @@ pub(super) struct World {
     pub(super) is_flaky: bool,
     /// Whether every request to list all of a cluster's backup objects hangs forever.
     pub(super) listing_hangs: bool,
-    /// The writes and deletions that were in flight to the backup target when their sender crashed.
-    /// They still take effect, each at the time stored with it.
+    /// The writes and deletions that a member sent to the backup target, and that were still in
+    /// flight when the member crashed. Each pair holds an action and the time at which it will
+    /// nevertheless take effect.
     in_flight_after_crash: Vec<(Action, i64)>,
 }
 
@@ -140,7 +142,8 @@ impl Member {
 }
 
 impl World {
-    /// Creates a simulation with cluster 0, which has three members and one committed write.
+    /// Creates a simulation with a single cluster, `clusters[0]`. The cluster has three members and
+    /// has committed one write.
     pub(super) fn new(seed: u64, retention: Duration) -> Self {
         let mut world = Self {
             random: Random(seed),
@@ -156,14 +159,16 @@ impl World {
         world
     }
 
-    /// Adds a cluster restored from `base`, with the same cluster ID and a log that restarts at
-    /// index 1. Returns its index in `clusters`.
+    /// Adds a cluster that is restored from the state `base`. The new cluster keeps the original
+    /// cluster ID, but its Raft log starts again at index 1. Returns the new cluster's position in
+    /// `clusters`.
     pub(super) fn add_restored(&mut self, base: State, retention: Duration) -> usize {
         self.add(base, Vec::new(), retention)
     }
 
-    /// Adds a copy of the cluster `original`, with the same cluster ID and the same Raft log up to
-    /// `index`, as `--force-new-cluster` would create. Returns the copy's index in `clusters`.
+    /// Adds a copy of the cluster `original`, as `--force-new-cluster` would create. The copy has
+    /// the same cluster ID, and the same Raft log up to `index`. Returns the copy's position in
+    /// `clusters`.
     pub(super) fn add_copy(&mut self, original: usize, index: u64) -> usize {
         let original = &self.clusters[original];
         let log = original.log[..index as usize].to_vec();
@@ -280,8 +285,8 @@ impl World {
                 })
             });
             let is_connected = member.is_connected(time) && cluster.leader.is_some();
-            // Keep the member's Raft status stale for two ticks after the member resumes from a
-            // pause. This makes the backup writer act on outdated information first.
+            // After a paused member resumes, delay the update of its Raft status by two simulation
+            // steps. The test thereby forces the backup writer to act on outdated information.
             let is_connected = is_connected && time >= member.paused_until + 2 * TICK_MS;
             if is_connected {
                 member.applied = cluster.log.len() as u64;
@@ -318,7 +323,8 @@ impl World {
         Inventory::new(cluster, &heads(&self.objects))
     }
 
-    /// Restores as `quorateutl` does. Returns the state and the warnings.
+    /// Restores the backup to `target`, as `quorateutl` does. Returns the restored state and the
+    /// warnings that the restore produced.
     pub(super) fn restore(
         &self,
         inventory: &Inventory,

@@ -39,8 +39,7 @@ fn public_key_verifies_signatures_of_its_private_key() {
     }
 }
 
-/// etcd uses the exact contents of the key file as the HMAC secret, so a byte order mark is part of
-/// the secret.
+/// etcd uses the exact bytes of the key file as the HMAC secret, including any byte order mark.
 #[test]
 fn byte_order_mark_is_ignored_in_pem_but_kept_in_hmac_secret() {
     let with_bom = |pem: &str| format!("\u{feff}{}", pem.replace('\n', "\r\n"));

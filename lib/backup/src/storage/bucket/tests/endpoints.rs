@@ -9,7 +9,7 @@ use super::*;
 
 const STYLE: &str = "AWS_S3_ADDRESSING_STYLE";
 
-/// `user:p@ss:word` in Base64.
+/// The proxy authorization header for the credentials `user:p@ss:word`.
 const PROXY_CREDENTIALS: &str = "Basic dXNlcjpwQHNzOndvcmQ=";
 
 fn object_url(address: &str, variables: &[(&str, &str)]) -> Result<String, String> {

@@ -35,8 +35,8 @@ async fn every_operation_survives_every_transient_failure() {
         for fault in errors {
             assert_survives(&setup, operation, fault, 8).await;
         }
-        // With the next two faults, the server executes the request but the response is lost or cut
-        // short, so the retry must be idempotent.
+        // With the next two faults, the server executes the request, but the response is lost or
+        // truncated. The client then retries, so executing the request twice must be harmless.
         assert_survives(&setup, operation, LoseResponse, 1).await;
         assert_survives(&setup, operation, Truncate, 1).await;
     }

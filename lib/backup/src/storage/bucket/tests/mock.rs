@@ -1,5 +1,5 @@
-//! A loopback server that acts as S3 with Object Lock, as STS and as an HTTP proxy, and injects
-//! scripted faults.
+//! A mock server on the loopback interface. It acts as S3 (with Object Lock), as STS and as an HTTP
+//! proxy. Tests can script the faults that it injects.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
