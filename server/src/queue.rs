@@ -173,7 +173,7 @@ impl<T> Queue<T> {
         true
     }
 
-    /// Like [`Queue::take`], but lends `worker` to the queue during the wait. A producer can then
+    /// Like [`Queue::take`], but parks `worker` in the queue during the wait. A producer can then
     /// run the worker on the producer's own thread. The wait ends at the latest at `until` or at
     /// the worker's deadline, whichever is earlier.
     ///

@@ -292,8 +292,7 @@ impl Record {
         matches!(detail, EventKind::Sends(_) | EventKind::Hears(_))
     }
 
-    /// Returns the last `count` events on `member`, excluding the event that records the property
-    /// violation.
+    /// Returns the last `count` events on `member`, excluding the violation's own event.
     fn last_at(&self, member: MemberId, count: usize) -> Vec<EventIndex> {
         self.last_where(count, |event| {
             event.place == EventLocation::Member(member)
@@ -301,16 +300,14 @@ impl Record {
         })
     }
 
-    /// Returns the event that started the last client request whose description begins with
-    /// `prefix`.
+    /// Returns the start event of the last client request whose description begins with `prefix`.
     fn last_request(&self, prefix: &str) -> Vec<EventIndex> {
         self.last_where(1, |event| {
             matches!(event.what, EventKind::Begins(index) if self.operations[index].text.starts_with(prefix))
         })
     }
 
-    /// Finds the last Raft entry whose description begins with `prefix`, and returns the event that
-    /// created that entry.
+    /// Returns the event that created the last Raft entry whose description begins with `prefix`.
     fn last_entry(&self, prefix: &str) -> Option<EventIndex> {
         let mut entries = self.entries.iter().rev();
         let ((index, _), _) = entries.find(|(_, entry)| entry.text.starts_with(prefix))?;

@@ -337,14 +337,12 @@ impl Sweep {
         }
     }
 
-    /// Hashes the rows (key versions) in the current segment of the store's history, up to revision
-    /// `compacted`. `previous` is the revision of the previous compaction. The rows are selected as
-    /// in etcd:
+    /// Adds one batch of rows (key versions) up to revision `compacted` to the hash. `previous` is
+    /// the revision of the previous compaction. The rows are selected as in etcd:
     ///
-    /// - A row above `previous` is always hashed.
-    /// - A tombstone at exactly `previous` is never hashed.
-    /// - Any other row is hashed if this compaction keeps it. If this compaction keeps no rows at
-    ///   all, every such row is hashed.
+    /// - A row newer than `previous` is always hashed.
+    /// - An older row, or one at `previous`, is hashed if this compaction keeps that row or keeps
+    ///   nothing at all. A tombstone at `previous` is never hashed.
     fn hash(&mut self, state: &State, compacted: i64, previous: i64) {
         for row in state.history.segment(self.segment) {
             let main = state.arena.main(*row);

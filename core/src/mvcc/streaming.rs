@@ -257,9 +257,9 @@ impl OpenResponse {
         Some(())
     }
 
-    /// Runs one step of a scan over the response's unsent key-value pairs. The step replaces their
-    /// references to old checkpoint or WAL files. Returns the scan state from which the next step
-    /// continues, or `None` if no work is left.
+    /// Runs one step of a scan over the response's unsent key-value pairs. Values in old checkpoint
+    /// or WAL files are replaced with copies in current files or in memory, so that the old files
+    /// can be freed. Returns the state for the next step, or `None` if no work is left.
     fn step(&mut self, shared: &Shared) -> Option<Pass> {
         let mut pass = self.pass.take()?;
         let rows = self.rows.upgrade()?;

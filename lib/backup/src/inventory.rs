@@ -189,9 +189,9 @@ impl Inventory {
         Ok(plan)
     }
 
-    /// Fails if the cluster that wrote `subject` was running at the same time as another cluster
-    /// with the same ID. `subject` describes one timeline, which is a gapless series of backup
-    /// objects. Only the timelines in [`Self::eligible`] are searched for such a cluster.
+    /// Fails if two clusters with the same ID wrote backups at the same time. The backups in
+    /// `subject` are compared with all [`Self::eligible`] ones. Backups of the same origin conflict
+    /// if their Raft logs diverge, and others conflict if their clusters' lifetimes overlap.
     pub(crate) fn check_no_concurrent_cluster(
         &self,
         subject: &Summary,

@@ -51,7 +51,7 @@ pub struct Cause {
     /// For each scheduled fault, whether the failure still occurs without it. The order is that of
     /// the run's fault schedule.
     pub faults: Vec<Necessity>,
-    /// The estimated probability that the run goes on to fail, at evenly spaced events of the run.
+    /// The estimated probability that the run will fail later, at evenly spaced events of the run.
     /// Each estimate comes from reruns that replay the run up to that event, and then make new
     /// random choices.
     pub curve: Vec<Likelihood>,

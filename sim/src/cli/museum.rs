@@ -31,7 +31,7 @@ pub(super) struct Museum {
     /// With --causes: directory for each bug's scenario, regression test and reports.
     #[arg(long, value_name = "DIR", requires = "causes")]
     out: Option<PathBuf>,
-    /// Test failure grouping: collect N failures and check that each group matches one bug.
+    /// Collect N failures, group them by cause, and check that each group matches one bug.
     #[arg(long, value_name = "N", conflicts_with_all = ["trails", "json", "causes"], value_parser = clap::value_parser!(u64).range(1..=100_000))]
     groups: Option<u64>,
     /// Print one JSON object per bug instead of a table.

@@ -103,8 +103,7 @@ async fn stopped_cluster() -> Cluster {
     members
 }
 
-/// Asserts that `recover` fails with `reason`, and that it creates no archive in the member's data
-/// directory.
+/// Asserts that `recover` fails with `reason`, and that it adds nothing to the data directory.
 fn assert_refused(member: &Member, reason: &str) {
     let (succeeded, text) = recover(&member.data_dir, "yes");
     assert!(!succeeded && text.contains(reason), "{text}");

@@ -269,8 +269,8 @@ impl Generator {
         }
     }
 
-    /// Generates a delete for use in a transaction. Its `range_end` is never `\0`, which means "all
-    /// keys from `key` on". etcd 3.7 fails to detect that such a delete overlaps a put in the same
+    /// Generates a delete with a bounded range, for use in a transaction. etcd 3.7 has a bug with
+    /// unbounded ranges (a `range_end` of `\0`): it misses an overlap with a put in the same
     /// transaction, and executes both instead of rejecting the transaction.
     fn delete_in_txn(&mut self) -> pb::DeleteRangeRequest {
         let mut delete = self.delete_range();

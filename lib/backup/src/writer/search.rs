@@ -96,8 +96,8 @@ struct Candidate {
 }
 
 /// A timeline (the backup of one Raft log) that was last written by Quorate 0.1.0. That version
-/// writes no `Head`, the record of a leader's upload progress. The last uploaded Raft log position
-/// is therefore read from the timeline's segments.
+/// stores no `Head`, the record of a leader's upload progress. `head` is therefore reconstructed
+/// from `segments`, the uploaded batches of Raft entries.
 #[derive(Debug)]
 struct HeadlessTimeline {
     head: Head,

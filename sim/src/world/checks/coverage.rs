@@ -56,7 +56,7 @@ impl Coverage {
         }
     }
 
-    /// Returns whether the number of membership changes has grown since the last call.
+    /// Stores the number of membership changes, and returns whether it differs from the last one.
     pub(crate) fn is_new_membership(&mut self, changes: usize) -> bool {
         std::mem::replace(&mut self.membership_changes, changes) != changes
     }

@@ -1,7 +1,7 @@
 //! Predicts the result of starting Quorate on a data directory from etcd 3.5 or older: the
 //! membership that Quorate starts with, and the v2 keys that it drops.
 //!
-//! Those etcd versions build their member list from the v2 store and the WAL, and ignore the
+//! These etcd versions build their member list from the v2 store and the WAL, and ignore the
 //! `members` bucket in bbolt. Quorate also uses the v2 store and the WAL, so it will start with the
 //! member list that etcd currently reports.
 
