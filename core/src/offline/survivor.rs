@@ -54,7 +54,7 @@ impl Survivor {
     /// write.
     ///
     /// # Errors
-    /// Fails if the disk holds no usable member data, or if the member was removed from its cluster.
+    /// Fails if the disk holds no usable member data, or if the cluster has removed the member.
     pub fn read<D: Disk + Clone>(
         disk: D,
         log: wal::Options,
