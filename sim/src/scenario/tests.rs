@@ -206,13 +206,13 @@ fn unknown_name_errors_list_the_valid_names() {
     "#]]
     .assert_eq(&errors);
     let errors = errors_of_lines(&[
-        "target = \"everybody\"\n",
+        "target = \"all-nodes\"\n",
         "[[fault]]\ndo = \"pause\"\nnode = \"m4\"\nfrom = \"1s\"\n",
         "[[fault]]\ndo = \"pause\"\nnode = \"cut.target\"\nfrom = \"1s\"\n",
     ]);
     expect![[r#"
-        x.toml:5:10: found "everybody", expected one of "any", "each-member", "leader", "follower"
-         5 | target = "everybody"
+        x.toml:5:10: found "all-nodes", expected one of "any", "each-member", "leader", "follower"
+         5 | target = "all-nodes"
            |          ^^^^^^^^^^^
         x.toml:7:8: found "m4", expected "any", "leader", "follower", "m1" to "m3", "ID.target" or "not ID.target", where ID names an earlier fault
          7 | node = "m4"
