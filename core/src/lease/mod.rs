@@ -302,6 +302,12 @@ impl Lessor {
             .map(|(_, key)| &**key)
     }
 
+    /// Returns the first key at or after `from` that is attached to a lease.
+    pub(crate) fn first_key_from(&self, id: LeaseId, from: &[u8]) -> Option<&[u8]> {
+        let (lease, key) = self.attachments.range((id, Box::from(from))..).next()?;
+        (*lease == id).then_some(key)
+    }
+
     /// Resets a lease to its full TTL, if this member is the leader and the lease has not expired.
     pub fn renew(&mut self, now: Time, id: LeaseId) -> Renewal {
         let Some(schedule) = &mut self.schedule else {
