@@ -45,10 +45,11 @@ impl Auth {
         if let Some(result) = self.apply_query(index, header, request) {
             return Some(result);
         }
-        let mut rules = (*self.rules).clone();
-        let changed = rules.change(request)?;
+        if !is_change(request) {
+            return None;
+        }
+        let changed = self.update(|rules| Arc::make_mut(rules).change(request))?;
         if changed == Ok(Changed::Yes) {
-            self.publish(rules);
             self.queue_token_changes(request);
         }
         Some(changed.map(|_| Response::AuthChanged(header)))
@@ -80,7 +81,8 @@ impl Auth {
             })));
         }
         if let Some(get) = &request.auth_user_get {
-            return Some(rules.existing_user(&get.name).map(|User { roles, .. }| {
+            return Some(rules.existing_user(&get.name).map(|user| {
+                let roles = user.roles.clone();
                 Response::UserGet(pb::AuthUserGetResponse { header, roles })
             }));
         }
@@ -146,6 +148,21 @@ impl Auth {
     }
 }
 
+/// Returns whether `request` changes users or roles, or enables or disables authentication.
+pub(super) fn is_change(request: &pb::InternalRaftRequest) -> bool {
+    request.auth_enable.is_some()
+        || request.auth_disable.is_some()
+        || request.auth_user_add.is_some()
+        || request.auth_user_delete.is_some()
+        || request.auth_user_change_password.is_some()
+        || request.auth_user_grant_role.is_some()
+        || request.auth_user_revoke_role.is_some()
+        || request.auth_role_add.is_some()
+        || request.auth_role_grant_permission.is_some()
+        || request.auth_role_revoke_permission.is_some()
+        || request.auth_role_delete.is_some()
+}
+
 type ChangeResult = Result<Changed, RequestError>;
 
 /// Whether a successful auth request changed the auth state (`Rules`), such as the users and roles.
@@ -158,8 +175,8 @@ enum Changed {
 
 impl Rules {
     /// Applies the auth change in `request` to `self`. Returns `None` if `request` is not an auth
-    /// change. The caller must call this method on a copy of the current `Rules`, and must discard
-    /// the copy if the result is an error or [`Changed::No`].
+    /// change. There is no rollback, so each change must validate the request before it modifies
+    /// anything.
     fn change(&mut self, request: &pb::InternalRaftRequest) -> Option<ChangeResult> {
         if request.auth_enable.is_some() {
             return Some(self.enable());
@@ -229,13 +246,12 @@ impl Rules {
         None
     }
 
-    fn existing_user(&self, name: &str) -> Result<User, RequestError> {
-        self.user(name).cloned().ok_or(RequestError::UserNotFound)
+    fn existing_user(&self, name: &str) -> Result<&User, RequestError> {
+        self.user(name).ok_or(RequestError::UserNotFound)
     }
 
-    fn existing_role(&self, name: &str) -> Result<Role, RequestError> {
-        let role = self.roles.get(name.as_bytes());
-        Ok(Role::clone(role.ok_or(RequestError::RoleNotFound)?))
+    fn existing_role(&self, name: &str) -> Result<&Role, RequestError> {
+        self.role(name).ok_or(RequestError::RoleNotFound)
     }
 
     fn add_user(&mut self, add: &pb::AuthUserAddRequest) -> ChangeResult {
@@ -253,7 +269,7 @@ impl Rules {
         if !is_without_password(&user) {
             user.password = decode_password_hash(&add.hashed_password)?;
         }
-        self.put_user(user);
+        self.insert_user(user);
         Ok(Changed::Yes)
     }
 
@@ -261,26 +277,23 @@ impl Rules {
         if self.is_enabled() && name == ROOT {
             return Err(RequestError::InvalidAuthMgmt);
         }
-        self.users
-            .remove(name.as_bytes())
-            .ok_or(RequestError::UserNotFound)?;
+        self.remove_user(name).ok_or(RequestError::UserNotFound)?;
         Ok(Changed::Yes)
     }
 
     fn change_password(&mut self, change: &pb::AuthUserChangePasswordRequest) -> ChangeResult {
-        let mut user = self.existing_user(&change.name)?;
-        user.password = if is_without_password(&user) {
+        let hash = if is_without_password(self.existing_user(&change.name)?) {
             Bytes::new()
         } else {
             decode_password_hash(&change.hashed_password)?
         };
-        self.put_user(user);
+        self.set_password(&change.name, hash);
         Ok(Changed::Yes)
     }
 
     /// Grants a role to a user. The `root` role can be granted before it exists.
     fn grant_role(&mut self, name: &str, role: &str) -> ChangeResult {
-        let mut user = self.existing_user(name)?;
+        let user = self.existing_user(name)?;
         if role != ROOT {
             self.existing_role(role)?;
         }
@@ -290,8 +303,7 @@ impl Rules {
         else {
             return Ok(Changed::No);
         };
-        user.roles.insert(at, role.to_string());
-        self.put_user(user);
+        self.link_role(name, role, at);
         Ok(Changed::Yes)
     }
 
@@ -299,13 +311,11 @@ impl Rules {
         if self.is_enabled() && name == ROOT && role == ROOT {
             return Err(RequestError::InvalidAuthMgmt);
         }
-        let mut user = self.existing_user(name)?;
-        let before = user.roles.len();
-        user.roles.retain(|existing| existing != role);
-        if user.roles.len() == before {
+        let user = self.existing_user(name)?;
+        if !user.roles.iter().any(|existing| existing == role) {
             return Err(RequestError::RoleNotGranted);
         }
-        self.put_user(user);
+        self.unlink_role(name, role);
         Ok(Changed::Yes)
     }
 
@@ -316,9 +326,7 @@ impl Rules {
         if self.roles.contains_key(name.as_bytes()) {
             return Err(RequestError::RoleAlreadyExist);
         }
-        // A user can be granted the `root` role before that role is created. The key ranges that
-        // such a user can access need no update here, because a new role has no permissions.
-        self.put_role(Role {
+        self.insert_role(Role {
             name: Bytes::copy_from_slice(name.as_bytes()),
             key_permission: Vec::new(),
         });
@@ -329,13 +337,7 @@ impl Rules {
         if self.is_enabled() && name == ROOT {
             return Err(RequestError::InvalidAuthMgmt);
         }
-        self.roles
-            .remove(name.as_bytes())
-            .ok_or(RequestError::RoleNotFound)?;
-        for mut user in self.users_with(name.as_bytes()) {
-            user.roles.retain(|existing| existing != name);
-            self.put_user(user);
-        }
+        self.remove_role(name).ok_or(RequestError::RoleNotFound)?;
         Ok(Changed::Yes)
     }
 
@@ -347,8 +349,8 @@ impl Rules {
         if !ranges::is_valid(&requested.key, &requested.range_end) {
             return Err(RequestError::InvalidAuthMgmt);
         }
-        let mut role = self.existing_role(&grant.name)?;
-        let permissions = &mut role.key_permission;
+        self.existing_role(&grant.name)?;
+        let permissions = self.permissions_mut(&grant.name);
         // A role can have several permissions with the same start key. Like etcd, look only at the
         // first of these permissions. Update that permission if its range end also matches.
         // Otherwise add a new permission, even if a later permission has exactly the requested
@@ -372,20 +374,19 @@ impl Rules {
                 permissions.insert(after, permission);
             }
         }
-        self.put_role(role);
         Ok(Changed::Yes)
     }
 
     fn revoke_permission(&mut self, revoke: &pb::AuthRoleRevokePermissionRequest) -> ChangeResult {
-        let mut role = self.existing_role(&revoke.role)?;
-        let before = role.key_permission.len();
-        role.key_permission.retain(|existing| {
-            existing.key != revoke.key || existing.range_end != revoke.range_end
-        });
-        if role.key_permission.len() == before {
+        let is_revoked = |existing: &Permission| {
+            existing.key == revoke.key && existing.range_end == revoke.range_end
+        };
+        let role = self.existing_role(&revoke.role)?;
+        if !role.key_permission.iter().any(is_revoked) {
             return Err(RequestError::PermissionNotGranted);
         }
-        self.put_role(role);
+        let permissions = self.permissions_mut(&revoke.role);
+        permissions.retain(|existing| !is_revoked(existing));
         Ok(Changed::Yes)
     }
 }
@@ -413,9 +414,9 @@ fn decode_password_hash(base64: &str) -> Result<Bytes, RequestError> {
 
 /// Returns the permissions that `RoleGet` reports. The `root` role always reports read-write access
 /// to all keys, regardless of its stored permissions.
-fn reported_permissions(role: Role) -> Vec<Permission> {
+fn reported_permissions(role: &Role) -> Vec<Permission> {
     if role.name != ROOT {
-        return role.key_permission;
+        return role.key_permission.clone();
     }
     vec![Permission {
         perm_type: Type::Readwrite as i32,
@@ -424,7 +425,7 @@ fn reported_permissions(role: Role) -> Vec<Permission> {
     }]
 }
 
-fn names<T>(records: &BTreeMap<Bytes, Arc<T>>) -> Vec<String> {
+fn names<T>(records: &BTreeMap<Bytes, T>) -> Vec<String> {
     records
         .keys()
         .map(|name| String::from_utf8_lossy(name).into_owned())

@@ -5,13 +5,13 @@
 //! This module therefore never hashes passwords, generates random values or expires tokens.
 //! Applying an entry can have two effects:
 //!
-//! - It publishes new [`Rules`], the immutable set of users and roles. A request that goes through
-//!   the Raft log is checked against the rules when its entry is applied. Reads, watches and logins
-//!   are checked on other threads before they run, through an [`AuthView`].
+//! - It changes the [`Rules`], the set of users and roles. A request that goes through the Raft log
+//!   is checked against the rules when its entry is applied. Reads, watches and logins are checked
+//!   on other threads before they run, through an [`AuthView`].
 //! - It emits a [`TokenChange`], with which the server updates its table of valid tokens.
 //!
-//! Each user has a cache of the key ranges that its roles permit. The cache is rebuilt when a role
-//! changes and when a checkpoint is loaded, and is never persisted. [`Rules::check`] verifies it.
+//! Each user has a cache of the key ranges that its roles permit. The cache is filled on first use,
+//! is cleared when a role changes, and is never persisted. [`Rules::check`] verifies it.
 //!
 //! Invariant: new rules are published before the next entry is applied. A read that passed its
 //! permission check is therefore still authorized if the auth revision is unchanged when the read
@@ -82,7 +82,8 @@ pub struct AuthView {
 struct Shared {
     /// Whether authentication is enabled. Every request reads this flag, so it is outside the lock.
     enabled: AtomicBool,
-    rules: RwLock<Arc<Rules>>,
+    /// `None` only while [`Auth::update`] holds the write lock.
+    rules: RwLock<Option<Arc<Rules>>>,
 }
 
 impl Auth {
@@ -93,7 +94,7 @@ impl Auth {
         Self {
             shared: Arc::new(Shared {
                 enabled: AtomicBool::new(rules.is_enabled()),
-                rules: RwLock::new(Arc::clone(&rules)),
+                rules: RwLock::new(Some(Arc::clone(&rules))),
             }),
             rules,
             token_changes: Vec::new(),
@@ -104,7 +105,9 @@ impl Auth {
     /// Replaces all users and roles with those in `contents`, which comes from a snapshot. Existing
     /// [`AuthView`]s see the new users and roles.
     pub fn replace(&mut self, contents: AuthContents) {
-        self.publish(Rules::restore(contents));
+        let restored = Arc::new(Rules::restore(contents));
+        // Free the old rules after `update` has released the lock.
+        drop(self.update(|rules| std::mem::replace(rules, restored)));
     }
 
     /// Returns the auth data to write to a checkpoint.
@@ -158,13 +161,17 @@ impl Auth {
         );
     }
 
-    fn publish(&mut self, rules: Rules) {
-        self.rules = Arc::new(rules);
+    /// Runs `change` on the rules and publishes the result. Meanwhile the shared reference is
+    /// released, so `Arc::make_mut` copies the rules only if a reader is still using them.
+    fn update<T>(&mut self, change: impl FnOnce(&mut Arc<Rules>) -> T) -> T {
         self.is_checked.set(false);
         let Shared { enabled, rules } = &*self.shared;
         let mut shared = rules.write().unwrap_or_else(PoisonError::into_inner);
-        *shared = Arc::clone(&self.rules);
+        *shared = None;
+        let result = change(&mut self.rules);
+        *shared = Some(Arc::clone(&self.rules));
         enabled.store(self.rules.is_enabled(), Ordering::Release);
+        result
     }
 }
 
@@ -180,9 +187,11 @@ impl AuthView {
         self.shared.enabled.load(Ordering::Acquire)
     }
 
-    /// Returns the current users, roles and permissions.
+    /// Returns the current users, roles and permissions. Drop the result soon, because an auth
+    /// change must copy the tables of users and roles while a reader holds them.
     pub fn rules(&self) -> Arc<Rules> {
         let rules = self.shared.rules.read();
-        Arc::clone(&rules.unwrap_or_else(PoisonError::into_inner))
+        let rules = rules.unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(rules.as_ref().expect("no auth change has panicked"))
     }
 }

@@ -3,7 +3,9 @@
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
-use super::rules::{Access, has_role};
+use super::change::is_change;
+use super::ranges::Access;
+use super::rules::has_role;
 use super::{Identity, Rules};
 use crate::error::RequestError;
 use crate::lease::Lessor;
@@ -15,19 +17,8 @@ pub(crate) fn permit_admin(
     identity: &Identity,
     request: &pb::InternalRaftRequest,
 ) -> Result<(), RequestError> {
-    let needs_admin = request.auth_enable.is_some()
-        || request.auth_disable.is_some()
-        || request.auth_user_add.is_some()
-        || request.auth_user_delete.is_some()
-        || request.auth_user_change_password.is_some()
-        || request.auth_user_grant_role.is_some()
-        || request.auth_user_revoke_role.is_some()
-        || request.auth_role_add.is_some()
-        || request.auth_role_grant_permission.is_some()
-        || request.auth_role_revoke_permission.is_some()
-        || request.auth_role_delete.is_some()
-        || request.auth_user_list.is_some()
-        || request.auth_role_list.is_some();
+    let needs_admin =
+        is_change(request) || request.auth_user_list.is_some() || request.auth_role_list.is_some();
     if needs_admin {
         rules.permit_admin(identity)
     } else {

@@ -1,14 +1,17 @@
-//! An immutable set of users and roles, and the permission checks against it.
+//! The set of users and roles, and the permission checks against it.
+//!
+//! Roles and users cache their key ranges. A permission check fills the caches that it needs, and a
+//! change only clears the caches that it affects.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, Role, User};
 
 use super::ROOT;
-use super::ranges::KeyRanges;
+use super::ranges::{Access, RoleRanges, UserRanges};
 use crate::checkpoint::AuthContents;
 use crate::error::RequestError;
 use crate::museum::failpoint;
@@ -24,42 +27,51 @@ pub struct Identity {
     pub revision: u64,
 }
 
-/// The users and roles at one auth revision. A change creates a new copy (copy-on-write).
+/// The users and roles at one auth revision. A reader never sees them change (copy-on-write).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rules {
     /// Whether authentication is enabled, or `None` if it has never been enabled. While this field
     /// is `None`, checkpoints omit etcd's `authEnabled` key.
     pub(super) enabled: Option<bool>,
     pub(super) revision: u64,
-    pub(super) users: BTreeMap<Bytes, Arc<Account>>,
-    pub(super) roles: BTreeMap<Bytes, Arc<Role>>,
+    pub(super) users: BTreeMap<Bytes, Account>,
+    pub(super) roles: BTreeMap<Bytes, Arc<StoredRole>>,
+    /// The names of the users that hold each role. Has no entry for a role that no user holds.
+    holders: BTreeMap<Bytes, Arc<BTreeSet<Bytes>>>,
 }
 
-/// A user and the key ranges that the user can read and write. The ranges are the union of the
-/// permissions of all the user's roles.
-#[derive(Debug, PartialEq)]
+/// A user and the key ranges that the user can read and write.
+///
+/// Copies of [`Rules`] must not share an account, because they can differ in the permissions of the
+/// user's roles, and a reader of either copy can fill the cache.
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Account {
-    pub(super) user: User,
-    reads: KeyRanges,
-    writes: KeyRanges,
+    user: Arc<User>,
+    ranges: Cache<UserRanges>,
 }
 
-/// The kind of access to keys that a request needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
-    Read,
-    Write,
+/// A role and the key ranges that it permits.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct StoredRole {
+    role: Role,
+    /// If this cache is empty, so are the caches of all users that hold the role.
+    ranges: Cache<Arc<RoleRanges>>,
 }
+
+/// A value that is computed on first use. It is derived state, so comparisons ignore it.
+#[derive(Clone, Debug)]
+struct Cache<T>(OnceLock<T>);
 
 impl Rules {
     pub(super) fn restore(contents: AuthContents) -> Self {
-        let by_name = |role: Role| (role.name.clone(), Arc::new(role));
-        let roles = contents.roles.into_iter().map(by_name).collect();
+        let by_name = |role: Role| (role.name.clone(), StoredRole::new(role));
+        let users = accounts(contents.users);
         Self {
             enabled: contents.enabled,
             revision: contents.revision,
-            users: accounts(contents.users, &roles),
-            roles,
+            holders: holders(&users),
+            users,
+            roles: contents.roles.into_iter().map(by_name).collect(),
         }
     }
 
@@ -70,9 +82,13 @@ impl Rules {
             users: self
                 .users
                 .values()
-                .map(|account| account.user.clone())
+                .map(|account| User::clone(&account.user))
                 .collect(),
-            roles: self.roles.values().map(|role| (**role).clone()).collect(),
+            roles: self
+                .roles
+                .values()
+                .map(|stored| stored.role.clone())
+                .collect(),
         }
     }
 
@@ -88,7 +104,13 @@ impl Rules {
 
     /// Returns the stored record of the named user.
     pub fn user(&self, name: &str) -> Option<&User> {
-        self.users.get(name.as_bytes()).map(|account| &account.user)
+        self.users
+            .get(name.as_bytes())
+            .map(|account| &*account.user)
+    }
+
+    pub(super) fn role(&self, name: &str) -> Option<&Role> {
+        self.roles.get(name.as_bytes()).map(|stored| &stored.role)
     }
 
     /// Returns whether `role` would have more access than requested after `granted` is applied,
@@ -99,7 +121,7 @@ impl Rules {
     /// old permission and adds `granted` as a duplicate. Quorate must do the same, so that members
     /// do not diverge.
     pub fn grant_leaves_stale_permission(&self, role: &str, granted: &Permission) -> bool {
-        let Some(role) = self.roles.get(role.as_bytes()) else {
+        let Some(role) = self.role(role) else {
             return false;
         };
         let permissions = role.key_permission.iter();
@@ -147,8 +169,22 @@ impl Rules {
         range_end: &[u8],
         access: Access,
     ) -> Result<(), RequestError> {
+        match self.ranges_of(identity)? {
+            Some(ranges) if !ranges.covers(key, range_end, access) => {
+                Err(RequestError::PermissionDenied)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the key ranges to which `identity` is restricted, or `None` if it may access all
+    /// keys.
+    pub(super) fn ranges_of(
+        &self,
+        identity: &Identity,
+    ) -> Result<Option<&UserRanges>, RequestError> {
         if !self.is_enabled() {
-            return Ok(());
+            return Ok(None);
         }
         if identity.revision == 0 {
             return Err(RequestError::UserEmpty);
@@ -160,52 +196,127 @@ impl Rules {
             .users
             .get(identity.user.as_bytes())
             .ok_or(RequestError::PermissionDenied)?;
-        let ranges = match access {
-            Access::Read => &account.reads,
-            Access::Write => &account.writes,
-        };
-        if has_role(&account.user, ROOT) || ranges.covers(key, range_end) {
-            Ok(())
-        } else {
-            Err(RequestError::PermissionDenied)
+        if has_role(&account.user, ROOT) {
+            return Ok(None);
+        }
+        let merge = || self.merge_roles(&account.user);
+        Ok(Some(account.ranges.0.get_or_init(merge)))
+    }
+
+    /// Combines the ranges of the user's roles. Roles that do not exist are skipped, because etcd
+    /// allows granting the role `root` to a user before that role is created.
+    fn merge_roles(&self, user: &User) -> UserRanges {
+        let names = user.roles.iter();
+        let roles = names.filter_map(|name| self.roles.get(name.as_bytes()));
+        UserRanges::new(roles.map(|role| role.ranges()).collect())
+    }
+
+    /// Inserts a new user, who must have no roles.
+    pub(super) fn insert_user(&mut self, user: User) {
+        self.users.insert(user.name.clone(), Account::new(user));
+    }
+
+    pub(super) fn remove_user(&mut self, name: &str) -> Option<()> {
+        let account = self.users.remove(name.as_bytes())?;
+        for role in &account.user.roles {
+            self.remove_holder(role, name);
+        }
+        Some(())
+    }
+
+    /// Sets the password hash of an existing user.
+    pub(super) fn set_password(&mut self, name: &str, hash: Bytes) {
+        Arc::make_mut(&mut self.account_mut(name.as_bytes()).user).password = hash;
+    }
+
+    /// Grants `role` to an existing user. `at` is its position in the user's sorted list of roles.
+    pub(super) fn link_role(&mut self, name: &str, role: &str, at: usize) {
+        let account = self.account_mut(name.as_bytes());
+        account.roles_mut().insert(at, role.to_string());
+        let name = account.user.name.clone();
+        let holders = self.holders.entry(Bytes::copy_from_slice(role.as_bytes()));
+        Arc::make_mut(holders.or_default()).insert(name);
+    }
+
+    /// Revokes `role` from an existing user.
+    pub(super) fn unlink_role(&mut self, name: &str, role: &str) {
+        let roles = self.account_mut(name.as_bytes()).roles_mut();
+        roles.retain(|existing| existing != role);
+        self.remove_holder(role, name);
+    }
+
+    /// Inserts a new role. Users can hold it already, if it is the `root` role.
+    pub(super) fn insert_role(&mut self, role: Role) {
+        self.clear_ranges_of_holders(&role.name);
+        self.roles.insert(role.name.clone(), StoredRole::new(role));
+    }
+
+    /// Removes a role, and revokes it from all users.
+    pub(super) fn remove_role(&mut self, name: &str) -> Option<()> {
+        self.roles.remove(name.as_bytes())?;
+        let holders = self.holders.remove(name.as_bytes()).unwrap_or_default();
+        for user in holders.iter() {
+            let roles = self.account_mut(user).roles_mut();
+            roles.retain(|existing| existing != name);
+        }
+        Some(())
+    }
+
+    /// Returns the permissions of an existing role, and clears the caches that depend on them.
+    pub(super) fn permissions_mut(&mut self, role: &str) -> &mut Vec<Permission> {
+        if self.roles[role.as_bytes()].ranges.0.get().is_some() {
+            self.clear_ranges_of_holders(role.as_bytes());
+        }
+        let stored = self.roles.get_mut(role.as_bytes());
+        let stored = Arc::make_mut(stored.expect("the role exists"));
+        stored.ranges.0.take();
+        &mut stored.role.key_permission
+    }
+
+    fn account_mut(&mut self, name: &[u8]) -> &mut Account {
+        #[cfg(test)]
+        super::tests::count_steps(1);
+        self.users.get_mut(name).expect("the user exists")
+    }
+
+    fn clear_ranges_of_holders(&mut self, role: &[u8]) {
+        if let Some(holders) = self.holders.get(role).cloned() {
+            for user in holders.iter() {
+                self.account_mut(user).ranges.0.take();
+            }
         }
     }
 
-    /// Inserts or replaces a user, and recomputes its key ranges from its roles.
-    pub(super) fn put_user(&mut self, user: User) {
-        let account = Account::new(user, &self.roles);
-        self.users
-            .insert(account.user.name.clone(), Arc::new(account));
-    }
-
-    /// Inserts or replaces a role, and recomputes the key ranges of the users that hold it.
-    pub(super) fn put_role(&mut self, role: Role) {
-        let name = role.name.clone();
-        self.roles.insert(name.clone(), Arc::new(role));
-        for user in self.users_with(&name) {
-            self.put_user(user);
+    fn remove_holder(&mut self, role: &str, user: &str) {
+        if let Some(holders) = self.holders.get_mut(role.as_bytes()) {
+            Arc::make_mut(holders).remove(user.as_bytes());
+            if holders.is_empty() {
+                self.holders.remove(role.as_bytes());
+            }
         }
-    }
-
-    pub(super) fn users_with(&self, role: &[u8]) -> Vec<User> {
-        let holds_role = |user: &User| user.roles.iter().any(|name| name.as_bytes() == role);
-        self.users
-            .values()
-            .filter(|account| holds_role(&account.user))
-            .map(|account| account.user.clone())
-            .collect()
     }
 
     /// Checks the invariants, and panics with the name of a violated one.
     pub fn check(&self) {
         for (name, account) in &self.users {
             assert_eq!(*name, account.user.name, "users_are_stored_by_name");
-            let fresh = Account::new(account.user.clone(), &self.roles);
-            assert_eq!(fresh, **account, "merged_permissions_follow_from_the_roles");
+            if let Some(cached) = account.ranges.0.get() {
+                let fresh = self.merge_roles(&account.user);
+                assert_eq!(fresh, *cached, "merged_permissions_follow_from_the_roles");
+            }
         }
-        for (name, role) in &self.roles {
-            assert_eq!(*name, role.name, "roles_are_stored_by_name");
+        for (name, stored) in &self.roles {
+            assert_eq!(*name, stored.role.name, "roles_are_stored_by_name");
+            if let Some(cached) = stored.ranges.0.get() {
+                let fresh = RoleRanges::new(&stored.role.key_permission);
+                assert_eq!(fresh, **cached, "merged_permissions_follow_from_the_roles");
+            }
         }
+        assert_eq!(
+            self.holders,
+            holders(&self.users),
+            "holders_follow_from_the_users"
+        );
         if self.is_enabled() {
             assert!(
                 self.user(ROOT).is_some_and(|root| has_role(root, ROOT)),
@@ -216,37 +327,60 @@ impl Rules {
 }
 
 impl Account {
-    /// Merges the permissions of the user's roles. Roles that do not exist are skipped, because
-    /// etcd allows granting the role `root` to a user before that role is created.
-    fn new(user: User, roles: &BTreeMap<Bytes, Arc<Role>>) -> Self {
-        let permissions: Vec<&Permission> = user
-            .roles
-            .iter()
-            .filter_map(|name| roles.get(name.as_bytes()))
-            .flat_map(|role| &role.key_permission)
-            .collect();
-        let allows = |wanted: Type| {
-            let matches_type =
-                move |permission: &&&Permission| match Type::try_from(permission.perm_type) {
-                    Ok(kind) => kind == wanted || kind == Type::Readwrite,
-                    Err(_) => false,
-                };
-            KeyRanges::union(permissions.iter().filter(matches_type).copied())
-        };
+    fn new(user: User) -> Self {
         Self {
-            reads: allows(Type::Read),
-            writes: allows(Type::Write),
-            user,
+            user: Arc::new(user),
+            ranges: Cache(OnceLock::new()),
         }
+    }
+
+    /// Returns the names of the user's roles, and clears the cache that depends on them.
+    fn roles_mut(&mut self) -> &mut Vec<String> {
+        self.ranges.0.take();
+        &mut Arc::make_mut(&mut self.user).roles
     }
 }
 
-/// Maps each user name to an `Account`. An account holds the user and the key ranges that the user
-/// may read and write, merged from all of the user's roles.
-fn accounts(users: Vec<User>, roles: &BTreeMap<Bytes, Arc<Role>>) -> BTreeMap<Bytes, Arc<Account>> {
-    failpoint!(PermissionsUnmerged if !users.is_empty() => let roles = &BTreeMap::new());
-    let account = |user: User| (user.name.clone(), Arc::new(Account::new(user, roles)));
+impl StoredRole {
+    fn new(role: Role) -> Arc<Self> {
+        let ranges = Cache(OnceLock::new());
+        Arc::new(Self { role, ranges })
+    }
+
+    fn ranges(&self) -> Arc<RoleRanges> {
+        let merge = || Arc::new(RoleRanges::new(&self.role.key_permission));
+        Arc::clone(self.ranges.0.get_or_init(merge))
+    }
+}
+
+impl<T> PartialEq for Cache<T> {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+/// Maps each user name to an `Account`.
+fn accounts(users: Vec<User>) -> BTreeMap<Bytes, Account> {
+    let ranges = OnceLock::new();
+    failpoint!(PermissionsUnmerged if !users.is_empty() => let ranges = OnceLock::from(UserRanges::default()));
+    let account = |user: User| {
+        let (user, ranges) = (Arc::new(user), Cache(ranges.clone()));
+        (user.name.clone(), Account { user, ranges })
+    };
     users.into_iter().map(account).collect()
+}
+
+/// Maps each role name to the names of the users that hold the role.
+fn holders(users: &BTreeMap<Bytes, Account>) -> BTreeMap<Bytes, Arc<BTreeSet<Bytes>>> {
+    let mut holders = BTreeMap::<&str, BTreeSet<Bytes>>::new();
+    for (name, account) in users {
+        for role in &account.user.roles {
+            holders.entry(role).or_default().insert(name.clone());
+        }
+    }
+    let entry =
+        |(role, users): (&str, _)| (Bytes::copy_from_slice(role.as_bytes()), Arc::new(users));
+    holders.into_iter().map(entry).collect()
 }
 
 /// Returns whether `user` holds `role`. Requires `user.roles` to be sorted.

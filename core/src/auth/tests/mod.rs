@@ -3,11 +3,13 @@
 mod changes;
 mod model;
 mod permissions;
+mod scaling;
 
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb::{self as pb, InternalRaftRequest as RaftRequest};
 
+pub(super) use self::scaling::count_steps;
 use super::{Auth, Identity, TokenChange};
 use crate::error::RequestError::{self, *};
 use crate::response::Response;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::auth::rules::Access;
+use crate::auth::ranges::Access;
 use crate::testing::requests::is_in_range;
 
 const USERS: [&str; 3] = ["alice", "bob", "root"];
@@ -234,6 +234,10 @@ proptest! {
             prop_assert_eq!(result, expected, "{:?}", step);
             prop_assert_eq!(auth.rules().revision(), 1 + model.changes);
             prop_assert_eq!(auth.rules().is_enabled(), model.enabled);
+            // Fill the caches, so that the next step must clear the ones that it affects.
+            for user in USERS {
+                let _ = auth.rules().permit_range(&identity_of(&auth, user), b"a", b"");
+            }
         }
         for (user, access) in USERS.iter().flat_map(|user| [(user, Access::Read), (user, Access::Write)]) {
             for (key, end) in KEYS.iter().flat_map(|key| ENDS.iter().map(move |end| (*key, *end))) {
