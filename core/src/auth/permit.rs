@@ -1,10 +1,12 @@
 //! Authorizes requests. Checks run in etcd's order, which determines the error that is returned.
 
+use std::collections::BTreeSet;
+
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
 use super::change::is_change;
-use super::ranges::Access;
+use super::ranges::{Access, End};
 use super::rules::has_role;
 use super::{Identity, Rules};
 use crate::error::RequestError;
@@ -34,7 +36,7 @@ pub(crate) fn permit(
     identity: &Identity,
     request: &pb::InternalRaftRequest,
 ) -> Result<(), RequestError> {
-    let authorizer = Authorizer::new(rules, lessor, identity);
+    let mut authorizer = Authorizer::new(rules, lessor, identity);
     let admin_unless = |is_exempt| match is_exempt {
         true => Ok(()),
         false => rules.permit_admin(identity),
@@ -94,10 +96,11 @@ pub(crate) fn permit_lease(
     let authorizer = Authorizer::new(rules, lessor, identity);
     match lease {
         Some(lease) => authorizer.lease(lease, access),
+        None if rules.permit_admin(identity).is_ok() => Ok(()),
+        // The order does not matter, because every forbidden key causes the same error.
         None => lessor
-            .leases()
-            .into_iter()
-            .try_for_each(|lease| authorizer.lease(lease, access)),
+            .export()
+            .try_for_each(|lease| authorizer.lease(LeaseId(lease.id), access)),
     }
 }
 
@@ -105,6 +108,8 @@ struct Authorizer<'a> {
     rules: &'a Rules,
     lessor: &'a Lessor,
     identity: &'a Identity,
+    /// The leases that earlier puts of this request have checked.
+    checked_leases: BTreeSet<LeaseId>,
 }
 
 impl<'a> Authorizer<'a> {
@@ -113,6 +118,7 @@ impl<'a> Authorizer<'a> {
             rules,
             lessor,
             identity,
+            checked_leases: BTreeSet::new(),
         }
     }
 
@@ -123,9 +129,11 @@ impl<'a> Authorizer<'a> {
     /// Checks the user's permissions for a put. If the put attaches the key to a lease, the user
     /// also needs write access to all keys of that lease. Revoking the lease requires the same
     /// access.
-    fn put(&self, put: &pb::PutRequest) -> Result<(), RequestError> {
+    fn put(&mut self, put: &pb::PutRequest) -> Result<(), RequestError> {
         self.keys(&put.key, &[], Access::Write)?;
-        self.lease(LeaseId(put.lease), Access::Write)?;
+        if self.checked_leases.insert(LeaseId(put.lease)) {
+            self.lease(LeaseId(put.lease), Access::Write)?;
+        }
         if put.prev_kv {
             self.keys(&put.key, &[], Access::Read)?;
         }
@@ -145,7 +153,7 @@ impl<'a> Authorizer<'a> {
 
     /// Checks the user's permissions for a transaction. Both branches are checked, whichever one
     /// would run. Otherwise, a permission error could reveal which keys exist.
-    fn txn(&self, txn: &pb::TxnRequest) -> Result<(), RequestError> {
+    fn txn(&mut self, txn: &pb::TxnRequest) -> Result<(), RequestError> {
         for compare in &txn.compare {
             self.keys(&compare.key, &compare.range_end, Access::Read)?;
         }
@@ -166,12 +174,25 @@ impl<'a> Authorizer<'a> {
         Ok(())
     }
 
+    /// Checks access to all keys of a lease. After each permitted key, the check skips to the end
+    /// of the range that permits it, so its cost depends on the number of ranges and not of keys.
     fn lease(&self, lease: LeaseId, access: Access) -> Result<(), RequestError> {
         if self.rules.permit_admin(self.identity).is_ok() {
             return Ok(());
         }
-        self.lessor
-            .keys(lease)
-            .try_for_each(|key| self.keys(key, &[], access))
+        let mut next = self.lessor.first_key_from(lease, b"");
+        // A lease without keys is permitted even if the identity is stale or unknown.
+        if next.is_some()
+            && let Some(ranges) = self.rules.ranges_of(self.identity)?
+        {
+            while let Some(key) = next {
+                next = match ranges.end_of_range_with(key, access) {
+                    Some(End::Before(end)) => self.lessor.first_key_from(lease, end),
+                    Some(End::Unbounded) => None,
+                    None => return Err(RequestError::PermissionDenied),
+                };
+            }
+        }
+        Ok(())
     }
 }

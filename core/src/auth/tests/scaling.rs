@@ -3,7 +3,13 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use quorate_proto::etcdserverpb::request_op::Request;
+
 use super::*;
+use crate::auth::permit;
+use crate::lease::Lessor;
+use crate::testing::requests::{op, put_request, txn_request};
+use crate::types::{LeaseId, Time};
 
 const SIZE: usize = 200;
 
@@ -135,4 +141,33 @@ fn check_searches_few_sets_however_many_roles_the_user_has() {
     );
     apply_all(&mut auth, &[revoke("0120", b"0120", b"0121")]);
     assert!(!may_read(&auth, "alice", "0100", "0150"));
+}
+
+#[test]
+fn txn_checks_a_lease_once_per_permitted_range() {
+    let mut auth = enabled();
+    let requests = [
+        add_user("alice"),
+        add_role("writer"),
+        grant("writer", Type::Write, b"a", b"b"),
+        grant("writer", Type::Write, b"c", b"d"),
+        grant_role("alice", "writer"),
+    ];
+    apply_all(&mut auth, &requests);
+    let (mut lessor, lease) = (Lessor::default(), LeaseId(1));
+    lessor.grant(Time(0), lease, 10).unwrap();
+    for number in 0..SIZE {
+        lessor.attach(lease, format!("a{number}"));
+        lessor.attach(lease, format!("c{number}"));
+    }
+    let put = op::of(Request::RequestPut(put_request("a", "", lease.0)));
+    let txn = raft_request!(txn: txn_request(vec![put; 10], vec![]));
+    let check = |lessor: &Lessor| permit(auth.rules(), lessor, &identity_of(&auth, "alice"), &txn);
+    assert_eq!(check(&lessor), Ok(()));
+    assert_eq!(steps_of(|| check(&lessor).unwrap()), 10 + 2);
+    for forbidden in ["0", "b", "bz", "d"] {
+        lessor.attach(lease, forbidden);
+        assert_eq!(check(&lessor), Err(PermissionDenied), "{forbidden}");
+        lessor.detach(lease, forbidden.as_bytes());
+    }
 }
