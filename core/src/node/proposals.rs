@@ -5,19 +5,26 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::consensus::{Consensus, Proposal};
-use crate::types::{Ticket, Time};
+use crate::types::{MemberId, Ticket, Time};
 
 /// The proposals that have been requested but not yet applied.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
-    /// Proposals not yet submitted to Raft. They wait for the next call to `Node::flush`, or for a
-    /// leader that can accept them.
-    queued: VecDeque<(Ticket, Proposal)>,
+    /// Requests not yet submitted to Raft, by sequence number. They wait for the next call to
+    /// `Node::flush`, or for a leader that can accept them.
+    requests: BTreeMap<u64, (Ticket, Proposal)>,
+    /// Conf changes not yet submitted to Raft, by sequence number. They are queued separately,
+    /// because Raft accepts only one at a time and requests overtake the others.
+    changes: BTreeMap<u64, (Ticket, Proposal)>,
+    next_sequence: u64,
     /// The arrival time of each proposal that a client is waiting for.
     open: BTreeMap<Ticket, Time>,
     /// The client proposals in arrival order, which is also expiry order because all have the same
-    /// timeout.
-    by_age: VecDeque<(Time, Ticket)>,
+    /// timeout. The last field is the sequence number.
+    by_age: VecDeque<(Time, Ticket, u64)>,
+    /// The number of queued proposals that were copied or searched for.
+    #[cfg(test)]
+    steps: std::cell::Cell<usize>,
 }
 
 impl Proposals {
@@ -25,22 +32,28 @@ impl Proposals {
     pub(super) fn open(&mut self, now: Time, ticket: Ticket, proposal: Proposal) {
         let previous = self.open.insert(ticket, now);
         assert!(previous.is_none(), "ticket {} is used twice", ticket.0);
-        self.by_age.push_back((now, ticket));
-        self.queued.push_back((ticket, proposal));
+        self.by_age.push_back((now, ticket, self.next_sequence));
+        self.queue(ticket, proposal);
     }
 
     /// Queues a proposal that comes from the node itself, not from a client. No reply is sent for
     /// such a proposal.
     pub(super) fn queue(&mut self, ticket: Ticket, proposal: Proposal) {
-        self.queued.push_back((ticket, proposal));
+        let queue = match proposal {
+            Proposal::Request(_) => &mut self.requests,
+            Proposal::Change(_) => &mut self.changes,
+        };
+        queue.insert(self.next_sequence, (ticket, proposal));
+        self.next_sequence += 1;
     }
 
     /// Drops the queued proposals that came from the node itself and not from a client. A former
     /// leader must not forward them to the new leader: one of them could revoke a lease that the
     /// new leader has since renewed.
     pub(super) fn drop_internal(&mut self) {
-        let open = &self.open;
-        self.queued.retain(|(ticket, _)| open.contains_key(ticket));
+        for queue in [&mut self.requests, &mut self.changes] {
+            queue.retain(|_, (ticket, _)| self.open.contains_key(ticket));
+        }
     }
 
     pub(super) fn open_count(&self) -> usize {
@@ -49,6 +62,9 @@ impl Proposals {
 
     /// Submits the queued proposals to Raft as one batch.
     pub(super) fn submit(&mut self, consensus: &mut Consensus) {
+        if (self.requests.is_empty() && self.changes.is_empty()) || !may_accept(consensus) {
+            return;
+        }
         let may_change = !consensus.has_pending_change();
         let batch = self.queued(may_change);
         if !batch.is_empty() && consensus.propose(batch) {
@@ -60,28 +76,24 @@ impl Proposals {
     /// false, the batch includes no conf change. Otherwise it includes at most one, because raft-rs
     /// would drop a second conf change.
     fn queued(&self, may_change: bool) -> Vec<Proposal> {
-        if self.queued.is_empty() {
-            return Vec::new(); // Fast path for the common case.
+        let requests = self.requests.values();
+        let mut batch: Vec<_> = requests.map(|(_, request)| request.clone()).collect();
+        if may_change && let Some((sequence, (_, change))) = self.changes.first_key_value() {
+            batch.insert(self.requests.range(..sequence).count(), change.clone());
         }
-        let mut changes = usize::from(!may_change);
-        let batch = self.queued.iter().filter(|(_, proposal)| {
-            let is_included = !is_change(proposal) || changes == 0;
-            changes += usize::from(is_change(proposal));
-            is_included
-        });
-        batch.map(|(_, proposal)| proposal.clone()).collect()
+        #[cfg(test)]
+        self.steps.update(|steps| steps + batch.len());
+        batch
     }
 
     /// Removes a batch of proposals from the queue after Raft has accepted it. The batch came from
     /// [`Self::queued`], and `may_change` must have the same value as in that call. Conf changes
     /// that were left out of the batch stay queued.
     fn on_accepted(&mut self, may_change: bool) {
-        let mut changes = usize::from(!may_change);
-        self.queued.retain(|(_, proposal)| {
-            let waits = is_change(proposal) && changes > 0;
-            changes += usize::from(is_change(proposal));
-            waits
-        });
+        self.requests.clear();
+        if may_change {
+            self.changes.pop_first();
+        }
     }
 
     /// Returns whether a request is still waiting for the result of the proposal with the request
@@ -103,20 +115,22 @@ impl Proposals {
         if self.oldest().is_none_or(|oldest| oldest > cutoff) {
             return expired;
         }
-        let due = self.by_age.partition_point(|(at, _)| *at <= cutoff);
-        for (started, ticket) in self.by_age.drain(..due) {
+        let due = self.by_age.partition_point(|(at, ..)| *at <= cutoff);
+        for (started, ticket, sequence) in self.by_age.drain(..due) {
             if self.open.remove(&ticket).is_some() {
+                #[cfg(test)]
+                self.steps.update(|steps| steps + 1);
+                self.requests.remove(&sequence);
+                self.changes.remove(&sequence);
                 expired.push((ticket, started));
             }
         }
-        let is_expired = |ticket| expired.iter().any(|(expired, _)| *expired == ticket);
-        self.queued.retain(|(ticket, _)| !is_expired(*ticket));
         expired
     }
 
     /// Returns the arrival time of the oldest pending proposal.
     fn oldest(&mut self) -> Option<Time> {
-        while let Some((started, ticket)) = self.by_age.front() {
+        while let Some((started, ticket, _)) = self.by_age.front() {
             if self.open.contains_key(ticket) {
                 return Some(*started);
             }
@@ -126,15 +140,26 @@ impl Proposals {
     }
 }
 
-fn is_change(proposal: &Proposal) -> bool {
-    matches!(proposal, Proposal::Change(_))
+/// Returns `false` if [`Consensus::propose`] would reject any batch. Checking this first avoids
+/// copying the whole queue on every flush during an election or a leadership transfer.
+fn may_accept(consensus: &Consensus) -> bool {
+    let is_member = |leader: MemberId| {
+        consensus.is_voter(leader) || consensus.conf_state().learners.contains(&leader.0)
+    };
+    consensus.leader().is_some_and(is_member) && !consensus.is_transferring()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use bytes::Bytes;
+    use quorate_proto::raftpb::ConfState;
 
     use super::*;
+    use crate::boundary::{Config, RequestIds};
+    use crate::consensus::LogContents;
+    use crate::types::ClusterId;
 
     #[test]
     fn internal_proposals_are_dropped_on_step_down() {
@@ -156,5 +181,72 @@ mod tests {
         assert_eq!(proposals.expire(Time(2)), [(Ticket(2), Time(2))]);
         assert!(!proposals.close(Ticket(2)));
         assert_eq!(proposals.oldest(), None);
+    }
+
+    #[test]
+    fn batch_keeps_queue_order_and_has_at_most_one_conf_change() {
+        let mut proposals = Proposals::default();
+        proposals.queue(Ticket(1), Proposal::Request("a".into()));
+        proposals.queue(Ticket(2), Proposal::Change("B".into()));
+        proposals.queue(Ticket(3), Proposal::Change("C".into()));
+        proposals.queue(Ticket(4), Proposal::Request("d".into()));
+        assert_eq!(payloads(&proposals, false), ["a", "d"]);
+        assert_eq!(payloads(&proposals, true), ["a", "B", "d"]);
+        proposals.on_accepted(true);
+        proposals.on_accepted(false);
+        assert_eq!(payloads(&proposals, true), ["C"]);
+    }
+
+    #[test]
+    fn flush_without_a_leader_visits_only_expired_proposals() {
+        let mut consensus = leaderless();
+        let mut proposals = Proposals::default();
+        proposals.queue(Ticket(1_000), Proposal::Request("internal".into()));
+        proposals.open(Time(0), Ticket(0), Proposal::Change(Bytes::new()));
+        for at in 1..100 {
+            proposals.open(Time(at), Ticket(at), Proposal::Request(Bytes::new()));
+        }
+        for at in 0..100 {
+            assert_eq!(proposals.expire(Time(at)), [(Ticket(at), Time(at))]);
+            proposals.submit(&mut consensus);
+        }
+        assert_eq!(proposals.steps.get(), 100);
+        assert_eq!(payloads(&proposals, true), ["internal"]);
+    }
+
+    fn payloads(proposals: &Proposals, may_change: bool) -> Vec<Bytes> {
+        let payload = |(Proposal::Request(data) | Proposal::Change(data))| data;
+        proposals
+            .queued(may_change)
+            .into_iter()
+            .map(payload)
+            .collect()
+    }
+
+    fn leaderless() -> Consensus {
+        let config = Config {
+            member: MemberId(1),
+            cluster: ClusterId(1),
+            seed: 1,
+            tick: Duration::from_millis(100),
+            election_ticks: 10,
+            pre_vote: false,
+            request_bytes_max: 1 << 20,
+            quota_bytes: 0,
+            learners_max: 1,
+            strict_reconfig_check: true,
+            corrupt_check_interval: Duration::ZERO,
+            compact_hash_check_interval: None,
+            lease_checkpoint: false,
+            checkpoint_bytes_min: u64::MAX,
+            log_bytes_in_memory_max: 1 << 20,
+            append_bytes_max: 1,
+            request_timeout: Duration::from_secs(7),
+            name: String::new(),
+            client_urls: Vec::new(),
+            request_ids: RequestIds::new(MemberId(1), 0, 0, 1),
+        };
+        let members = ConfState::simple(vec![1, 2, 3], vec![]);
+        Consensus::new(&config, LogContents::default(), &members)
     }
 }
