@@ -2,7 +2,7 @@
 //!
 //! Every read leaves the queue exactly once: either it is released to be served, or it times out.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::nanos;
@@ -49,7 +49,7 @@ pub(crate) struct ReadRound {
     pub(crate) started_at: Time,
     /// The term in which the round started. A round from an earlier term will get no response.
     pub(crate) term: Term,
-    reads: Vec<PendingRead>,
+    reads: VecDeque<PendingRead>,
 }
 
 /// Batches linearizable reads into rounds. Each round sends one ReadIndex request to Raft.
@@ -58,18 +58,39 @@ pub(crate) struct ReadRound {
 /// return a read index that is too old for that read. If a round gets no response in time, another
 /// round is started. A late response to the first round is still accepted, so reads succeed on
 /// high-latency links.
+///
+/// Every list of reads is in arrival order, so the reads that have timed out are at its front.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    arrived: Vec<PendingRead>,
+    arrived: VecDeque<PendingRead>,
     /// The ReadIndex rounds that a quorum has not confirmed yet, oldest first.
     rounds: VecDeque<ReadRound>,
-    /// Confirmed reads, grouped by the index that must be applied before they run.
-    confirmed: Vec<(Index, Vec<PendingRead>)>,
+    confirmed: Confirmed,
+}
+
+/// The reads that wait only for their read index to be applied, in groups that share that index.
+/// During a long apply there can be as many groups as reads, so no frequent operation scans them.
+#[derive(Debug, Default)]
+struct Confirmed {
+    /// No group is empty.
+    groups: BTreeMap<GroupId, VecDeque<PendingRead>>,
+    /// The groups, ordered by the arrival time of their oldest read.
+    by_age: BTreeSet<(Time, GroupId)>,
+    read_count: usize,
+    next_sequence: u64,
+}
+
+/// Identifies a group of confirmed reads. Groups sort by read index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct GroupId {
+    index: Index,
+    /// The order of confirmation, which is also the order in which groups are returned.
+    sequence: u64,
 }
 
 impl Reads {
     pub(super) fn enqueue(&mut self, arrived_at: Time, ticket: Ticket, purpose: ReadPurpose) {
-        self.arrived.push(PendingRead {
+        self.arrived.push_back(PendingRead {
             ticket,
             purpose,
             arrived_at,
@@ -84,13 +105,12 @@ impl Reads {
             purpose: ReadPurpose::Query,
             arrived_at,
         };
-        self.confirmed.push((committed, vec![read]));
+        self.confirmed.push(committed, [read].into());
     }
 
     pub(super) fn open_count(&self) -> usize {
         let in_rounds = self.rounds.iter().map(|round| round.reads.len());
-        let confirmed = self.confirmed.iter().map(|(_, reads)| reads.len());
-        self.arrived.len() + in_rounds.sum::<usize>() + confirmed.sum::<usize>()
+        self.arrived.len() + in_rounds.sum::<usize>() + self.confirmed.read_count
     }
 
     /// Sends one ReadIndex request on behalf of all waiting reads, if such a request is due. Each
@@ -143,8 +163,9 @@ impl Reads {
             reads: std::mem::take(&mut self.arrived),
         });
         if self.rounds.len() > ROUNDS_MAX {
-            let oldest = self.rounds.pop_front().expect("a round was just added");
-            self.rounds[0].reads.splice(0..0, oldest.reads);
+            let mut oldest = self.rounds.pop_front().expect("a round was just added");
+            oldest.reads.append(&mut self.rounds[0].reads);
+            self.rounds[0].reads = oldest.reads;
         }
         context
     }
@@ -156,62 +177,147 @@ impl Reads {
         if let Some(position) = self.rounds.iter().position(|it| it.context == context) {
             let rounds = self.rounds.drain(..=position);
             let reads = rounds.flat_map(|round| round.reads).collect();
-            self.confirmed.push((index, reads));
+            self.confirmed.push(index, reads);
         }
     }
 
     /// Removes and returns the confirmed reads whose read index is at most `applied`.
     pub(super) fn release(&mut self, applied: Index) -> Vec<PendingRead> {
-        let released = self
-            .confirmed
-            .extract_if(.., |(index, _)| *index <= applied);
-        released.flat_map(|(_, reads)| reads).collect()
+        self.confirmed.release(applied)
     }
 
     /// Removes the reads with the request IDs in `tickets`. The caller has already replied to those
     /// requests.
     pub(super) fn remove(&mut self, tickets: &BTreeSet<Ticket>) {
-        if !tickets.is_empty() {
-            self.extract(|read| tickets.contains(&read.ticket));
+        if tickets.is_empty() {
+            return;
         }
+        let is_kept = |read: &PendingRead| {
+            #[cfg(test)]
+            tests::count_step();
+            !tickets.contains(&read.ticket)
+        };
+        // While there is no leader, each `LeaseLeases` request is removed right after it arrives.
+        // Search from the newest read, so that this case does not scan the whole queue.
+        let mut missing = tickets.len();
+        let first = self.arrived.iter().rposition(|read| {
+            missing -= usize::from(!is_kept(read));
+            missing == 0
+        });
+        let newest = self.arrived.split_off(first.unwrap_or(0));
+        self.arrived.extend(newest.into_iter().filter(is_kept));
+        if first.is_none() {
+            for round in &mut self.rounds {
+                round.reads.retain(is_kept);
+            }
+            self.confirmed.retain(is_kept);
+        }
+        self.forget_empty_rounds();
     }
 
     /// Removes and returns the reads that arrived at or before `cutoff`.
     pub(super) fn expire(&mut self, cutoff: Time) -> Vec<PendingRead> {
-        let in_rounds = self.rounds.iter().flat_map(|round| &round.reads);
-        let confirmed = self.confirmed.iter().flat_map(|(_, reads)| reads);
-        let mut all = self.arrived.iter().chain(in_rounds).chain(confirmed);
-        if all.all(|read| read.arrived_at > cutoff) {
-            return Vec::new();
+        let mut expired = Vec::new();
+        move_expired(&mut self.arrived, cutoff, &mut expired);
+        for round in &mut self.rounds {
+            move_expired(&mut round.reads, cutoff, &mut expired);
         }
-        self.extract(|read| read.arrived_at <= cutoff)
+        self.confirmed.expire(cutoff, &mut expired);
+        if !expired.is_empty() {
+            self.forget_empty_rounds();
+        }
+        expired
     }
 
-    /// Removes and returns the reads for which `matches` is true. If no remaining read is waiting
-    /// for a ReadIndex response, also forgets the outstanding ReadIndex requests (`rounds`), so
-    /// that they are not retried.
-    fn extract(&mut self, matches: impl Fn(&PendingRead) -> bool) -> Vec<PendingRead> {
-        let in_rounds = self.rounds.iter_mut().map(|round| &mut round.reads);
-        let confirmed = self.confirmed.iter_mut().map(|(_, reads)| reads);
-        let mut extracted = Vec::new();
-        for reads in [&mut self.arrived]
-            .into_iter()
-            .chain(in_rounds)
-            .chain(confirmed)
-        {
-            extracted.extend(reads.extract_if(.., |read| matches(read)));
-        }
+    /// Forgets the outstanding ReadIndex requests if no read is waiting for them, so that they are
+    /// not retried.
+    fn forget_empty_rounds(&mut self) {
         if self.rounds.iter().all(|round| round.reads.is_empty()) {
             self.rounds.clear();
         }
-        extracted
     }
+}
+
+impl Confirmed {
+    fn push(&mut self, index: Index, reads: VecDeque<PendingRead>) {
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
+        self.insert(GroupId { index, sequence }, reads);
+    }
+
+    fn release(&mut self, applied: Index) -> Vec<PendingRead> {
+        let ids = self.groups.keys().copied();
+        let due = in_confirmation_order(ids.take_while(|id| id.index <= applied));
+        due.into_iter().flat_map(|id| self.take(id)).collect()
+    }
+
+    fn expire(&mut self, cutoff: Time, expired: &mut Vec<PendingRead>) {
+        let due = self.by_age.iter().take_while(|(at, _)| *at <= cutoff);
+        for id in in_confirmation_order(due.map(|(_, id)| *id)) {
+            let mut reads = self.take(id);
+            move_expired(&mut reads, cutoff, expired);
+            self.insert(id, reads);
+        }
+    }
+
+    fn retain(&mut self, is_kept: impl Fn(&PendingRead) -> bool) {
+        for id in self.groups.keys().copied().collect::<Vec<_>>() {
+            let mut reads = self.take(id);
+            reads.retain(&is_kept);
+            self.insert(id, reads);
+        }
+    }
+
+    fn insert(&mut self, id: GroupId, reads: VecDeque<PendingRead>) {
+        if let Some(oldest) = reads.front() {
+            self.by_age.insert((oldest.arrived_at, id));
+            self.read_count += reads.len();
+            self.groups.insert(id, reads);
+        }
+    }
+
+    fn take(&mut self, id: GroupId) -> VecDeque<PendingRead> {
+        #[cfg(test)]
+        tests::count_step();
+        let reads = self.groups.remove(&id).expect("the group exists");
+        self.by_age.remove(&(reads[0].arrived_at, id));
+        self.read_count -= reads.len();
+        reads
+    }
+}
+
+fn in_confirmation_order(ids: impl Iterator<Item = GroupId>) -> Vec<GroupId> {
+    let mut ids: Vec<_> = ids.collect();
+    ids.sort_unstable_by_key(|id| id.sequence);
+    ids
+}
+
+/// Moves the reads that arrived at or before `cutoff` from the front of `reads` to `expired`.
+fn move_expired(reads: &mut VecDeque<PendingRead>, cutoff: Time, expired: &mut Vec<PendingRead>) {
+    let is_due = |read: &&PendingRead| {
+        #[cfg(test)]
+        tests::count_step();
+        read.arrived_at <= cutoff
+    };
+    let due = reads.iter().take_while(is_due).count();
+    expired.extend(reads.drain(..due));
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
     use crate::types::MemberId;
+
+    thread_local! {
+        static STEPS: Cell<u64> = const { Cell::new(0) };
+    }
+
+    /// Records a visit to one read or one group of reads.
+    pub(super) fn count_step() {
+        STEPS.set(STEPS.get() + 1);
+    }
 
     fn fixture() -> (Reads, RequestIds) {
         (Reads::default(), RequestIds::new(MemberId(1), 0, 0, 1))
@@ -264,5 +370,46 @@ mod tests {
         assert_eq!(released(&mut reads, Index(9)), []);
         reads.confirm(&contexts[99], Index(1));
         assert_eq!(released(&mut reads, Index(9)), [Ticket(1)]);
+    }
+
+    #[test]
+    fn waiting_reads_are_not_scanned() {
+        const COUNT: u64 = 500;
+        let (mut reads, mut ids) = fixture();
+        for at in 0..COUNT {
+            reads.enqueue(Time(at), Ticket(at), ReadPurpose::Read);
+            let round = reads.begin(Time(at), Term(1), &mut ids);
+            reads.confirm(&round, Index(at + 1));
+        }
+        for at in COUNT..2 * COUNT {
+            reads.enqueue(Time(at), Ticket(at), ReadPurpose::Read);
+        }
+        STEPS.set(0);
+        for at in (0..COUNT).step_by(2) {
+            assert_eq!(reads.open_count() as u64, 2 * COUNT - at);
+            assert_eq!(reads.expire(Time(at)).len(), 1);
+            assert_eq!(released(&mut reads, Index(at + 2)), [Ticket(at + 1)]);
+            reads.enqueue(Time(2 * COUNT), Ticket(2 * COUNT), ReadPurpose::Query);
+            reads.remove(&[Ticket(2 * COUNT)].into());
+        }
+        assert!(STEPS.get() <= 4 * COUNT, "{} steps", STEPS.get());
+    }
+
+    #[test]
+    fn groups_leave_by_index_or_age_in_any_order_of_confirmation() {
+        let (mut reads, mut ids) = fixture();
+        for at in 1..=4 {
+            reads.enqueue(Time(at), Ticket(at), ReadPurpose::Read);
+        }
+        let round = reads.begin(Time(4), Term(1), &mut ids);
+        reads.await_applied(Time(5), Ticket(5), Index(9));
+        reads.await_applied(Time(6), Ticket(6), Index(7));
+        reads.confirm(&round, Index(8));
+        reads.remove(&[Ticket(1)].into());
+        assert_eq!(reads.expire(Time(1)), []);
+        assert_eq!(reads.expire(Time(2))[0].ticket, Ticket(2));
+        assert_eq!(released(&mut reads, Index(7)), [Ticket(6)]);
+        assert_eq!(released(&mut reads, Index(9)), [5, 3, 4].map(Ticket));
+        assert_eq!((reads.open_count(), reads.expire(Time(9))), (0, vec![]));
     }
 }
