@@ -3,7 +3,8 @@
 //! A token has the form `<random letters>.<index>`. The index is that of the Raft entry just before
 //! the `Authenticate` request that created the token.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,8 +16,6 @@ use rand::RngExt as _;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 /// The TTL that applies when `--auth-token-ttl` is 0.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
-/// The minimum time between two scans for expired tokens.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The simple tokens that this member accepts.
 #[derive(Debug)]
@@ -28,7 +27,14 @@ pub(super) struct SimpleTokens {
 #[derive(Debug, Default)]
 struct TokenTable {
     logins: HashMap<String, Login>,
-    sweep_at: Time,
+    /// The tokens of each user. Has no entry for a user without tokens.
+    by_user: HashMap<String, HashSet<String>>,
+    /// The earliest time at which each token can expire. Using or invalidating a token does not
+    /// update this queue. [`Self::sweep`] corrects an outdated entry when it becomes due.
+    expiries: BinaryHeap<Reverse<(Time, String)>>,
+    /// The number of tokens that sweeps and invalidations have visited.
+    #[cfg(test)]
+    steps: usize,
 }
 
 #[derive(Debug)]
@@ -51,10 +57,14 @@ impl SimpleTokens {
             TokenChange::Assigned { token, user } => {
                 table.sweep(now);
                 let expires_at = now.after(self.ttl);
-                table.logins.insert(token, Login { user, expires_at });
+                table.insert(token, Login { user, expires_at });
             }
-            TokenChange::UserChanged(user) => table.logins.retain(|_, login| login.user != user),
-            TokenChange::AllVoid => table.logins.clear(),
+            TokenChange::UserChanged(user) => {
+                for token in table.by_user.remove(&user).unwrap_or_default() {
+                    table.remove(&token);
+                }
+            }
+            TokenChange::AllVoid => *table = TokenTable::default(),
         }
     }
 
@@ -76,13 +86,45 @@ impl SimpleTokens {
 }
 
 impl TokenTable {
-    /// Removes expired tokens. Every login calls this method, so it scans the table at most once
-    /// per [`SWEEP_INTERVAL`] and otherwise does nothing.
-    fn sweep(&mut self, now: Time) {
-        if now >= self.sweep_at {
-            self.logins.retain(|_, login| now < login.expires_at);
-            self.sweep_at = now.after(SWEEP_INTERVAL);
+    fn insert(&mut self, token: String, login: Login) {
+        self.remove(&token);
+        let of_user = self.by_user.entry(login.user.clone()).or_default();
+        of_user.insert(token.clone());
+        let expiry = (login.expires_at, token.clone());
+        self.expiries.push(Reverse(expiry));
+        self.logins.insert(token, login);
+    }
+
+    fn remove(&mut self, token: &str) {
+        let Some(login) = self.logins.remove(token) else {
+            return;
+        };
+        #[cfg(test)]
+        self.count_step();
+        if let Some(of_user) = self.by_user.get_mut(&login.user) {
+            of_user.remove(token);
+            if of_user.is_empty() {
+                self.by_user.remove(&login.user);
+            }
         }
+    }
+
+    /// Removes expired tokens. A token that is still in use is visited about once per TTL.
+    fn sweep(&mut self, now: Time) {
+        while self.expiries.peek().is_some_and(|next| next.0.0 <= now) {
+            #[cfg(test)]
+            self.count_step();
+            let Reverse((_, token)) = self.expiries.pop().expect("the queue is not empty");
+            match self.logins.get(&token).map(|login| login.expires_at) {
+                Some(at) if now < at => self.expiries.push(Reverse((at, token))),
+                _ => self.remove(&token),
+            }
+        }
+    }
+
+    #[cfg(test)]
+    fn count_step(&mut self) {
+        self.steps += 1;
     }
 }
 
@@ -141,6 +183,25 @@ mod tests {
         assert!(tokens.use_token(at(1), "b.2").is_some());
         tokens.on_change(at(1), TokenChange::AllVoid);
         assert_eq!(tokens.use_token(at(1), "b.2"), None);
+    }
+
+    #[test]
+    fn logins_and_user_changes_do_not_visit_other_tokens() {
+        let tokens = SimpleTokens::new(TTL);
+        for second in 0..100 {
+            tokens.on_change(at(second), assigned(&format!("a.{second}"), "alice"));
+        }
+        tokens.on_change(at(100), assigned("b.100", "bob"));
+        tokens.on_change(at(100), TokenChange::UserChanged("bob".into()));
+        assert_eq!(tokens.lock().steps, 1);
+
+        assert!(tokens.use_token(at(200), "a.0").is_some());
+        tokens.on_change(at(450), assigned("c.101", "carol"));
+        assert_eq!(tokens.lock().logins.len(), 2, "a used token is kept");
+        tokens.on_change(at(500), assigned("c.102", "carol"));
+        let table = tokens.lock();
+        assert_eq!((table.logins.len(), table.expiries.len()), (2, 2));
+        assert_eq!(table.by_user.len(), 1);
     }
 
     #[test]
