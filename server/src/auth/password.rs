@@ -8,6 +8,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bcrypt::Version;
+use bytes::Bytes;
 use quorate_core::auth::{Identity, Rules};
 use quorate_core::error::RequestError;
 use tokio::sync::Semaphore;
@@ -68,34 +69,34 @@ impl PasswordHasher {
 
     /// Verifies a user's password. Returns the user and the auth revision at which the password was
     /// checked.
-    pub(crate) async fn check(
-        &self,
+    ///
+    /// The future does not borrow `rules`. If logins held the rules while bcrypt runs, every auth
+    /// change in the meantime would have to copy them.
+    pub(crate) fn check<'a>(
+        &'a self,
         rules: &Rules,
         name: &str,
         password: &str,
-    ) -> Result<Identity, RequestError> {
-        if !rules.is_enabled() {
-            return Err(RequestError::AuthNotEnabled);
-        }
-        let user = rules.user(name).ok_or(RequestError::AuthFailed)?;
-        if user.options.is_some_and(|options| options.no_password) {
-            return Err(RequestError::Other(NO_PASSWORD_USER.into()));
-        }
+    ) -> impl Future<Output = Result<Identity, RequestError>> + use<'a> {
+        let hash = stored_hash(rules, name);
         let identity = Identity {
             user: name.to_owned(),
             revision: rules.revision(),
         };
-        let (hash, password) = (user.password.clone(), password.to_owned());
-        let is_match = self
-            .run(move || {
-                std::str::from_utf8(&hash)
-                    .is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false))
-            })
-            .await?;
-        if is_match {
-            Ok(identity)
-        } else {
-            Err(RequestError::AuthFailed)
+        let password = password.to_owned();
+        async move {
+            let hash = hash?;
+            let is_match = self
+                .run(move || {
+                    std::str::from_utf8(&hash)
+                        .is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false))
+                })
+                .await?;
+            if is_match {
+                Ok(identity)
+            } else {
+                Err(RequestError::AuthFailed)
+            }
         }
     }
 
@@ -118,6 +119,18 @@ impl PasswordHasher {
             .await
             .map_err(|_| RequestError::Stopped)
     }
+}
+
+/// Returns the password hash of a user who may log in with a password.
+fn stored_hash(rules: &Rules, name: &str) -> Result<Bytes, RequestError> {
+    if !rules.is_enabled() {
+        return Err(RequestError::AuthNotEnabled);
+    }
+    let user = rules.user(name).ok_or(RequestError::AuthFailed)?;
+    if user.options.is_some_and(|options| options.no_password) {
+        return Err(RequestError::Other(NO_PASSWORD_USER.into()));
+    }
+    Ok(user.password.clone())
 }
 
 #[cfg(test)]
@@ -145,6 +158,14 @@ mod tests {
             users: vec![user("alice", false), user("machine", true)],
             ..AuthContents::default()
         })
+    }
+
+    #[tokio::test]
+    async fn pending_check_does_not_hold_the_rules() {
+        let (hasher, held) = (passwords(), rules(b"invalid").view().rules());
+        let checking = hasher.check(&held, "alice", "password");
+        assert!(Arc::into_inner(held).is_some());
+        assert_eq!(checking.await, Err(RequestError::AuthFailed));
     }
 
     #[tokio::test]

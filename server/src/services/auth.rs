@@ -43,11 +43,11 @@ impl Api {
     ) -> Result<(), Status> {
         read_index(&self.event_loop).await?;
         let message = request.get_ref();
-        let rules = self.state().guard.rules.rules();
-        let granted = message.perm.as_ref();
-        let Some(granted) =
-            granted.filter(|granted| rules.grant_leaves_stale_permission(&message.name, granted))
-        else {
+        let view = &self.state().guard.rules;
+        let Some(granted) = message.perm.as_ref().filter(|granted| {
+            let rules = view.rules();
+            rules.grant_leaves_stale_permission(&message.name, granted)
+        }) else {
             return Ok(());
         };
         let revoke = pb::AuthRoleRevokePermissionRequest {
@@ -75,10 +75,9 @@ impl auth_server::Auth for Api {
         read_index(&self.event_loop).await?;
         let authenticator = &self.state().guard;
         loop {
-            let rules = authenticator.rules.rules();
-            let passwords = &authenticator.passwords;
-            let checked = passwords.check(&rules, &login.name, &login.password).await;
-            let identity = checked.map_err(|error| {
+            let (passwords, view) = (&authenticator.passwords, &authenticator.rules);
+            let checking = passwords.check(&view.rules(), &login.name, &login.password);
+            let identity = checking.await.map_err(|error| {
                 if error != RequestError::AuthNotEnabled {
                     warn!(user = %login.name, error = %error, "invalid authentication was requested");
                 }
