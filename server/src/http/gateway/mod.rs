@@ -12,6 +12,7 @@ mod normalize;
 mod requests;
 mod responses;
 mod routes;
+mod scanner;
 #[cfg(not(madsim))]
 pub(crate) mod websocket;
 

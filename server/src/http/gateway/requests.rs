@@ -14,6 +14,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tracing::debug;
 
+use super::scanner::Scanner;
 use super::{FRAME_HEADER_BYTES, normalize};
 
 /// A gRPC request body whose messages are transcoded from JSON.
@@ -22,6 +23,11 @@ pub(super) struct RequestBody {
     descriptor: MessageDescriptor,
     /// JSON that has been received but not yet transcoded.
     buffer: BytesMut,
+    /// Tracks the first request in `buffer`.
+    scanner: Scanner,
+    /// The total size of the input to all parsing attempts.
+    #[cfg(test)]
+    pub(super) parsed_bytes: usize,
     /// The transcoded request as a gRPC frame, if the call takes a single request. The first poll
     /// of this body takes the frame and leaves `None`. Always `None` for a client-streaming call.
     ready: Option<Bytes>,
@@ -38,6 +44,9 @@ impl RequestBody {
         Self {
             descriptor,
             buffer: BytesMut::new(),
+            scanner: Scanner::default(),
+            #[cfg(test)]
+            parsed_bytes: 0,
             ready: None,
             body: Some(body),
             bytes_max,
@@ -62,6 +71,9 @@ impl RequestBody {
         Ok(Self {
             descriptor,
             buffer: BytesMut::new(),
+            scanner: Scanner::default(),
+            #[cfg(test)]
+            parsed_bytes: 0,
             ready: Some(frame),
             body: None,
             bytes_max: 0,
@@ -70,10 +82,18 @@ impl RequestBody {
 
     /// Removes the first complete request from the buffer and returns it as a gRPC frame.
     fn take_request(&mut self) -> Result<Option<Bytes>, Status> {
+        if !self.scanner.should_parse(&self.buffer) {
+            return Ok(None);
+        }
+        #[cfg(test)]
+        {
+            self.parsed_bytes += self.buffer.len();
+        }
         let Some((frame, used)) = next_request(&self.descriptor, &self.buffer)? else {
             return Ok(None);
         };
         self.buffer.advance(used);
+        self.scanner = Scanner::default();
         Ok(Some(frame))
     }
 }

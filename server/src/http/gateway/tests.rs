@@ -247,6 +247,37 @@ async fn oversized_body_is_rejected_before_it_ends() {
     );
 }
 
+/// Returns a keep-alive request stream that receives `json` one byte at a time and then stalls.
+fn trickle(json: String) -> RequestBody {
+    let chunks = tokio_stream::iter(json.into_bytes())
+        .chain(tokio_stream::pending::<u8>())
+        .map(|byte| Ok::<_, Status>(http_body::Frame::data(Bytes::from(vec![byte]))));
+    let body = Body::new(http_body_util::StreamBody::new(chunks));
+    RequestBody::streaming(transcoder("/v3/lease/keepalive").request, body, 1 << 20)
+}
+
+#[tokio::test]
+async fn streamed_request_is_not_parsed_again_for_every_chunk() {
+    let (spaces, text) = (" ".repeat(5_000), r#"}]\"{\\"#.repeat(5_000));
+    let json = format!(r#"{spaces}{{"unknown":[{{"text":"{text}"}}],"ID":7}}"#);
+    let mut body = trickle(json.repeat(2));
+    for _ in 0..2 {
+        let frame = http_body_util::BodyExt::frame(&mut body).await;
+        let frame = frame.unwrap().unwrap().into_data().unwrap();
+        assert_eq!(frame[FRAME_HEADER_BYTES..], [8, 7]);
+    }
+    assert!(body.parsed_bytes < 2 << 20, "{} bytes", body.parsed_bytes);
+}
+
+#[tokio::test]
+async fn syntax_error_ends_a_stream_before_the_request_is_complete() {
+    let spaces = " ".repeat(5_000);
+    for json in ["{x".to_owned(), format!("{{{spaces}x{spaces}")] {
+        let mut body = trickle(json);
+        assert!(http_body_util::BodyExt::frame(&mut body).await.is_none());
+    }
+}
+
 #[test]
 fn routes_match_etcd() {
     let etcd_paths: BTreeSet<_> = include_str!("etcd-3.7.4.txt")
