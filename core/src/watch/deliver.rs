@@ -11,7 +11,8 @@ impl Hub {
     /// responses, and repeat until it returns `None`.
     ///
     /// One call scans only a limited part of the MVCC history, so it can return `None` while events
-    /// remain. In that case, [`Hub::ready`] reports the stream as ready again.
+    /// remain. In that case, [`Hub::ready`] reports the stream as ready again, possibly only after
+    /// the calls to [`Hub::advance`] that [`Hub::deadline`] requests.
     pub fn next(&mut self, id: StreamId, view: &View) -> Option<pb::WatchResponse> {
         let mut rows_left = PULL_ROWS_MAX;
         loop {
@@ -22,6 +23,10 @@ impl Hub {
             let response = match stream.pop()? {
                 QueueItem::Control(response) => Some(*response),
                 QueueItem::Progress { watcher, revision } => self.progress(watcher, revision),
+                QueueItem::JoinScan => {
+                    self.join_scan(id);
+                    None
+                }
                 QueueItem::Events(key) if rows_left == 0 => {
                     stream.push_front(key);
                     self.mark_ready(id);
@@ -36,8 +41,8 @@ impl Hub {
     }
 
     /// Dispatches the events of new revisions to the watchers that have caught up ("synced" in
-    /// etcd). Stops after reading about `ADVANCE_ROWS_MAX` key versions, and sets `lagging` if
-    /// revisions remain.
+    /// etcd). Stops after `ADVANCE_ROWS_MAX` key versions, even within a revision, and sets
+    /// `lagging` if more remain.
     pub(super) fn dispatch_new_revisions(&mut self, view: &View) {
         if view.revision().0 <= self.revision {
             self.lagging = false;
@@ -58,7 +63,8 @@ impl Hub {
         }
         failpoint!(hook watch::mishandle_snapshot(self));
         let first = self.revision + 1;
-        let (rows, next) = events::read_revisions(view, first, target, ADVANCE_ROWS_MAX);
+        let from = (first, self.next_sub);
+        let (rows, next) = events::read_until(view, from, target, ADVANCE_ROWS_MAX);
         let pinned = self
             .pin
             .as_ref()
@@ -69,16 +75,23 @@ impl Hub {
             self.lagging = true;
             return;
         }
-        let mut found = Vec::new();
-        for row in rows {
-            found.clear();
-            self.index.find(row.key(), &mut found);
-            self.dispatch_row(view, row, &found);
-        }
-        self.revision = next - 1;
+        self.dispatch_rows(view, rows);
+        self.set_dispatch_position(next);
         self.lagging = self.revision < target;
         if !self.lagging {
             self.pin = Some(pin);
+        }
+    }
+
+    /// Sets the (main, sub) revision of the next row to dispatch. If that completes a revision,
+    /// queues the watchers that were held for it.
+    fn set_dispatch_position(&mut self, (main, sub): (i64, i64)) {
+        let previous = std::mem::replace(&mut self.revision, main - 1);
+        self.next_sub = sub;
+        if self.revision > previous {
+            for key in std::mem::take(&mut self.held) {
+                self.queue(key);
+            }
         }
     }
 
@@ -90,7 +103,7 @@ impl Hub {
             "revisions are skipped only without live watchers"
         );
         let pin = view.pin_current();
-        self.revision = self.revision.max(pin.revision.0);
+        self.set_dispatch_position((self.revision.max(pin.revision.0) + 1, 0));
         self.pin = Some(pin);
         self.lagging = false;
         self.cache.clear();
@@ -100,14 +113,16 @@ impl Hub {
     /// Otherwise, adds the watcher to its stream's output queue, so that it continues to catch up.
     /// The watcher must be in the `Behind` state.
     pub(super) fn sync_or_queue(&mut self, key: WatcherKey) {
+        let horizon = self.horizon();
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
-        let WatchState::Behind(next) = watcher.state else {
-            panic!("the watcher must be behind")
-        };
-        if next > self.revision {
+        let next = watcher.backlog_mut().expect("the watcher is behind").next();
+        if next > horizon {
             watcher.first_revision = next;
+            watcher.progress_min = watcher.progress_min.max(next - 1);
             watcher.state = WatchState::Live(VecDeque::new());
             self.index.insert(&watcher.keys, key);
+            let (id, progress_min) = (watcher.stream, watcher.progress_min);
+            self.stream_mut(id).live.insert((progress_min, key));
         } else {
             self.queue(key);
         }
@@ -136,44 +151,73 @@ impl Hub {
             self.fall_behind(key, next);
             self.queue(key);
         }
-        self.revision = compacted - 1;
+        self.set_dispatch_position((compacted, 0));
         self.pin = None;
     }
 
-    /// Converts `row`, a stored version of a key, into an event. Adds the event to the pending
-    /// events of each watcher in `found` whose start revision and filters accept it.
-    fn dispatch_row(&mut self, view: &View, row: StoredRow, found: &[WatcherKey]) {
-        let is_interested = |key: &&WatcherKey| {
-            let watcher = &self.watchers[key];
-            watcher.first_revision <= row.main && watcher.passes_filters(row.tombstone)
-        };
-        let recipients: Vec<_> = found.iter().filter(is_interested).copied().collect();
-        if recipients.is_empty() {
-            return;
+    /// Adds `rows` to the pending events of the live watchers that they match. All rows are matched
+    /// before any is decoded, so that none is decoded only for a watcher that then falls behind.
+    fn dispatch_rows(&mut self, view: &View, rows: Vec<StoredRow>) {
+        let (mut found, mut matched) = (Vec::new(), Vec::new());
+        for row in rows {
+            self.index.find(row.key(), &mut found);
+            self.dispatch_row(row, &found, &mut matched);
+            found.clear();
         }
-        let main = row.main;
-        let event = events::to_event(row);
-        let needs_prev_kv = recipients.iter().any(|key| self.watchers[key].prev_kv);
-        let previous = if needs_prev_kv {
-            events::previous(view, &event)
-        } else {
-            None
-        };
         let cache_bytes = CACHE_RESPONSES.saturating_mul(self.config.response_bytes_max);
         let bytes_max = CACHE_BYTES_MAX.min(cache_bytes);
-        let number = self.cache.push(event, previous, bytes_max);
-        for key in recipients {
+        for it in matched {
+            // A row without recipients keeps its sequence number, with an empty event.
+            let (mut event, mut previous) = (mvccpb::Event::default(), None);
+            if it.recipients > 0 {
+                event = events::to_event(it.row);
+                if it.needs_prev_kv {
+                    previous = events::previous(view, &event);
+                }
+            }
+            self.cache.push(event, previous, bytes_max);
+        }
+    }
+
+    /// Adds `row` to the pending events of each watcher in `found` whose start revision and filters
+    /// accept it. If there is one, appends the row to `matched`, the rows that are cached next.
+    fn dispatch_row(
+        &mut self,
+        row: StoredRow,
+        found: &[WatcherKey],
+        matched: &mut Vec<MatchedRow>,
+    ) {
+        let first_number = self.cache.next_number();
+        let (main, number) = (row.main, first_number + matched.len() as u64);
+        let (mut recipients, mut needs_prev_kv) = (0, false);
+        for &key in found {
             let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
+            if main < watcher.first_revision || !watcher.passes_filters(row.tombstone) {
+                continue;
+            }
             let WatchState::Live(pending) = &mut watcher.state else {
                 panic!("an indexed watcher is live")
             };
-            pending.push_back(PendingEvent { main, number });
-            self.pending += 1;
-            if pending.len() > PENDING_MAX {
+            if pending.len() < PENDING_MAX {
+                pending.push_back(PendingEvent { main, number });
+                self.pending += 1;
+                recipients += 1;
+                needs_prev_kv |= watcher.prev_kv;
+            } else {
+                for event in pending.iter().filter(|event| event.number >= first_number) {
+                    matched[(event.number - first_number) as usize].recipients -= 1;
+                }
                 let next = pending[0].main;
                 self.fall_behind(key, next);
             }
             self.queue(key);
+        }
+        if recipients > 0 {
+            matched.push(MatchedRow {
+                row,
+                recipients,
+                needs_prev_kv,
+            });
         }
     }
 
@@ -185,8 +229,10 @@ impl Hub {
             panic!("only a live watcher falls behind")
         };
         self.pending -= pending.len();
-        watcher.state = WatchState::Behind(next);
+        watcher.state = WatchState::Behind(Backlog::new(next, pending.len()));
         self.index.remove(&watcher.keys, key);
+        let (id, progress_min) = (watcher.stream, watcher.progress_min);
+        self.stream_mut(id).live.remove(&(progress_min, key));
     }
 
     /// Adds the watcher to its stream's output queue, unless it is already queued.
@@ -211,13 +257,13 @@ impl Hub {
             // Drop the notification if its watch has been canceled in the meantime.
             let watcher = self.watchers.get_mut(&key)?;
             watcher.progress_queued = false;
-            if matches!(watcher.state, WatchState::Compacted) {
-                return None;
+            let has_earlier_events = watcher.next_revision().is_some_and(|next| next <= revision);
+            match watcher.state {
+                WatchState::Compacted => return None,
+                // The watcher has fallen behind, and waits for the shared scan.
+                WatchState::Behind(_) if has_earlier_events => return None,
+                _ => assert!(!has_earlier_events, "progress does not overtake events"),
             }
-            assert!(
-                watcher.next_revision().is_none_or(|next| next > revision),
-                "progress does not overtake events"
-            );
             watch_id = watcher.id;
         }
         Some(watch_response(watch_id, revision))
@@ -233,22 +279,31 @@ impl Hub {
         view: &View,
         rows_left: &mut usize,
     ) -> Option<pb::WatchResponse> {
+        #[cfg(test)]
+        steps::count(|steps| steps.visits += 1);
         let barrier = self.streams[&id].barrier();
         // Skip a watcher that was canceled while it was queued.
         let watcher = self.watchers.get_mut(&key)?;
         watcher.queued = false;
-        let response = match watcher.next_revision() {
-            Some(next) if next <= barrier => match watcher.state {
-                WatchState::Live(_) => self.take_pending(key, barrier, view, rows_left),
-                _ => self.catch_up(key, barrier, view, rows_left),
-            },
-            _ => None,
+        if let Some(backlog) = watcher.backlog_mut() {
+            backlog.follow(self.scan.revision());
+        }
+        let is_due = watcher.is_servable(self.revision)
+            && watcher.next_revision().is_some_and(|next| next <= barrier);
+        let response = match watcher.state {
+            _ if !is_due => None,
+            WatchState::Live(_) => self.take_pending(key, barrier, view, rows_left),
+            _ => self.catch_up(key, barrier, view, rows_left),
         };
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
         let stream = self.streams.get_mut(&id).expect("the stream is open");
         if let Some(next) = watcher.next_revision() {
-            watcher.queued = true;
-            stream.requeue(key, next);
+            if watcher.is_servable(self.revision) {
+                watcher.queued = true;
+                stream.requeue(key, next);
+            } else if watcher.is_live() {
+                self.held.insert(key);
+            }
         }
         let response = response?;
         watcher.idle &= response.events.is_empty();
@@ -280,9 +335,10 @@ impl Hub {
             return self.catch_up(key, barrier, view, rows_left);
         }
         let mut batch = Batch::new(self.config.response_bytes_max);
+        let last = barrier.min(self.revision);
         while let Some(next) = pending
             .front()
-            .filter(|next| next.main <= barrier && batch.accepts(next.main))
+            .filter(|next| next.main <= last && batch.accepts(next.main))
         {
             let shared = self
                 .cache
@@ -304,7 +360,7 @@ impl Hub {
     }
 
     /// Builds a response from the MVCC history for a watcher that is behind (unsynced). The
-    /// response includes no revision above `barrier`.
+    /// response includes no revision above `barrier`. Parks the watcher if it needs the shared scan.
     ///
     /// `rows_left` is a soft limit on the number of rows to scan. It is reduced by the number
     /// scanned.
@@ -315,19 +371,30 @@ impl Hub {
         view: &View,
         rows_left: &mut usize,
     ) -> Option<pb::WatchResponse> {
+        let (horizon, is_alone) = (self.horizon(), self.watchers().1 == 1);
         let watcher = self.watchers.get_mut(&key).expect("the watcher exists");
-        let WatchState::Behind(first) = watcher.state else {
+        let state = std::mem::replace(&mut watcher.state, WatchState::Compacted);
+        let WatchState::Behind(mut backlog) = state else {
             panic!("only a watcher that is behind catches up")
         };
-        let last = self.revision.min(barrier);
-        let (rows, mut next) = events::read_revisions(view, first, last, *rows_left);
-        *rows_left = rows_left.saturating_sub(rows.len().max(1));
+        if is_alone {
+            // No other watcher could share a scan.
+            backlog.grant_full_credit();
+        }
+        let (first, last) = (backlog.next(), horizon.min(barrier));
+        let source = Source {
+            wants: &|row| watcher.passes_filters(row.tombstone) && watcher.keys.contains(row.key()),
+            prev_kv: watcher.prev_kv,
+        };
+        let mut batch = Batch::new(self.config.response_bytes_max);
+        let rows = backlog.read(view, last, *rows_left, &mut batch, &source);
+        *rows_left = rows_left.saturating_sub(rows.max(1));
         // Check the compact revision after reading, to detect a compaction that raced with the
         // read.
         let compacted = view.compact_revision().0;
         failpoint!(SlowWatchSkips if first < compacted => let compacted = first);
         if first < compacted {
-            watcher.state = WatchState::Compacted;
+            self.scan.remove(key, &watcher.keys, &backlog);
             self.compacted += 1;
             return Some(pb::WatchResponse {
                 canceled: true,
@@ -335,26 +402,15 @@ impl Hub {
                 ..watch_response(watcher.id, 0)
             });
         }
-        let mut batch = Batch::new(self.config.response_bytes_max);
-        for row in rows {
-            if !watcher.passes_filters(row.tombstone) || !watcher.keys.contains(row.key()) {
-                continue;
-            }
-            if !batch.accepts(row.main) {
-                next = row.main;
-                break;
-            }
-            let main = row.main;
-            let mut event = events::to_event(row);
-            if watcher.prev_kv {
-                event.prev_kv = events::previous(view, &event);
-            }
-            batch.add(main, event);
+        let (next, id, watch_id) = (backlog.next(), watcher.stream, watcher.id);
+        let parks = backlog.needs_scan() && next <= last && (!is_alone || next == first);
+        if parks {
+            backlog.membership = Membership::Parked;
         }
-        failpoint!(RevisionDeliveredTwice if next > first + 1 && next <= last => next -= 1);
-        watcher.state = WatchState::Behind(next);
-        let watch_id = watcher.id;
-        if next > self.revision {
+        watcher.state = WatchState::Behind(backlog);
+        if parks {
+            self.stream_mut(id).park(key);
+        } else if next > horizon {
             self.sync_or_queue(key);
         }
         // Put the last revision that this watch has fully delivered in the header, so that a client
@@ -362,45 +418,16 @@ impl Hub {
         // instead, so a client that resumes in this way can miss events on etcd.
         let response = pb::WatchResponse {
             events: batch.events,
-            ..watch_response(watch_id, next - 1)
+            ..watch_response(watch_id, last.min(next - 1))
         };
         (!response.events.is_empty()).then_some(response)
     }
 }
 
-/// The events of one response. A batch is limited in size, but never splits a revision.
-pub(super) struct Batch {
-    events: Vec<mvccpb::Event>,
-    /// The revision of the last event.
-    last_revision: i64,
-    revisions: usize,
-    bytes_left: usize,
-}
-
-impl Batch {
-    pub(super) fn new(bytes_max: usize) -> Self {
-        Self {
-            events: Vec::new(),
-            last_revision: 0,
-            revisions: 0,
-            bytes_left: bytes_max,
-        }
-    }
-
-    /// Returns whether an event can be added to this batch. `main` is the event's revision. An
-    /// event with the same revision as the previous event is accepted even if the batch is full, so
-    /// that no revision is split across responses.
-    pub(super) fn accepts(&self, main: i64) -> bool {
-        main == self.last_revision
-            || (self.revisions < RESPONSE_REVISIONS_MAX && self.bytes_left > 0)
-    }
-
-    pub(super) fn add(&mut self, main: i64, event: mvccpb::Event) {
-        self.revisions += usize::from(main != self.last_revision);
-        self.last_revision = main;
-        self.bytes_left = self
-            .bytes_left
-            .saturating_sub(prost::Message::encoded_len(&event));
-        self.events.push(event);
-    }
+/// A row that matches a live watcher and has yet to be decoded.
+struct MatchedRow {
+    row: StoredRow,
+    /// The number of live watchers that have the row among their pending events.
+    recipients: usize,
+    needs_prev_kv: bool,
 }

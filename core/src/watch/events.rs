@@ -12,6 +12,8 @@ use crate::types::Revision;
 
 /// Decodes an MVCC row into a put or delete event.
 pub(super) fn to_event(row: StoredRow) -> mvccpb::Event {
+    #[cfg(test)]
+    super::steps::count(|steps| steps.decoded += 1);
     let row = Row::from(row);
     let mut kv =
         mvccpb::KeyValue::decode(row.key_value).expect("the store holds valid KeyValue messages");
@@ -43,33 +45,36 @@ pub(super) fn previous(view: &View, event: &mvccpb::Event) -> Option<mvccpb::Key
     }
 }
 
-/// Reads the rows of revisions `first..=last`, stopping after about `rows_max` rows but never
-/// within a revision. Returns the rows and the first revision that was not read.
-pub(super) fn read_revisions(
+/// Reads up to `rows_max` rows, starting at the (main, sub) revision `from`.
+pub(super) fn read(view: &View, from: (i64, i64), rows_max: usize) -> Vec<StoredRow> {
+    let rows = view.stored_history(from, rows_max);
+    #[cfg(test)]
+    super::steps::count(|steps| steps.rows += rows.len());
+    rows
+}
+
+/// Like [`read`], but stops after revision `last`, and also returns the position at which to
+/// continue. Its sub-revision is 0 unless the rows end in the middle of a revision.
+pub(super) fn read_until(
     view: &View,
-    first: i64,
+    from: (i64, i64),
     last: i64,
     rows_max: usize,
-) -> (Vec<StoredRow>, i64) {
-    let mut rows = view.stored_history((first, 0), rows_max);
-    let mut next = last + 1;
-    if rows.len() == rows_max {
-        let (main, mut sub) = rows
-            .last()
-            .map(|row| (row.main, row.sub))
-            .expect("rows_max is not zero");
-        next = next.min(main + 1);
-        // `rows_max` may have cut the read off in the middle of a revision, so read that revision's
-        // remaining rows.
-        let mut incomplete = main <= last;
-        while incomplete {
-            let more = view.stored_history((main, sub + 1), rows_max);
-            incomplete = more.len() == rows_max && more.iter().all(|row| row.main == main);
-            sub = more.last().map_or(sub, |row| row.sub);
-            rows.extend(more.into_iter().take_while(|row| row.main == main));
-        }
+) -> (Vec<StoredRow>, (i64, i64)) {
+    // One row of lookahead shows whether the last revision is complete.
+    let mut rows = read(view, from, rows_max + 1);
+    rows.truncate(rows.partition_point(|row| row.main <= last));
+    let mut next = (last + 1, 0);
+    if let [.., previous, lookahead] = &rows[..]
+        && rows.len() > rows_max
+    {
+        next = if lookahead.main == previous.main {
+            (lookahead.main, lookahead.sub)
+        } else {
+            (previous.main + 1, 0)
+        };
+        rows.pop();
     }
-    rows.retain(|row| row.main <= last);
     (rows, next)
 }
 
@@ -92,14 +97,18 @@ pub(super) struct EventCache {
 }
 
 impl EventCache {
-    /// Adds an event and returns its sequence number. Evicts older events while the cache exceeds
-    /// `bytes_max`.
+    /// Returns the sequence number that the next added event gets.
+    pub(super) fn next_number(&self) -> u64 {
+        self.first + self.events.len() as u64
+    }
+
+    /// Adds an event. Evicts older events while the cache exceeds `bytes_max`.
     pub(super) fn push(
         &mut self,
         event: mvccpb::Event,
         previous: Option<mvccpb::KeyValue>,
         bytes_max: usize,
-    ) -> u64 {
+    ) {
         let kv_bytes = |kv: &Option<mvccpb::KeyValue>| {
             kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len())
         };
@@ -117,7 +126,6 @@ impl EventCache {
             self.bytes -= oldest.bytes;
             self.first += 1;
         }
-        self.first + self.events.len() as u64 - 1
     }
 
     /// Returns the event with sequence number `number`, unless it has been evicted.

@@ -11,12 +11,14 @@
 //! - For live watchers, [`Hub::advance`] reads each new revision once, caches its events, and adds
 //!   a reference to each event to the watchers whose keys match. A live watcher falls behind if it
 //!   has too many unsent events, or if the cache evicts one of them.
-//! - A watcher that is behind holds only its next revision, and reads the history itself when its
-//!   stream is pulled. It becomes live when it catches up, and is canceled if its next revision has
-//!   been compacted.
+//! - A watcher that is behind reads the history when its stream is pulled (`backlog`). If few of
+//!   the rows are its own events, it joins a shared scan (`scan`), which [`Hub::advance`] runs for
+//!   all such watchers at once, and then reads only the rows that the scan has found. It becomes
+//!   live when it catches up, and is canceled if its next revision has been compacted.
 //!
-//! The cost of an event is therefore proportional to the watchers that it matches. A watcher whose
-//! client does not read costs nothing, and catches up in bounded batches. Between calls to
+//! The cost of an event is therefore proportional to the watchers that it matches, and many
+//! watchers catch up in one pass over the history. A watcher whose client does not read keeps a
+//! bounded list of row positions, and costs no CPU once that list is full. Between calls to
 //! [`Hub::advance`], the hub keeps compaction from removing events that have not been dispatched to
 //! live watchers.
 //!
@@ -24,11 +26,16 @@
 //! cancellation due to compaction has revision 0, which must stay 0. The caller authorizes a watch
 //! before [`Hub::handle`], and calls [`Hub::refuse`] instead if access is denied.
 
+mod backlog;
+mod batch;
 mod deliver;
 mod events;
 #[cfg(test)]
 mod model;
 mod ranges;
+mod scan;
+#[cfg(test)]
+mod steps;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -46,8 +53,11 @@ use crate::mvcc::{Pin, StoredRow, View, header};
 use crate::types::Time;
 
 pub use crate::compat::watch::*;
+use backlog::{Backlog, Membership, Source};
+use batch::Batch;
 use events::EventCache;
 use ranges::{KeyRange, WatcherIndex};
+use scan::SharedScan;
 use stream::{QueueItem, Stream};
 use watcher::{PendingEvent, WatchState, Watcher, WatcherKey};
 
@@ -110,6 +120,12 @@ pub struct Hub {
     pub(crate) index: WatcherIndex,
     /// The last revision whose events have been dispatched to the live (synced) watchers.
     pub(crate) revision: i64,
+    /// The sub-revision of the next row to dispatch. It is 0 unless the revision after `revision`
+    /// is partly dispatched.
+    next_sub: i64,
+    /// The live watchers that are queued once the partly dispatched revision is complete.
+    held: BTreeSet<WatcherKey>,
+    scan: SharedScan,
     /// A guard that keeps compaction from removing the events after `revision`. It is held while
     /// live (synced) watchers need those events.
     pub(crate) pin: Option<Pin>,
@@ -143,6 +159,9 @@ impl Hub {
             watchers: BTreeMap::new(),
             index: WatcherIndex::default(),
             revision: 0,
+            next_sub: 0,
+            held: BTreeSet::new(),
+            scan: SharedScan::default(),
             pin: None,
             lagging: false,
             cache: EventCache::default(),
@@ -225,11 +244,12 @@ impl Hub {
         self.reject(id, &reason, view);
     }
 
-    /// Dispatches new revisions to the watchers that have caught up (etcd's synced watchers), and
-    /// fires the expired timers for progress notifications. Call this when the store's revision
-    /// changes, and at the time that [`Hub::deadline`] returns.
+    /// Dispatches new revisions to the watchers that have caught up (etcd's synced watchers), scans
+    /// part of the history for the others, and fires the expired timers for progress notifications.
+    /// Call this when the store's revision changes, and at the time that [`Hub::deadline`] returns.
     pub fn advance(&mut self, now: Time, view: &View) {
         self.dispatch_new_revisions(view);
+        self.step_scan(view);
         while let Some((at, id)) = self.ticks.first().copied().filter(|(at, _)| *at <= now) {
             self.ticks.remove(&(at, id));
             self.tick(now, id);
@@ -253,7 +273,7 @@ impl Hub {
     /// Returns the time by which [`Hub::advance`] and [`Hub::ready`] must be called, even if the
     /// store does not change.
     pub fn deadline(&self) -> Time {
-        if self.lagging || !self.ready.is_empty() {
+        if self.lagging || !self.ready.is_empty() || !self.scan.is_idle() {
             return Time(0);
         }
         self.ticks.first().map_or(Time::NEVER, |(at, _)| *at)
@@ -287,8 +307,11 @@ impl Hub {
 
     /// Returns the number of revisions that the slowest watch has yet to scan.
     pub fn lag(&self) -> u64 {
-        let behind = self.watchers.values().map(|watcher| match watcher.state {
-            WatchState::Behind(from) => u64::try_from(self.revision + 1 - from).unwrap_or(0),
+        let behind = self.watchers.values().map(|watcher| match &watcher.state {
+            WatchState::Behind(backlog) => {
+                let next = backlog.next_at(self.scan.revision());
+                u64::try_from(self.revision + 1 - next).unwrap_or(0)
+            }
             WatchState::Live(_) | WatchState::Compacted => 0,
         });
         behind.max().unwrap_or(0)
@@ -300,6 +323,9 @@ impl Hub {
     pub fn cursor(&self, id: StreamId, watch_id: i64) -> Option<i64> {
         let stream = self.streams.get(&id).filter(|it| it.fragments.is_empty())?;
         let watcher = &self.watchers[stream.watches.get(&watch_id)?];
+        if let WatchState::Behind(backlog) = &watcher.state {
+            return Some(backlog.next_at(self.scan.revision()));
+        }
         let next_undispatched = watcher.first_revision.max(self.revision + 1);
         watcher
             .next_revision()
@@ -322,21 +348,23 @@ impl Hub {
                 "queued_watcher_is_in_the_queue_once"
             );
             assert!(
-                watcher.queued || watcher.next_revision().is_none(),
+                watcher.queued || !watcher.is_servable(self.revision),
                 "watcher_with_events_is_queued: {watcher:?}"
             );
             match &watcher.state {
                 WatchState::Live(events) => {
                     live += 1;
+                    let is_listed = stream.live.contains(&(watcher.progress_min, *key));
+                    assert!(is_listed, "stream_knows_its_live_watchers");
                     pending += events.len();
                     assert!(events.len() <= PENDING_MAX, "pending_events_are_bounded");
                     let dispatched = events.iter().all(|event| {
-                        event.main >= watcher.first_revision && event.main <= self.revision
+                        event.main >= watcher.first_revision && event.main <= self.horizon()
                     });
                     assert!(dispatched, "pending_events_are_dispatched_and_in_range");
                 }
-                WatchState::Behind(next) => assert!(
-                    *next <= self.revision,
+                WatchState::Behind(backlog) => assert!(
+                    backlog.next() <= self.horizon(),
                     "watcher_behind_has_something_to_read"
                 ),
                 WatchState::Compacted => compacted += 1,
@@ -347,6 +375,15 @@ impl Hub {
         assert_eq!(self.index.len(), live, "live_watchers_are_indexed");
         let watches: usize = self.streams.values().map(|it| it.watches.len()).sum();
         assert_eq!(self.watchers.len(), watches, "watchers_belong_to_streams");
+        let listed: usize = self.streams.values().map(|it| it.live.len()).sum();
+        assert_eq!(listed, live, "streams_list_only_live_watchers");
+        self.check_scan();
+    }
+
+    /// Returns the last revision of which any row has been dispatched. A watcher must read the
+    /// history up to this revision before it can become live.
+    fn horizon(&self) -> i64 {
+        self.revision + i64::from(self.next_sub > 0)
     }
 
     fn create(&mut self, now: Time, id: StreamId, request: &pb::WatchCreateRequest, view: &View) {
@@ -391,6 +428,9 @@ impl Hub {
             return;
         };
         let watcher = self.remove_watcher(key);
+        self.stream_mut(id)
+            .live
+            .remove(&(watcher.progress_min, key));
         self.stream_mut(id).progress_watches -= usize::from(watcher.progress_notify);
         let canceled = pb::WatchResponse {
             canceled: true,
@@ -406,8 +446,10 @@ impl Hub {
         self.dispatch_new_revisions(view);
         failpoint!(hook watch::send_early_progress(self, id, view));
         let stream = &self.streams[&id];
+        // If the watcher with the highest `progress_min` can report progress, all live ones can.
         let is_synced = |key: &WatcherKey| self.watchers[key].can_report_progress(self.revision);
-        let all_synced = !stream.watches.is_empty() && stream.watches.values().all(is_synced);
+        let all_synced = stream.live.len() == stream.watches.len()
+            && stream.live.last().is_some_and(|(_, key)| is_synced(key));
         if all_synced && stream.queued_responses() < QUEUED_RESPONSES_MAX {
             self.enqueue_progress(id, None);
         }
@@ -456,7 +498,7 @@ impl Hub {
         self.schedule_tick(now, id);
     }
 
-    /// Removes a watcher from `watchers` and from `index`, which looks up watchers by key range.
+    /// Removes a watcher from `watchers`, from the shared scan and from the index of live watchers.
     /// Updates the counters and returns the watcher.
     fn remove_watcher(&mut self, key: WatcherKey) -> Watcher {
         let watcher = self.watchers.remove(&key).expect("the watcher exists");
@@ -464,6 +506,10 @@ impl Hub {
             self.pending -= pending.len();
             self.index.remove(&watcher.keys, key);
         }
+        if let WatchState::Behind(backlog) = &watcher.state {
+            self.scan.remove(key, &watcher.keys, backlog);
+        }
+        self.held.remove(&key);
         self.compacted -= usize::from(matches!(watcher.state, WatchState::Compacted));
         watcher
     }

@@ -1,6 +1,6 @@
 //! The state of one watch stream: its watches and its ordered output queue.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use prost::Message as _;
@@ -27,6 +27,10 @@ const HEADER_RESERVE_BYTES: usize = 33;
 pub(crate) struct Stream {
     /// The stream's watchers, by client-visible watch ID.
     pub(super) watches: BTreeMap<i64, WatcherKey>,
+    /// The stream's live watchers, by the lowest revision that a progress notification may report.
+    pub(super) live: BTreeSet<(i64, WatcherKey)>,
+    /// The watchers that join the shared scan when `QueueItem::JoinScan` is dequeued.
+    pub(super) parked: BTreeSet<WatcherKey>,
     /// The next watch ID to assign automatically. IDs that are in use are skipped.
     next_id: i64,
     pub(crate) fragments: VecDeque<pb::WatchResponse>,
@@ -39,6 +43,9 @@ pub(crate) struct Stream {
     /// event's revision is higher than the first revision in this list, the event must wait until
     /// that first notification has been sent.
     barriers: VecDeque<i64>,
+    /// The number of leading `barriers` that were queued before a watcher was parked. The
+    /// stream-wide notifications among them are dropped, because they could overtake its events.
+    stale_barriers: usize,
     /// The number of create and cancel responses (`Control` items) in `queue`.
     controls: usize,
     /// Whether this stream is in `Hub::ready`, the list of streams that have new output.
@@ -58,6 +65,9 @@ pub(super) enum QueueItem {
     Control(Box<pb::WatchResponse>),
     /// A watcher that may have events to send.
     Events(WatcherKey),
+    /// The point at which the parked watchers join the shared scan. Every watcher that was queued
+    /// earlier has had a turn by then, so a slow client causes one pass instead of one per watcher.
+    JoinScan,
     /// A progress notification for one watcher, or for the whole stream if `watcher` is `None`. The
     /// notification is sent only after all events up to `revision`.
     Progress {
@@ -70,11 +80,14 @@ impl Stream {
     pub(super) fn new(opened: Time, progress_interval: Duration) -> Self {
         Self {
             watches: BTreeMap::new(),
+            live: BTreeSet::new(),
+            parked: BTreeSet::new(),
             next_id: 0,
             fragments: VecDeque::new(),
             queue: VecDeque::new(),
             deferred: Vec::new(),
             barriers: VecDeque::new(),
+            stale_barriers: 0,
             controls: 0,
             is_ready: false,
             opened,
@@ -107,9 +120,21 @@ impl Stream {
                 );
                 self.barriers.push_back(*revision);
             }
-            QueueItem::Events(_) => {}
+            QueueItem::Events(_) | QueueItem::JoinScan => {}
         }
         self.queue.push_back(item);
+    }
+
+    /// Sets aside a watcher that needs the shared scan.
+    ///
+    /// The stream is no longer synced, so its queued progress requests get no response, like those
+    /// that arrive from now on. Waiting for the scan instead would block the whole stream.
+    pub(super) fn park(&mut self, watcher: WatcherKey) {
+        if self.parked.is_empty() {
+            self.queue.push_back(QueueItem::JoinScan);
+        }
+        self.parked.insert(watcher);
+        self.stale_barriers = self.barriers.len();
     }
 
     /// Requeues a watcher that has more events to send. `next` is the revision at which those
@@ -132,18 +157,32 @@ impl Stream {
     }
 
     pub(super) fn pop(&mut self) -> Option<QueueItem> {
-        let item = self.queue.pop_front()?;
-        match &item {
-            QueueItem::Control(_) => self.controls -= 1,
-            QueueItem::Progress { .. } => {
-                self.barriers.pop_front();
-                for watcher in self.deferred.drain(..).rev() {
-                    self.queue.push_front(QueueItem::Events(watcher));
+        loop {
+            let item = self.queue.pop_front()?;
+            match &item {
+                QueueItem::Control(_) => self.controls -= 1,
+                QueueItem::Progress { watcher, .. } => {
+                    let is_stale = self.stale_barriers > 0;
+                    self.lift_barrier();
+                    if is_stale && watcher.is_none() {
+                        continue;
+                    }
                 }
+                QueueItem::Events(_) | QueueItem::JoinScan => {}
             }
-            QueueItem::Events(_) => {}
+            return Some(item);
         }
-        Some(item)
+    }
+
+    fn lift_barrier(&mut self) {
+        self.stale_barriers = self.stale_barriers.saturating_sub(1);
+        // A progress timer queues one barrier per watcher, all at the same revision. Releasing the
+        // deferred watchers after each would take quadratic time.
+        if self.barriers.pop_front() != self.barriers.front().copied() {
+            for watcher in self.deferred.drain(..).rev() {
+                self.queue.push_front(QueueItem::Events(watcher));
+            }
+        }
     }
 
     /// Returns the highest revision whose events can be sent now. Events must not overtake a queued

@@ -6,6 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 
 use super::StreamId;
+use super::backlog::Backlog;
 use super::ranges::KeyRange;
 use crate::museum::failpoint;
 
@@ -34,10 +35,11 @@ pub(crate) struct Watcher {
     /// The lowest revision whose events can be sent to this watcher.
     pub(crate) first_revision: i64,
     /// The lowest revision that a progress notification is allowed to report. It is the higher of
-    /// the watch's start revision and the store's revision when the watch was created.
+    /// the watch's start revision and the store's revision when the watch was created, or the last
+    /// revision that the watcher read while it was behind.
     pub(super) progress_min: i64,
     /// Whether this watcher is listed in its stream's queue of pending responses. Always true while
-    /// the watcher has something to send.
+    /// the watcher has something that it can send now.
     pub(super) queued: bool,
     pub(super) state: WatchState,
 }
@@ -48,10 +50,9 @@ pub(super) enum WatchState {
     /// The watcher is synced: each new event that matches its keys is dispatched to it. The queue
     /// holds the dispatched events that have not been sent to the client yet.
     Live(VecDeque<PendingEvent>),
-    /// The watcher is unsynced: new events are not dispatched to it. When its client can accept
-    /// more events, the watcher reads the MVCC history, starting at this revision. Until then, no
-    /// work is done for the watcher.
-    Behind(i64),
+    /// The watcher is unsynced: new events are not dispatched to it. It reads its events from the
+    /// MVCC history when its client can accept more.
+    Behind(Box<Backlog>),
     /// The watcher was canceled because its next revision was compacted. It remains only to keep
     /// its watch ID in use until the client sends a cancel request.
     Compacted,
@@ -94,7 +95,7 @@ impl Watcher {
             first_revision: first,
             progress_min: request.start_revision.max(current),
             queued: false,
-            state: WatchState::Behind(first),
+            state: WatchState::Behind(Backlog::new(first, 0)),
         }
     }
 
@@ -102,10 +103,29 @@ impl Watcher {
         matches!(self.state, WatchState::Live(_))
     }
 
+    pub(super) fn backlog_mut(&mut self) -> Option<&mut Backlog> {
+        match &mut self.state {
+            WatchState::Behind(backlog) => Some(backlog),
+            WatchState::Live(_) | WatchState::Compacted => None,
+        }
+    }
+
+    /// Returns whether serving this watcher can make progress. `dispatched` is the last revision
+    /// that has been fully dispatched to live watchers.
+    pub(super) fn is_servable(&self, dispatched: i64) -> bool {
+        match &self.state {
+            WatchState::Live(pending) => pending.front().is_some_and(|it| it.main <= dispatched),
+            WatchState::Behind(backlog) => backlog.is_readable(),
+            WatchState::Compacted => false,
+        }
+    }
+
     /// Returns whether this watcher can be sent a progress notification for `revision`. The watcher
     /// must have caught up with the store (etcd's "synced"). Also, `revision` must not be lower
     /// than the watch's start revision, or than the store's revision when the watch was created.
     pub(super) fn can_report_progress(&self, revision: i64) -> bool {
+        #[cfg(test)]
+        super::steps::count(|steps| steps.visits += 1);
         let is_reached = self.progress_min <= revision;
         failpoint!(ProgressBeforeStart if self.is_live() && !is_reached => return true);
         self.is_live() && is_reached
@@ -126,7 +146,7 @@ impl Watcher {
     pub(super) fn next_revision(&self) -> Option<i64> {
         match &self.state {
             WatchState::Live(pending) => pending.front().map(|pending| pending.main),
-            WatchState::Behind(next) => Some(*next),
+            WatchState::Behind(backlog) => Some(backlog.next()),
             WatchState::Compacted => None,
         }
     }

@@ -312,7 +312,7 @@ impl World {
             for stream in self.streams {
                 while self.pull(stream) {}
             }
-            if self.hub.ready().is_empty() && !self.hub.lagging {
+            if self.hub.ready().is_empty() && !self.hub.lagging && self.hub.scan.is_idle() {
                 break;
             }
         }

@@ -131,9 +131,9 @@ fn catch_up_batches_are_limited_to_1000_revisions() {
     }
 
     let view = world.store.view();
-    let (rows, next) = events::read_revisions(&view, 4, 2503, 1 << 20);
-    assert_eq!((rows.len(), next), (2500, 2504));
-    let mut batch = deliver::Batch::new(usize::MAX);
+    let (rows, next) = events::read_until(&view, (4, 0), 2503, 1 << 20);
+    assert_eq!((rows.len(), next), (2500, (2504, 0)));
+    let mut batch = Batch::new(usize::MAX);
     let taken = rows.iter().take_while(|row| {
         let fits = batch.accepts(row.main);
         if fits {

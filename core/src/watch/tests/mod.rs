@@ -1,5 +1,6 @@
 //! Unit tests for the behavior of the watch API, and their shared fixture.
 
+mod cost;
 mod creation;
 mod delivery;
 mod progress;
@@ -140,8 +141,12 @@ impl World {
             // `Hub::next` returns `None` both when no response is left and when it has reached its
             // scan limit for one call. In the second case, `Hub::ready` still lists this stream,
             // and the loop retries.
+            // It also returns `None` while watchers wait for the shared scan.
             if self.hub.ready().is_empty() {
-                return None;
+                if self.hub.scan.is_idle() {
+                    return None;
+                }
+                self.hub.step_scan(&view);
             }
         }
     }

@@ -169,3 +169,37 @@ fn unread_progress_notifications_are_bounded() {
     }
     assert_eq!(world.pull_all().len(), QUEUED_RESPONSES_MAX);
 }
+
+#[test]
+fn progress_is_dropped_instead_of_overtaking_a_watch_that_waits_for_the_scan() {
+    let mut world = World::new();
+    for key in ["a", "b"] {
+        world.create(pb::WatchCreateRequest {
+            progress_notify: key == "a",
+            ..watch(key, "")
+        });
+    }
+    world.pull_all();
+    world.hub.ready();
+    world.now = world.hub.deadline();
+    world.txn(&[("a", Some("first")), ("b", Some("first"))]);
+    (0..40).for_each(|_| world.put("other", "x"));
+    world.put("a", "last");
+    while world.hub.revision < world.store.revision().0 {
+        world.hub.dispatch_new_revisions(&world.store.view());
+    }
+    world.advance();
+    world.request_progress();
+    // Both watchers fall behind after the notifications for revision 45 were queued.
+    for _ in 0..PENDING_MAX {
+        world.txn(&[("a", Some("x")), ("b", Some("x"))]);
+    }
+    world.advance();
+    assert_eq!(world.hub.watchers(), (2, 2));
+    let responses = world.pull_all();
+    assert!(responses.iter().all(|it| !it.events.is_empty()));
+    let events: usize = responses.iter().map(|it| it.events.len()).sum();
+    assert_eq!(events, 3 + 2 * PENDING_MAX);
+    world.request_progress();
+    world.check(expect!["-1 rev 49"]);
+}

@@ -1,0 +1,249 @@
+//! The cursor of a watcher that is behind, and the reads that move it through the history.
+//!
+//! A watcher reads consecutive rows by itself only while enough of them are its own events. A
+//! credit enforces this: each row costs one, and each event earns `CREDIT_PER_EVENT`. A watcher
+//! without credit lets the shared scan find its events, and then reads just those rows.
+
+use std::collections::VecDeque;
+
+use super::PULL_ROWS_MAX;
+use super::batch::Batch;
+use super::events;
+use crate::museum::failpoint;
+use crate::mvcc::{StoredRow, View};
+
+/// The credit of a new watcher: enough to find out whether its events are dense.
+const CREDIT_INITIAL: usize = if cfg!(test) { 3 } else { 32 };
+/// The rows that a watcher may read by itself per event. Skipping this many rows costs about as
+/// much as seeking to one row that the shared scan has found.
+const CREDIT_PER_EVENT: usize = if cfg!(test) { 2 } else { 8 };
+/// The number of spans at which a watcher leaves the shared scan. One step of the scan fills this
+/// many only for a watcher whose events are dense enough to read them by itself.
+const SPANS_MAX: usize = if cfg!(test) { 4 } else { 2048 };
+
+/// The part of the history that a watcher has yet to send.
+#[derive(Debug)]
+pub(super) struct Backlog {
+    /// The unsent events that the shared scan has found, in revision order.
+    spans: VecDeque<Span>,
+    /// The first revision that has not been fully searched. Every unsent event below it is in
+    /// `spans`. While the watcher is attached, this trails the scan until [`Self::follow`].
+    pub(super) scanned: i64,
+    /// The number of rows that the watcher may still read by itself.
+    credit: usize,
+    pub(super) membership: Membership,
+}
+
+/// The relation of a watcher to the shared scan. A watcher cycles through these in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Membership {
+    /// The watcher moves only when its stream is pulled.
+    Detached,
+    /// The watcher needs the scan, and joins it together with the others of its stream.
+    Parked,
+    /// The watcher has joined the scan, whose cursor has yet to reach it.
+    Waiting,
+    /// The scan records the watcher's events.
+    Attached,
+}
+
+/// Consecutive rows of revision `main`, with the sub-revisions `start..end`.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    main: i64,
+    start: i64,
+    end: i64,
+}
+
+impl Backlog {
+    /// Creates a backlog that starts at revision `next`, and is known to hold at least `events`.
+    pub(super) fn new(next: i64, events: usize) -> Box<Self> {
+        Box::new(Self {
+            spans: VecDeque::new(),
+            scanned: next,
+            credit: CREDIT_INITIAL + events * CREDIT_PER_EVENT,
+            membership: Membership::Detached,
+        })
+    }
+
+    /// Returns a lower bound on the revision of the first unsent event.
+    pub(super) fn next(&self) -> i64 {
+        self.spans.front().map_or(self.scanned, |span| span.main)
+    }
+
+    /// Like [`Self::next`], but exact for an attached watcher if the scan is at revision `cursor`.
+    pub(super) fn next_at(&self, cursor: i64) -> i64 {
+        if self.membership == Membership::Attached && self.spans.is_empty() {
+            return cursor;
+        }
+        self.next()
+    }
+
+    /// Returns whether a read can make progress without waiting for the shared scan.
+    pub(super) fn is_readable(&self) -> bool {
+        self.membership == Membership::Detached || self.next() < self.scanned
+    }
+
+    /// Returns whether only the shared scan can move the watcher forward, and it has yet to join.
+    pub(super) fn needs_scan(&self) -> bool {
+        self.membership == Membership::Detached && self.spans.is_empty() && self.credit == 0
+    }
+
+    /// Allows the next read to be of full size.
+    pub(super) fn grant_full_credit(&mut self) {
+        self.credit = PULL_ROWS_MAX;
+    }
+
+    /// Notes that the shared scan is at revision `cursor`.
+    pub(super) fn follow(&mut self, cursor: i64) {
+        if self.membership == Membership::Attached {
+            self.scanned = cursor;
+        }
+    }
+
+    /// Ends the attachment to the shared scan, which has searched the revisions below `cursor`.
+    pub(super) fn detach(&mut self, cursor: i64) {
+        self.spans.retain(|span| span.main < cursor);
+        self.scanned = cursor;
+        self.credit = CREDIT_INITIAL;
+        self.membership = Membership::Detached;
+    }
+
+    /// Returns whether the last recorded event has revision `main`.
+    pub(super) fn ends_at(&self, main: i64) -> bool {
+        self.spans.back().is_some_and(|span| span.main == main)
+    }
+
+    /// Returns whether no further revision may be recorded. A revision is always recorded whole.
+    pub(super) fn is_full(&self) -> bool {
+        self.spans.len() >= SPANS_MAX
+    }
+
+    /// Records the position of an event that the shared scan has found.
+    pub(super) fn record(&mut self, row: &StoredRow) {
+        match self.spans.back_mut() {
+            Some(span) if (span.main, span.end) == (row.main, row.sub) => span.end += 1,
+            _ => self.spans.push_back(Span {
+                main: row.main,
+                start: row.sub,
+                end: row.sub + 1,
+            }),
+        }
+    }
+
+    /// Moves the next events, up to revision `last`, to `batch`. Returns the number of rows read.
+    /// `rows_max` is a soft limit on the rows to search. The caller must then check for compaction.
+    pub(super) fn read(
+        &mut self,
+        view: &View,
+        last: i64,
+        rows_max: usize,
+        batch: &mut Batch,
+        source: &Source<'_>,
+    ) -> usize {
+        let rows = if self.spans.is_empty() {
+            let first = self.scanned;
+            let rows = self.search(view, last, rows_max, batch, source);
+            assert!(first <= self.scanned, "a cursor never moves backward");
+            failpoint!(RevisionDeliveredTwice if self.scanned > first + 1 && self.scanned <= last
+                => self.scanned -= 1);
+            rows
+        } else {
+            self.read_spans(view, last.min(self.scanned - 1), batch, source)
+        };
+        self.credit = self.credit.min(PULL_ROWS_MAX);
+        rows
+    }
+
+    fn read_spans(
+        &mut self,
+        view: &View,
+        last: i64,
+        batch: &mut Batch,
+        source: &Source<'_>,
+    ) -> usize {
+        let mut rows_read = 0;
+        while let Some(&Span { main, start, end }) = self.spans.front()
+            && main <= last
+            && batch.accepts(main)
+        {
+            self.spans.pop_front();
+            for sub in (start..end).step_by(PULL_ROWS_MAX) {
+                let count = usize::try_from(end - sub).unwrap_or(usize::MAX);
+                let mut rows = events::read(view, (main, sub), count.min(PULL_ROWS_MAX));
+                rows_read += rows.len();
+                // The read returns later rows instead if compaction has removed the span.
+                rows.retain(|row| row.main == main);
+                source.decode(view, &mut rows, batch);
+            }
+        }
+        self.credit += rows_read * CREDIT_PER_EVENT;
+        rows_read
+    }
+
+    /// Searches consecutive rows. Reads past `rows_max` only to finish a revision, and only while
+    /// the credit lasts. An unfinished revision is left for the shared scan.
+    fn search(
+        &mut self,
+        view: &View,
+        last: i64,
+        rows_max: usize,
+        batch: &mut Batch,
+        source: &Source<'_>,
+    ) -> usize {
+        let (mut from, mut rows_max) = ((self.scanned, 0), rows_max.min(self.credit).max(1));
+        let mut rows_read = 0;
+        // The matching rows of revision `self.scanned`.
+        let mut matches = Vec::new();
+        loop {
+            let (rows, next) = events::read_until(view, from, last, rows_max);
+            rows_read += rows.len();
+            for row in rows {
+                if row.main > self.scanned {
+                    source.decode(view, &mut matches, batch);
+                    self.scanned = row.main;
+                    if from.1 > 0 {
+                        return rows_read;
+                    }
+                }
+                if (source.wants)(&row) {
+                    if !batch.accepts(row.main) {
+                        return rows_read;
+                    }
+                    self.credit += CREDIT_PER_EVENT;
+                    matches.push(row);
+                }
+                self.credit = self.credit.saturating_sub(1);
+            }
+            if next.1 == 0 {
+                source.decode(view, &mut matches, batch);
+                self.scanned = next.0;
+                return rows_read;
+            }
+            if self.credit == 0 {
+                return rows_read;
+            }
+            (from, rows_max) = (next, self.credit.min(PULL_ROWS_MAX));
+        }
+    }
+}
+
+/// Selects the rows of one watcher and turns them into its events.
+pub(super) struct Source<'a> {
+    pub(super) wants: &'a dyn Fn(&StoredRow) -> bool,
+    pub(super) prev_kv: bool,
+}
+
+impl Source<'_> {
+    /// Moves `rows` to `batch`.
+    fn decode(&self, view: &View, rows: &mut Vec<StoredRow>, batch: &mut Batch) {
+        for row in rows.drain(..) {
+            let main = row.main;
+            let mut event = events::to_event(row);
+            if self.prev_kv {
+                event.prev_kv = events::previous(view, &event);
+            }
+            batch.add(main, event);
+        }
+    }
+}
