@@ -49,6 +49,8 @@ enum Step {
     /// Replaces the store, as a snapshot from the leader does. The new store is the result of
     /// applying all earlier entries and then the given entries.
     Snapshot(Vec<Entry>),
+    /// Applies many entries at once, so that watchers have a long history to scan.
+    Burst(Vec<Entry>),
     RemoveCompacted(u8),
     Create(Create),
     Cancel(u8),
@@ -67,6 +69,8 @@ fn entry() -> impl Strategy<Value = Entry> {
     prop_oneof![
         6 => write().prop_map(|write| Entry::Txn(vec![write])),
         2 => prop::collection::vec(write(), 1..8).prop_map(Entry::Txn),
+        // A revision that takes several calls to dispatch or scan.
+        1 => prop::collection::vec((0..26u8, Just(Some(0))), 8..30).prop_map(Entry::Txn),
         1 => (0..=100u8).prop_map(Entry::Compact),
     ]
 }
@@ -92,6 +96,10 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         12 => entry().prop_map(Step::Apply),
         1 => prop::collection::vec(entry(), 0..12).prop_map(Step::Snapshot),
+        1 => prop::collection::vec(entry(), 5..30).prop_map(|mut entries| {
+            entries.retain(|entry| matches!(entry, Entry::Txn(_)));
+            Step::Burst(entries)
+        }),
         2 => any::<u8>().prop_map(Step::RemoveCompacted),
         4 => create().prop_map(Step::Create),
         1 => any::<u8>().prop_map(Step::Cancel),

@@ -228,6 +228,11 @@ impl World {
                 Self::apply(&mut self.store, &mut self.history, &entry);
                 self.entries.push(entry);
             }
+            Step::Burst(entries) => {
+                for entry in entries {
+                    self.step(Step::Apply(entry));
+                }
+            }
             Step::Snapshot(entries) => self.install_snapshot(entries),
             Step::RemoveCompacted(rows) => {
                 self.store.compact_step(usize::from(rows));
