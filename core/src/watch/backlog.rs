@@ -17,6 +17,9 @@ const CREDIT_INITIAL: usize = if cfg!(test) { 3 } else { 32 };
 /// The rows that a watcher may read by itself per event. Skipping this many rows costs about as
 /// much as seeking to one row that the shared scan has found.
 const CREDIT_PER_EVENT: usize = if cfg!(test) { 2 } else { 8 };
+/// The number of rows that a search reads at once. It bounds the rows that are read in vain when
+/// the response fills up.
+const CHUNK_ROWS_MAX: usize = 256;
 /// The number of spans at which a watcher leaves the shared scan. One step of the scan fills this
 /// many only for a watcher whose events are dense enough to read them by itself.
 const SPANS_MAX: usize = if cfg!(test) { 4 } else { 2048 };
@@ -34,7 +37,7 @@ pub(super) struct Backlog {
     pub(super) membership: Membership,
 }
 
-/// The relation of a watcher to the shared scan. A watcher cycles through these in order.
+/// The relation of a watcher to the shared scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Membership {
     /// The watcher moves only when its stream is pulled.
@@ -87,6 +90,12 @@ impl Backlog {
     /// Returns whether only the shared scan can move the watcher forward, and it has yet to join.
     pub(super) fn needs_scan(&self) -> bool {
         self.membership == Membership::Detached && self.spans.is_empty() && self.credit == 0
+    }
+
+    /// Returns whether the watcher has left the shared scan before revision `last`, and is still
+    /// sending the events that the scan found.
+    pub(super) fn is_refillable(&self, last: i64) -> bool {
+        self.membership == Membership::Detached && !self.spans.is_empty() && self.scanned <= last
     }
 
     /// Allows the next read to be of full size.
@@ -191,18 +200,25 @@ impl Backlog {
         batch: &mut Batch,
         source: &Source<'_>,
     ) -> usize {
-        let (mut from, mut rows_max) = ((self.scanned, 0), rows_max.min(self.credit).max(1));
+        let rows_max = rows_max.min(self.credit).max(1);
+        let mut from = (self.scanned, 0);
         let mut rows_read = 0;
         // The matching rows of revision `self.scanned`.
         let mut matches = Vec::new();
         loop {
-            let (rows, next) = events::read_until(view, from, last, rows_max);
+            let is_finishing = rows_read >= rows_max;
+            let count = if is_finishing {
+                self.credit
+            } else {
+                rows_max - rows_read
+            };
+            let (rows, next) = events::read_until(view, from, last, count.min(CHUNK_ROWS_MAX));
             rows_read += rows.len();
             for row in rows {
                 if row.main > self.scanned {
                     source.decode(view, &mut matches, batch);
                     self.scanned = row.main;
-                    if from.1 > 0 {
+                    if is_finishing {
                         return rows_read;
                     }
                 }
@@ -218,12 +234,12 @@ impl Backlog {
             if next.1 == 0 {
                 source.decode(view, &mut matches, batch);
                 self.scanned = next.0;
+            }
+            let may_stop = next.1 == 0 || self.credit == 0;
+            if next.0 > last || (rows_read >= rows_max && may_stop) {
                 return rows_read;
             }
-            if self.credit == 0 {
-                return rows_read;
-            }
-            (from, rows_max) = (next, self.credit.min(PULL_ROWS_MAX));
+            from = next;
         }
     }
 }

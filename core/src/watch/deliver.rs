@@ -360,7 +360,7 @@ impl Hub {
     }
 
     /// Builds a response from the MVCC history for a watcher that is behind (unsynced). The
-    /// response includes no revision above `barrier`. Parks the watcher if it needs the shared scan.
+    /// response includes no revision above `barrier`. Parks the watcher if it needs the scan.
     ///
     /// `rows_left` is a soft limit on the number of rows to scan. It is reduced by the number
     /// scanned.
@@ -404,6 +404,8 @@ impl Hub {
         }
         let (next, id, watch_id) = (backlog.next(), watcher.stream, watcher.id);
         let parks = backlog.needs_scan() && next <= last && (!is_alone || next == first);
+        self.scan
+            .set_refillable(key, backlog.is_refillable(horizon));
         if parks {
             backlog.membership = Membership::Parked;
         }

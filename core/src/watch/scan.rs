@@ -16,11 +16,15 @@ const STEP_MATCHES_MAX: usize = if cfg!(test) { 12 } else { 65_536 };
 
 #[derive(Debug, Default)]
 pub(super) struct SharedScan {
-    /// The (main, sub) revision of the next row to read.
+    /// The (main, sub) revision of the next row to read, or (0, 0) between passes.
     cursor: (i64, i64),
     /// The watchers that the cursor has yet to reach, by the revision at which they start.
     waiting: BTreeSet<(i64, WatcherKey)>,
     attached: BTreeSet<WatcherKey>,
+    /// The detached watchers that have sent some of their recorded events, but not all. They join
+    /// the next pass without causing one. Clients that read at different speeds would otherwise run
+    /// out of recorded events at different times, and each need a pass.
+    refillable: BTreeSet<WatcherKey>,
     /// The attached watchers, by key range.
     index: WatcherIndex,
     /// The watchers that have an event in a revision, and are woken once it is fully scanned.
@@ -40,8 +44,18 @@ impl SharedScan {
     /// Removes a watcher from the scan, if it has joined.
     pub(super) fn remove(&mut self, key: WatcherKey, keys: &KeyRange, backlog: &Backlog) {
         self.waiting.remove(&(backlog.scanned, key));
+        self.refillable.remove(&key);
         if self.attached.remove(&key) {
             self.index.remove(keys, key);
+        }
+    }
+
+    /// Sets whether a watcher joins the next pass that another watcher causes.
+    pub(super) fn set_refillable(&mut self, key: WatcherKey, is_refillable: bool) {
+        if is_refillable {
+            self.refillable.insert(key);
+        } else {
+            self.refillable.remove(&key);
         }
     }
 
@@ -58,7 +72,12 @@ impl Hub {
         if self.scan.is_idle() {
             self.scan.cursor = (0, 0);
         }
-        for key in std::mem::take(&mut self.stream_mut(id).parked) {
+        let parked = std::mem::take(&mut self.stream_mut(id).parked);
+        self.add_waiting(parked);
+    }
+
+    fn add_waiting(&mut self, keys: BTreeSet<WatcherKey>) {
+        for key in keys {
             // Skip a watcher that was canceled while it was parked.
             if let Some(backlog) = self.watchers.get_mut(&key).and_then(Watcher::backlog_mut) {
                 backlog.membership = Membership::Waiting;
@@ -72,8 +91,10 @@ impl Hub {
         let (mut rows_left, mut matches_left) = (STEP_ROWS_MAX, STEP_MATCHES_MAX);
         while rows_left > 0 && matches_left > 0 && !self.scan.is_idle() {
             if self.scan.attached.is_empty() {
-                let next = self.scan.upcoming().or(self.scan.waiting.first().copied());
-                let (revision, key) = next.expect("a watcher is waiting");
+                if self.scan.cursor == (0, 0) || self.scan.upcoming().is_none() {
+                    self.start_pass();
+                }
+                let (revision, key) = self.scan.upcoming().expect("a watcher is waiting");
                 self.scan.cursor = (revision, 0);
                 self.attach(revision, key);
             }
@@ -85,6 +106,12 @@ impl Hub {
                 self.scan.cursor = (0, 0);
             }
         }
+    }
+
+    fn start_pass(&mut self) {
+        self.scan.cursor = (0, 0);
+        let refillable = std::mem::take(&mut self.scan.refillable);
+        self.add_waiting(refillable);
     }
 
     /// Scans up to `rows_max` rows at the cursor. Returns the number of rows read.

@@ -160,6 +160,29 @@ fn watchers_with_many_scattered_events_share_one_pass() {
 }
 
 #[test]
+fn clients_that_read_at_different_speeds_share_passes() {
+    let rounds = 12;
+    let mut driver = Driver::new(WATCHERS, 0, rounds);
+    driver.world.hub.config.response_bytes_max = 1;
+    (0..WATCHERS).for_each(|number| driver.create(number, watch_from(&key(number), 2)));
+    // Each client reads one response at a time, at an interval of its own. Between two reads, the
+    // scan runs until it has nothing left to do.
+    driver.responses_per_turn = 1;
+    (0..2).for_each(|_| _ = driver.turn()); // All watchers join the first pass.
+    let mut time = 0;
+    while driver.events < rounds * WATCHERS {
+        time += 1;
+        let streams = driver.streams.iter().copied();
+        driver.stalled = streams.filter(|id| time % (10 + id.0) != 0).collect();
+        driver.turn();
+        driver.stalled = driver.streams.iter().copied().collect();
+        while driver.turn() {}
+    }
+    driver.stalled.clear();
+    driver.check_cost("different speeds", rounds * WATCHERS, 20);
+}
+
+#[test]
 fn reconnect_storm_costs_a_few_passes() {
     let mut driver = Driver::new(WATCHERS, 3000, 1);
     for number in 0..WATCHERS {
