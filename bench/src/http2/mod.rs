@@ -8,6 +8,7 @@
 
 mod calls;
 pub(crate) mod frame;
+mod send_window;
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read, Write};
@@ -25,6 +26,7 @@ use frame::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, RST_STREAM, SETTINGS,
     WINDOW_UPDATE,
 };
+use send_window::{DEFAULT_WINDOW, SendWindows};
 
 const FRAME_HEADER_BYTES: usize = 9;
 const MESSAGE_HEADER_BYTES: usize = 5;
@@ -36,8 +38,9 @@ const CANCEL: u32 = 8;
 /// The client sends a `WINDOW_UPDATE` for a stream only after that stream has received
 /// [`WINDOW_STEP`] bytes, with no data for another stream in between.
 const WINDOW_MAX: u32 = (1 << 31) - 1;
-/// The size of a connection's flow control window before any `WINDOW_UPDATE`.
-const DEFAULT_WINDOW: u32 = 65_535;
+/// Longer messages are sent in pieces of this size. A server may delay its `WINDOW_UPDATE` until
+/// half of a window is used, so a larger piece could wait forever.
+const PIECE_BYTES_MAX: usize = DEFAULT_WINDOW as usize / 2;
 /// The number of bytes to receive before sending a `WINDOW_UPDATE`.
 const WINDOW_STEP: u32 = 1 << 29;
 /// Upper bound on stream IDs. No benchmark runs long enough to reach it.
@@ -66,14 +69,14 @@ pub(crate) struct Connection {
     socket: TcpStream,
     authority: String,
     keeps_messages: bool,
+    token: Option<String>,
+    deadline: Option<Instant>,
     out: Vec<u8>,
     /// Reusable buffer for encoding a message.
     scratch: Vec<u8>,
     next_stream: u32,
-    /// The number of bytes that the connection's HTTP/2 flow control window still allows this
-    /// client to send.
-    send_window: i64,
-    /// Messages that wait for flow control, as (stream ID, message, whether it ends the stream).
+    send_windows: SendWindows,
+    /// Data that waits for flow control, as (stream ID, data, whether it ends the stream).
     blocked: VecDeque<(u32, Vec<u8>, bool)>,
     /// Bytes received since the connection's last `WINDOW_UPDATE`.
     received: u32,
@@ -100,10 +103,12 @@ impl Connection {
             socket,
             authority: address.to_owned(),
             keeps_messages,
+            token: None,
+            deadline: None,
             out: Vec::with_capacity(1 << 20),
             scratch: Vec::new(),
             next_stream: 1,
-            send_window: i64::from(DEFAULT_WINDOW),
+            send_windows: SendWindows::new(),
             blocked: VecDeque::new(),
             received: 0,
             last_stream: (0, 0),
@@ -115,7 +120,22 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Encodes the request headers for calls to a method such as `KV/Put`.
+    /// Sets the auth token that [`Self::method`] adds to the request headers.
+    pub(crate) fn set_token(&mut self, token: Option<String>) {
+        self.token = token;
+    }
+
+    /// Makes every exchange fail once `deadline` has passed. This replaces [`READ_TIMEOUT`].
+    pub(crate) fn set_deadline(&mut self, deadline: Instant) -> Result<(), String> {
+        self.deadline = Some(deadline);
+        let left = deadline.saturating_duration_since(Instant::now());
+        self.socket
+            .set_write_timeout(Some(left))
+            .context(&self.authority)
+    }
+
+    /// Encodes the request headers for calls to a method such as `KV/Put`. A method outside the
+    /// `etcdserverpb` package needs its full path, such as `/v3lockpb.Lock/Lock`.
     pub(crate) fn method(&self, name: &str, metadata: &[(&str, &str)]) -> Method {
         let mut block = vec![0x83, 0x86]; // :method POST, :scheme http
         let mut literal = |name: &[u8], value: &str| {
@@ -123,11 +143,17 @@ impl Connection {
             block.push(u8::try_from(value.len()).expect("header values are short"));
             block.extend_from_slice(value.as_bytes());
         };
-        literal(&[0x04], &format!("/etcdserverpb.{name}"));
+        let package = if name.starts_with('/') {
+            ""
+        } else {
+            "/etcdserverpb."
+        };
+        literal(&[0x04], &format!("{package}{name}"));
         literal(&[0x01], &self.authority);
         literal(&[0x0f, 0x10], "application/grpc");
         literal(&[0x00, 2, b't', b'e'], "trailers");
-        for (name, value) in metadata {
+        let token = self.token.as_deref().map(|token| ("token", token));
+        for (name, value) in metadata.iter().chain(&token) {
             let length = u8::try_from(name.len()).expect("header names are short");
             literal(&[&[0x00, length], name.as_bytes()].concat(), value);
         }
@@ -157,15 +183,13 @@ impl Connection {
         message.extend_from_slice(&[0; MESSAGE_HEADER_BYTES]);
         request.encode(&mut message).expect("a Vec grows as needed");
         let length = (message.len() - MESSAGE_HEADER_BYTES) as u32;
-        assert!(
-            length < DEFAULT_WINDOW / 2,
-            "a message must fit in half of the default flow control window"
-        );
         message[1..MESSAGE_HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
-        if self.blocked.is_empty() && self.has_window(&message) {
-            self.send_frames(stream, &message, is_last);
-        } else {
-            self.blocked.push_back((stream, message.clone(), is_last));
+        let mut pieces = message.chunks(PIECE_BYTES_MAX).peekable();
+        while let Some(piece) = pieces.next() {
+            let is_last = is_last && pieces.peek().is_none();
+            if !(self.blocked.is_empty() && self.try_send(stream, piece, is_last)) {
+                self.blocked.push_back((stream, piece.to_vec(), is_last));
+            }
         }
         self.scratch = message;
     }
@@ -173,12 +197,21 @@ impl Connection {
     /// Cancels a stream with `RST_STREAM`.
     pub(crate) fn cancel(&mut self, stream: u32) {
         self.frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes());
+        self.forget(stream);
+    }
+
+    /// Drops the state of a closed stream, including data that would wait forever for its window.
+    fn forget(&mut self, stream: u32) {
         self.partial.remove(&stream);
+        if self.send_windows.close(stream) {
+            self.blocked.retain(|(blocked, ..)| *blocked != stream);
+            self.send_blocked();
+        }
     }
 
     /// Whether flow control would let another request be sent immediately.
     fn has_capacity(&self) -> bool {
-        self.blocked.is_empty() && self.send_window > 1 << 14
+        self.blocked.is_empty() && self.send_windows.connection_bytes() > 1 << 14
     }
 
     /// Writes all queued frames, then reads from the socket once and appends the received events to
@@ -195,9 +228,12 @@ impl Connection {
     }
 
     fn try_exchange(&mut self, until: Option<Instant>, events: &mut Vec<Event>) -> io::Result<()> {
+        if self.deadline.is_some_and(|it| it <= Instant::now()) {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
         self.socket.write_all(&self.out)?;
         self.out.clear();
-        if let Some(until) = until {
+        if let Some(until) = until.into_iter().chain(self.deadline).min() {
             let left = until.saturating_duration_since(Instant::now());
             let left = Timespec::try_from(left).map_err(io::Error::other)?;
             let mut sockets = [PollFd::new(&self.socket, PollFlags::IN)];
@@ -240,21 +276,20 @@ impl Connection {
 
     fn send_blocked(&mut self) {
         while let Some((stream, message, is_last)) = self.blocked.pop_front() {
-            if !self.has_window(&message) {
+            if !self.try_send(stream, &message, is_last) {
                 self.blocked.push_front((stream, message, is_last));
                 return;
             }
-            self.send_frames(stream, &message, is_last);
         }
     }
 
-    fn has_window(&self, message: &[u8]) -> bool {
-        usize::try_from(self.send_window).is_ok_and(|window| message.len() <= window)
-    }
-
-    fn send_frames(&mut self, stream: u32, message: &[u8], is_last: bool) {
-        self.send_window -= message.len() as i64;
-        frame::put_data(&mut self.out, stream, message, is_last);
+    /// Queues DATA frames if flow control allows, and returns whether it did.
+    fn try_send(&mut self, stream: u32, data: &[u8], is_last: bool) -> bool {
+        let fits = self.send_windows.try_consume(stream, data.len(), is_last);
+        if fits {
+            frame::put_data(&mut self.out, stream, data, is_last);
+        }
+        fits
     }
 
     /// Handles every complete frame in `bytes`, and returns the number of bytes consumed.
@@ -293,11 +328,15 @@ impl Connection {
                     events.push(Event { stream, kind });
                 }
             }
-            SETTINGS if flags & ACK == 0 => self.frame(SETTINGS, ACK, 0, &[]),
+            SETTINGS if flags & ACK == 0 => {
+                self.frame(SETTINGS, ACK, 0, &[]);
+                self.send_windows.on_settings(payload);
+                self.send_blocked();
+            }
             PING if flags & ACK == 0 => self.frame(PING, ACK, 0, payload),
-            WINDOW_UPDATE if stream == 0 => {
+            WINDOW_UPDATE => {
                 let step = u32::from_be_bytes(payload.try_into().map_err(io::Error::other)?);
-                self.send_window += i64::from(step & WINDOW_MAX);
+                self.send_windows.on_update(stream, step & WINDOW_MAX);
                 self.send_blocked();
             }
             GOAWAY => return Err(io::Error::other("the server sent GOAWAY")),
@@ -305,7 +344,7 @@ impl Connection {
         }
         let ends = matches!(kind, DATA | HEADERS | CONTINUATION) && flags & END_STREAM != 0;
         if ends || kind == RST_STREAM {
-            self.partial.remove(&stream);
+            self.forget(stream);
             let kind = EventKind::End;
             events.push(Event { stream, kind });
         }
