@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use crate::error::Context as _;
 use crate::http2::Connection;
+use crate::scheduling::lower_priority;
 use crate::usage;
 
 /// The flags for servers under benchmark. They set an 8 GiB quota, and log only errors so that
@@ -107,7 +108,7 @@ impl Server {
     }
 
     /// Repeats `attempt` until it succeeds. Fails after `timeout`, or if any member exits.
-    fn poll(
+    pub(crate) fn poll(
         &mut self,
         timeout: Duration,
         interval: Duration,
@@ -154,6 +155,29 @@ impl Server {
         joiner.cluster[0].name = joiner.name.clone();
         joiner.cluster = joiner.cluster.map(|member| member.joining(&self.cluster));
         Ok(joiner)
+    }
+
+    /// Adds a learner and launches it with the additional `flags`, without waiting for it to catch
+    /// up. Returns the learner and its member ID.
+    pub(crate) fn start_learner(&self, flags: &[String]) -> Result<(Self, u64), String> {
+        let mut joiner = self.new_joiner()?;
+        joiner.cluster[0].args.extend_from_slice(flags);
+        let add = pb::MemberAddRequest {
+            peer_urls: vec![joiner.cluster[0].peer_url.clone()],
+            is_learner: true,
+        };
+        let added: pb::MemberAddResponse = self.connect()?.unary("Cluster/MemberAdd", &add)?;
+        // A real learner would run on another machine, so this one must not take CPU time from the
+        // member being measured. Start it from a low-priority thread, whose priority it inherits.
+        let start = || lower_priority().and_then(|()| joiner.cluster.try_launch());
+        thread::scope(|scope| scope.spawn(start).join()).expect("the thread does not panic")?;
+        Ok((joiner, added.member.unwrap_or_default().id))
+    }
+
+    pub(crate) fn remove_member(&self, id: u64) -> Result<(), String> {
+        let remove = pb::MemberRemoveRequest { id };
+        let response = self.connect()?.unary("Cluster/MemberRemove", &remove);
+        response.map(|_: pb::MemberRemoveResponse| ())
     }
 
     /// Waits until the first member, which may be a learner, has applied revision `target`.

@@ -12,15 +12,13 @@ use quorate_testkit::requests;
 use crate::benchmarks::memory::objects::Objects;
 use crate::error::Context as _;
 use crate::http2::Connection;
-use crate::scheduling::lower_priority;
 use crate::server::Server;
 
 /// The timeout for each RPC that runs as background work, such as a defragmentation or a backup.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The duration of the measurement without background work.
 const IDLE_DURATION: Duration = Duration::from_secs(3);
-/// The target size of the transactions that fill the store. It is just below the largest message
-/// that `crate::http2` can send.
+/// The target size of the transactions that fill the store.
 const TXN_BYTES: usize = 30_000;
 /// The servers' default limit on operations per transaction.
 const TXN_PUTS_MAX: usize = 128;
@@ -114,24 +112,11 @@ pub(super) fn fill(server: &Server, gigabytes: f64, value_bytes: usize) -> Resul
 
 /// Adds a learner, waits until it reaches the current revision, and removes it from the cluster.
 fn join(server: &Server) -> Result<Server, String> {
-    let (revision, mut joiner) = (server.revision()?, server.new_joiner()?);
-    let add = pb::MemberAddRequest {
-        peer_urls: vec![joiner.cluster[0].peer_url.clone()],
-        is_learner: true,
-    };
-    let added: pb::MemberAddResponse = server.connect()?.unary("Cluster/MemberAdd", &add)?;
-    // A real learner would run on another machine, so this one must not take CPU time from the
-    // member being measured. Start it from a low-priority thread, whose priority it inherits.
-    let start = || lower_priority().and_then(|()| joiner.cluster.try_launch());
-    thread::scope(|scope| scope.spawn(start).join()).expect("the thread does not panic")?;
-    joiner.wait_for_revision(revision)?;
-    let id = added.member.unwrap_or_default().id;
-    call(
-        server,
-        "Cluster/MemberRemove",
-        &pb::MemberRemoveRequest { id },
-    )?;
-    Ok(joiner)
+    let revision = server.revision()?;
+    let (mut learner, id) = server.start_learner(&[])?;
+    learner.wait_for_revision(revision)?;
+    server.remove_member(id)?;
+    Ok(learner)
 }
 
 fn value(pod: usize, bytes: usize) -> Vec<u8> {
