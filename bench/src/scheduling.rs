@@ -2,6 +2,7 @@
 //! disturbing each other.
 
 use std::process::{Command, Stdio};
+use std::sync::Once;
 
 use rustix::process::setpriority_process;
 use rustix::thread::{CpuSet, gettid, sched_setaffinity};
@@ -22,11 +23,14 @@ pub(crate) fn pin_to_core(core: usize) -> Result<(), String> {
 /// latency they measure does not include waiting for a CPU that the server is using.
 pub(crate) fn raise_priority() {
     const MIN_NICE: i32 = -20;
+    static WARNING: Once = Once::new();
     if let Err(error) = setpriority_process(None, MIN_NICE) {
-        println!(
-            "warning: cannot raise the clients' thread priority, so latencies may include time spent waiting \
-             for a CPU: {error}"
-        );
+        WARNING.call_once(|| {
+            println!(
+                "warning: cannot raise the clients' thread priority, so latencies may include \
+                 time spent waiting for a CPU: {error}"
+            );
+        });
     }
 }
 
