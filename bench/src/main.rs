@@ -15,6 +15,7 @@ mod http2;
 mod scheduling;
 mod server;
 mod stats;
+mod sys;
 mod tls;
 mod usage;
 
@@ -22,7 +23,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use benchmarks::{compare, floor, kubernetes, memory, pauses};
+use benchmarks::{compare, floor, kubernetes, memory, pauses, scaling};
 use conformance::{auth_matrix, differential, encodings};
 use faults::{hostile, kill, lifecycle, migrate};
 
@@ -54,6 +55,9 @@ enum Command {
     Greedy(compare::greedy::Options),
     /// Measure worst-case put latency during lists, hashing, backups and compaction.
     Pauses(pauses::Options),
+    /// Compare the cost of every RPC and background job with etcd at two sizes, along each
+    /// dimension that can grow.
+    Scaling(scaling::Options),
     /// Measure this machine's baseline: fsync latency, the fastest possible put, and system-wide
     /// stalls.
     Floor(floor::Options),
@@ -101,6 +105,7 @@ async fn execute(command: Command) -> Result<bool, String> {
         Command::Kubernetes(options) => kubernetes::run(&options).await,
         Command::Greedy(options) => compare::greedy::run(&options),
         Command::Pauses(options) => pauses::run(&options),
+        Command::Scaling(options) => scaling::run(&options),
         Command::Floor(options) => floor::run(&options),
         Command::Load(options) => compare::load::run(&options),
         Command::Kill(options) => kill::run(options).await,
@@ -138,6 +143,8 @@ mod tests {
             "compare --etcd e --connections",
             "compare --etcd e --members",
             "upkeep --etcd e --etcd-utl u --rounds",
+            "scaling --etcd e --rounds",
+            "scaling --etcd e --timeout",
             "greedy --server s --in-flight",
             "differential --round",
         ] {

@@ -10,5 +10,6 @@ pub(crate) mod memory;
 mod output;
 pub(crate) mod pauses;
 mod row_keys;
+pub(crate) mod scaling;
 mod stalls;
 mod threads;
