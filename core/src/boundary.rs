@@ -150,8 +150,7 @@ pub enum Request {
     TransferLeader(Option<MemberId>),
     /// Writes a checkpoint immediately and replies once it is durable (used at shutdown).
     Checkpoint,
-    /// Captures a consistent view of the applied state for a backup, without writing to disk. Waits
-    /// for any compaction in progress.
+    /// Captures a consistent view of the applied state for a backup, without writing to disk.
     Image,
 }
 

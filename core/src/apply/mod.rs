@@ -17,18 +17,19 @@ mod restore;
 pub(crate) mod v2;
 
 use std::collections::BTreeSet;
+use std::task::{Poll, ready};
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb;
 
-use crate::apply::kv::ResponseMode;
+use crate::apply::kv::{Progress, ResponseMode, Step};
 use crate::auth::{self, Auth, Identity};
 use crate::checkpoint::{Contents, Downgrade, Job, STORAGE_VERSION};
 use crate::error::RequestError;
 use crate::lease::Lessor;
 use crate::member::Membership;
 use crate::member::version::major_minor;
-use crate::mvcc::{self, Store};
+use crate::mvcc::{self, Budget, Store};
 use crate::request;
 use crate::response::Response;
 use crate::types::{Index, LeaseId, MemberId, Term, Time};
@@ -73,6 +74,25 @@ pub struct State {
     pub(crate) term: Term,
 }
 
+/// The progress of a request that is applied in steps; see [`State::poll_apply`].
+#[derive(Debug)]
+pub(crate) struct Applying {
+    mode: ResponseMode,
+    /// Whether the request fits the quota. `None` until the request has been authorized.
+    fits_quota: Option<bool>,
+    progress: Progress,
+}
+
+impl Applying {
+    pub(crate) fn new(mode: ResponseMode) -> Self {
+        Self {
+            mode,
+            fits_quota: None,
+            progress: Progress::default(),
+        }
+    }
+}
+
 /// The error for a Raft entry that this version of Quorate cannot apply. The member must exit,
 /// because skipping the entry would make its state diverge from that of the other members.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -104,13 +124,15 @@ impl State {
 
     /// Returns a job that writes the current state as a checkpoint.
     pub(crate) fn checkpoint(&self) -> Job {
+        let scheduled_compact = self.store.scheduled_compaction();
         let contents = Contents {
             consistent_index: self.index,
             term: self.term,
             conf_state: self.membership.conf_state(),
             storage_version: Some(storage_version(self.cluster_version.as_deref()).to_string()),
-            scheduled_compact: self.store.scheduled_compaction(),
-            finished_compact: self.store.finished_compaction(),
+            scheduled_compact,
+            // The job omits the rows that a running compaction has yet to remove.
+            finished_compact: scheduled_compact.max(self.store.finished_compaction()),
             leases: self.lessor.export().collect(),
             alarms: self.alarms.iter().copied().map(alarm_member).collect(),
             auth: self.auth.export(),
@@ -135,26 +157,41 @@ impl State {
         request: &pb::InternalRaftRequest,
         response_mode: ResponseMode,
     ) -> Result<ApplyResult, ApplyError> {
-        if entry::has_plain_password(request) {
-            return Err(entry::apply_error(self.index.0, entry::PLAIN_PASSWORD));
+        let applying = &mut Applying::new(response_mode);
+        Budget::unlimited(|budget| self.poll_apply(now, quota_bytes, request, applying, budget))
+    }
+
+    /// Like [`Self::apply`], but pauses once `budget` is spent. The caller must then call this
+    /// method again with the same `request` and `applying`, before it applies any other request.
+    pub(crate) fn poll_apply(
+        &mut self,
+        now: Time,
+        quota_bytes: i64,
+        request: &pb::InternalRaftRequest,
+        applying: &mut Applying,
+        budget: &mut Budget,
+    ) -> Poll<Result<ApplyResult, ApplyError>> {
+        let index = self.index.0;
+        if applying.fits_quota.is_none() {
+            if entry::has_plain_password(request) {
+                return Poll::Ready(Err(entry::apply_error(index, entry::PLAIN_PASSWORD)));
+            }
+            if let Err(error) = self.authorize(request) {
+                return Poll::Ready(Ok(Err(error)));
+            }
+            let (size, cost) = (self.store.size_bytes(), quota_cost(request));
+            applying.fits_quota = Some(request::fits_quota(size, cost, quota_bytes));
         }
-        if let Err(error) = self.authorize(request) {
-            return Ok(Err(error));
-        }
-        let fits = request::fits_quota(self.store.size_bytes(), quota_cost(request), quota_bytes);
-        let dispatched = self.dispatch(now, request, response_mode);
-        let Some(applied) = dispatched else {
-            let reason = entry::unknown_kind(request);
-            return Err(entry::apply_error(self.index.0, reason));
-        };
+        let dispatched = self.dispatch(now, request, applying, budget);
+        let unknown = || entry::apply_error(index, entry::unknown_kind(request));
+        let applied = ready!(dispatched.ok_or_else(unknown)?);
         // A write that exceeds the quota takes effect anyway, but its response is a NOSPACE error.
         // The write cannot be skipped: the database size can differ between members, so some
         // members might skip it while others apply it.
-        Ok(if fits {
-            applied
-        } else {
-            applied.and(Err(RequestError::NoSpace))
-        })
+        Poll::Ready(Ok(match applying.fits_quota {
+            Some(true) => applied,
+            _ => applied.and(Err(RequestError::NoSpace)),
+        }))
     }
 
     /// Checks the request against permissions and alarms. Both are replicated, so every member
@@ -174,33 +211,43 @@ impl State {
         auth::permit(rules, &self.lessor, &identity, request)
     }
 
+    /// Returns `None` if the request's type is unknown.
     fn dispatch(
         &mut self,
         now: Time,
         request: &pb::InternalRaftRequest,
-        response_mode: ResponseMode,
+        applying: &mut Applying,
+        budget: &mut Budget,
+    ) -> Option<Poll<ApplyResult>> {
+        let store = &mut self.store;
+        let step = &mut Step {
+            lessor: &mut self.lessor,
+            mode: applying.mode,
+            progress: &mut applying.progress,
+            budget,
+        };
+        Some(if let Some(put) = &request.put {
+            Poll::Ready(kv::put(store, step.lessor, put).map(Response::Put))
+        } else if let Some(txn) = &request.txn {
+            kv::poll_txn(store, step, txn).map_ok(Response::Txn)
+        } else if let Some(delete) = &request.delete_range {
+            kv::poll_delete_range(store, step, delete).map_ok(Response::DeleteRange)
+        } else if let Some(compaction) = &request.compaction {
+            Poll::Ready(kv::compact(store, compaction).map(Response::Compact))
+        } else if let Some(grant) = &request.lease_grant {
+            Poll::Ready(self.grant_lease(now, grant))
+        } else if let Some(revoke) = &request.lease_revoke {
+            kv::poll_revoke(store, step, LeaseId(revoke.id)).map_ok(Response::LeaseRevoke)
+        } else {
+            Poll::Ready(self.dispatch_metadata(now, request)?)
+        })
+    }
+
+    fn dispatch_metadata(
+        &mut self,
+        now: Time,
+        request: &pb::InternalRaftRequest,
     ) -> Option<ApplyResult> {
-        let Self { store, lessor, .. } = self;
-        if let Some(put) = &request.put {
-            return Some(kv::put(store, lessor, put).map(Response::Put));
-        }
-        if let Some(txn) = &request.txn {
-            return Some(kv::txn(store, lessor, txn, response_mode).map(Response::Txn));
-        }
-        if let Some(delete) = &request.delete_range {
-            return Some(
-                kv::delete_range(store, lessor, delete, response_mode).map(Response::DeleteRange),
-            );
-        }
-        if let Some(compaction) = &request.compaction {
-            return Some(kv::compact(store, compaction).map(Response::Compact));
-        }
-        if let Some(grant) = &request.lease_grant {
-            return Some(self.grant_lease(now, grant));
-        }
-        if let Some(revoke) = &request.lease_revoke {
-            return Some(self.revoke_lease(LeaseId(revoke.id)));
-        }
         if let Some(checkpoints) = &request.lease_checkpoint {
             for checkpoint in &checkpoints.checkpoints {
                 self.lessor
@@ -253,14 +300,6 @@ impl State {
             id: grant.id,
             ttl,
             error: String::new(),
-        }))
-    }
-
-    fn revoke_lease(&mut self, id: LeaseId) -> ApplyResult {
-        let keys = self.lessor.revoke(id)?;
-        kv::delete_leased_keys(&mut self.store, &mut self.lessor, keys);
-        Ok(Response::LeaseRevoke(pb::LeaseRevokeResponse {
-            header: Some(self.header()),
         }))
     }
 

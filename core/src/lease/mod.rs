@@ -260,8 +260,7 @@ impl Lessor {
         if let Some(schedule) = &mut self.schedule {
             schedule.remove(id, lease.expiry, lease.checkpoint_at);
         }
-        let attached = self.attachments.extract_if(attachment_range(id), |_| true);
-        Ok(attached.map(|(_, key)| Bytes::from(key)).collect())
+        Ok(self.detach_first(id, usize::MAX))
     }
 
     /// Applies a lease checkpoint, which records the lease's remaining TTL in seconds. A
@@ -293,6 +292,12 @@ impl Lessor {
     /// Detaches a key from a lease. Does nothing if the key is not attached.
     pub fn detach(&mut self, id: LeaseId, key: &[u8]) {
         self.attachments.remove(&(id, Box::from(key)));
+    }
+
+    /// Detaches and returns the first `limit` keys of a lease, in byte order.
+    pub(crate) fn detach_first(&mut self, id: LeaseId, limit: usize) -> Vec<Bytes> {
+        let attached = self.attachments.extract_if(attachment_range(id), |_| true);
+        attached.take(limit).map(|(_, key)| key.into()).collect()
     }
 
     /// Returns the keys attached to a lease, in byte order.

@@ -103,15 +103,6 @@ impl AbbreviatedKeys {
         self.abbrevs.remove(at);
     }
 
-    /// Calls `keep` with the position of each key, and removes the keys for which it returns false.
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(usize) -> bool) {
-        let mut position = 0;
-        self.abbrevs.retain(|_| {
-            position += 1;
-            keep(position - 1)
-        });
-    }
-
     pub(super) fn shrink(&mut self) {
         self.abbrevs.shrink_to_fit();
     }

@@ -1,101 +1,86 @@
-//! Incremental mark-and-sweep compaction of the MVCC history.
+//! Incremental compaction of the MVCC history, at a cost that does not depend on the number of keys.
 //!
 //! The compact revision advances immediately, and rows (versions of keys) are removed later in
 //! small steps. As in etcd, each key keeps its newest row at or below the compact revision, unless
-//! that row is a tombstone below the compact revision.
+//! that row is a tombstone below the compact revision. A compaction has three phases:
 //!
-//! The mark phase visits every key, marks the row to keep, and unlinks the older rows.
+//! 1. *Mark* visits the rows written since the previous compaction. Each of them makes its key's
+//!    previous row dead. Dead rows are flagged, and unlinked from their keys.
+//! 2. *Sweep* removes the dead rows from the history, and computes the same hash as etcd's
+//!    compaction. That hash covers all kept rows, so each history segment caches its checksum. Only
+//!    the segments that are new or have lost a row are read.
+//! 3. *Evacuate* moves the rows out of memory chunks that are now mostly empty, to free the chunks.
 //!
-//! The sweep phase visits all rows in revision order, one segment (a short array of rows) at a
-//! time. For each segment, the sweep does three things:
-//!
-//! - It adds the rows to the compaction hash, which is the same hash that etcd computes.
-//! - It moves marked rows out of memory chunks that hold mostly dead rows, so that those chunks can
-//!   be freed.
-//! - It removes the unmarked rows.
+//! A compaction starts once no reader needs an older revision, and then never pauses: a new reader
+//! cannot ask for a compacted revision. Requests that arrive in the meantime are merged into one
+//! further compaction. Readers and compactions therefore cannot starve each other.
 //!
 //! Only the store's single writer runs compaction steps. The data that a step reads under the read
-//! lock therefore cannot change before the step takes the write lock. Between any two steps, a
-//! reader can register that it still needs an older revision, which pauses the compaction.
-
-use bytes::Bytes;
+//! lock therefore cannot change before the step takes the write lock.
 
 use super::HashKv;
 use super::arena::{Location, NewRow};
-use super::hash::Hasher;
+use super::hasher::Hasher;
 use super::state::{CompactionHash, Shared, State};
 use super::store::Store;
 use crate::error::RequestError;
 use crate::museum::failpoint;
 use crate::types::Revision;
 
-/// The maximum number of rows (versions of keys) that compaction examines in one batch, when it
-/// moves surviving rows to other memory chunks. Compaction holds the store's lock for one batch at
-/// a time.
-const MOVE_ROWS: usize = if cfg!(test) { 3 } else { 64 };
-/// A compaction computes a hash of the key-value data. The store keeps this many of the most recent
-/// hashes.
+/// The number of rows that compaction marks or moves under one acquisition of the store's lock.
+const BATCH_ROWS: usize = if cfg!(test) { 3 } else { 64 };
+/// The store keeps the hashes of this many of the most recent compactions, as etcd does.
 const HASHES_MAX: usize = 10;
 
 /// The progress of a compaction that is still removing old versions of keys.
 #[derive(Debug)]
 pub(super) struct CompactionJob {
     revision: i64,
-    /// The previous compact revision.
+    /// The revision of the previous compaction.
     previous: i64,
     /// Whether to record the compaction hash. As in etcd, the hash is recorded only if the previous
     /// compaction had finished when this one was requested.
     records_hash: bool,
+    hash: HashState,
+    /// The number of rows removed so far.
+    removed: usize,
     phase: Phase,
 }
 
 #[derive(Debug)]
 enum Phase {
+    /// A reader might still need a revision below the compaction's.
+    Wait,
     Mark {
-        /// The last key that the mark phase has visited. The next step continues after this key.
-        resume: Option<Bytes>,
-        kept: KeptRows,
+        /// The (main, sub) revision at which to continue.
+        next: (i64, i64),
     },
-    Sweep(Sweep),
-}
-
-/// A summary of the rows (key versions) that a mark-and-sweep compaction has marked to keep.
-#[derive(Clone, Copy, Debug, Default)]
-struct KeptRows {
-    /// Whether any row is kept.
-    any: bool,
-    /// Whether any kept row is not a tombstone.
-    live: bool,
-}
-
-#[derive(Debug)]
-struct Sweep {
-    segment: usize,
-    /// The key history is stored in segments, and `segment` is the index of the one being
-    /// compacted. Its surviving rows are moved to the earlier segment with this index, if they fit.
-    target: usize,
-    stage: Stage,
-    kept: KeptRows,
-    hasher: Hasher,
-    /// The number of rows removed so far.
-    removed: usize,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Stage {
-    Hash,
-    Move { row: usize },
-    Remove,
-}
-
-/// The result of one compaction step.
-enum Progress {
-    /// The step did nothing, because a reader still needs a revision below the compact revision.
-    Pinned,
-    /// The step processed this number of rows or keys.
-    Rows(usize),
-    /// The compaction has finished.
+    Sweep {
+        segment: usize,
+        /// The last earlier segment that has rows. It absorbs the rows of `segment` if they fit.
+        target: usize,
+    },
+    Evacuate {
+        /// The lowest chunk number that has not been examined.
+        next_chunk: usize,
+        /// The rows that remain to be moved out of the current chunk.
+        rows: Vec<Location>,
+    },
     Done,
+}
+
+/// The compaction hash of the segments swept so far. The rows are selected as in etcd:
+///
+/// - A row newer than the previous compaction is always hashed.
+/// - Any other row is hashed if this compaction keeps that row or keeps nothing at all. A tombstone
+///   at the previous compact revision is never hashed.
+#[derive(Debug)]
+struct HashState {
+    hasher: Hasher,
+    /// The hash for the case that nothing is kept. `None` once a kept row has been seen.
+    if_nothing_kept: Option<Hasher>,
+    /// Whether any kept row is not a tombstone.
+    keeps_live_key: bool,
 }
 
 impl Store {
@@ -110,16 +95,17 @@ impl Store {
             return Err(RequestError::FutureRev);
         }
         let records_hash = state.scheduled == state.finished;
-        let job = begin(&mut state, revision.0, records_hash);
+        let previous = std::mem::replace(&mut state.compacted, revision.0);
+        state.scheduled = Some(revision.0);
         self.shared.publish(&state);
-        drop(state);
-        self.jobs.push_back(job);
+        self.compaction
+            .get_or_insert_with(|| CompactionJob::new(previous, revision.0, records_hash));
         Ok(())
     }
 
     /// Returns whether a compaction still has rows to remove.
     pub fn is_compacting(&self) -> bool {
-        !self.jobs.is_empty()
+        self.compaction.is_some()
     }
 
     /// Returns whether the last [`Self::compact_step`] made no progress because a reader still
@@ -128,8 +114,8 @@ impl Store {
         self.is_compaction_blocked
     }
 
-    /// Runs one step of compaction, which processes about `rows_max` keys or key versions. Returns
-    /// whether compaction has finished.
+    /// Runs one step of compaction, which visits about `rows_max` key versions. Returns whether all
+    /// requested compactions have finished.
     ///
     /// A reader can protect key versions from compaction by holding a [`super::Pin`]. The step
     /// makes no progress while the versions to remove are protected.
@@ -137,21 +123,19 @@ impl Store {
         let mut rows = 0;
         self.is_compaction_blocked = false;
         while rows < rows_max
-            && let Some(job) = self.jobs.front_mut()
+            && let Some(job) = &mut self.compaction
         {
-            match job.step(&self.shared) {
-                Progress::Pinned => {
-                    self.is_compaction_blocked = true;
-                    return false;
-                }
-                Progress::Rows(more) => rows += more,
-                Progress::Done => {
-                    self.counts.rows_compacted += job.rows_removed() as u64;
-                    self.jobs.pop_front();
-                }
+            let Some(visited) = job.step(&self.shared) else {
+                self.is_compaction_blocked = true;
+                return false;
+            };
+            rows += visited;
+            if matches!(job.phase, Phase::Done) {
+                self.counts.rows_compacted += job.removed as u64;
+                self.compaction = job.finish(&mut self.shared.write());
             }
         }
-        self.jobs.is_empty()
+        self.compaction.is_none()
     }
 
     /// Returns the revision of the last requested compaction (etcd's `scheduledCompactRev`).
@@ -165,78 +149,94 @@ impl Store {
     }
 }
 
-/// Sets the compact revision of `state` to `revision`. Returns a job that later removes the
-/// compacted versions of keys.
-pub(super) fn begin(state: &mut State, revision: i64, records_hash: bool) -> CompactionJob {
-    let previous = std::mem::replace(&mut state.compacted, revision);
-    state.scheduled = Some(revision);
-    CompactionJob {
-        revision,
-        previous,
-        records_hash,
-        phase: Phase::Mark {
-            resume: None,
-            kept: KeptRows::default(),
-        },
-    }
-}
-
 impl CompactionJob {
-    fn step(&mut self, shared: &Shared) -> Progress {
-        match &mut self.phase {
-            Phase::Mark { resume, kept } => {
+    pub(super) fn new(previous: i64, revision: i64, records_hash: bool) -> Self {
+        Self {
+            revision,
+            previous,
+            records_hash,
+            hash: HashState {
+                hasher: Hasher::new(),
+                if_nothing_kept: Some(Hasher::new()),
+                keeps_live_key: false,
+            },
+            removed: 0,
+            phase: Phase::Wait,
+        }
+    }
+
+    /// Does a little work, and returns the number of rows visited. Returns `None` if a reader
+    /// blocks the compaction.
+    fn step(&mut self, shared: &Shared) -> Option<usize> {
+        let revision = self.revision;
+        let (visited, next) = match &mut self.phase {
+            Phase::Wait => {
                 let mut state = shared.write();
-                if shared.is_pinned_below(self.revision) {
-                    return Progress::Pinned;
+                if shared.is_pinned_below(revision) {
+                    return None;
                 }
-                if resume.is_none() {
-                    state.floor = self.revision;
-                    state.arena.reset_kept_bytes();
-                }
-                let rows = mark_leaf(&mut state, self.revision, resume, kept);
-                if rows == 0 {
-                    self.phase = Phase::Sweep(Sweep {
-                        segment: 0,
-                        target: 0,
-                        stage: Stage::Hash,
-                        kept: *kept,
-                        hasher: Hasher::new(),
-                        removed: 0,
-                    });
-                }
-                Progress::Rows(rows)
+                state.floor = revision;
+                // Start at the last marked revision, not after it, because its tombstones were
+                // kept.
+                let next = (state.marked, 0);
+                (0, Phase::Mark { next })
             }
-            Phase::Sweep(sweep) => {
-                if sweep.is_done(&shared.read(), self.revision) {
-                    self.finish(shared);
-                    return Progress::Done;
-                }
-                sweep.step(shared, self.revision, self.previous)
+            Phase::Mark { next } => mark_batch(&mut shared.write(), revision, *next),
+            &mut Phase::Sweep { segment, target } => self.sweep(shared, segment, target),
+            Phase::Evacuate { next_chunk, rows } => {
+                let rows = std::mem::take(rows);
+                evacuate(&mut shared.write(), revision, *next_chunk, rows)
             }
-        }
-    }
-
-    fn rows_removed(&self) -> usize {
-        match &self.phase {
-            Phase::Mark { .. } => 0,
-            Phase::Sweep(sweep) => sweep.removed,
-        }
-    }
-
-    fn finish(&mut self, shared: &Shared) {
-        let Phase::Sweep(sweep) = &self.phase else {
-            panic!("a compaction can finish only in the sweep phase")
+            Phase::Done => (0, Phase::Done),
         };
-        let mut state = shared.write();
-        state.history.drop_empty();
+        self.phase = next;
+        Some(visited)
+    }
+
+    /// Hashes one segment of the history and removes its dead rows.
+    fn sweep(&mut self, shared: &Shared, segment: usize, mut target: usize) -> (usize, Phase) {
+        let state = shared.read();
+        let is_above = |row: &Location| state.arena.main(*row) > self.revision;
+        let rows = state.history.segment(segment);
+        let Some(rows) = rows.filter(|rows| !rows.first().is_some_and(is_above)) else {
+            drop(state);
+            shared.write().history.drop_empty();
+            let (next_chunk, rows) = (0, Vec::new());
+            return (1, Phase::Evacuate { next_chunk, rows });
+        };
+        let mut visited = 1;
+        if let Some(checksum) = state.history.checksum(segment) {
+            self.hash.add_unchanged(checksum);
+            drop(state);
+        } else {
+            visited += rows.len();
+            let checksum = self.hash.add(&state, rows, self.previous, self.revision);
+            // The checksum of an old segment covers exactly the rows that remain in it.
+            let is_old = |last: &Location| state.arena.main(*last) <= self.previous;
+            let checksum = rows.last().is_some_and(is_old).then_some(checksum);
+            drop(state);
+            self.removed += remove_dead(&mut shared.write(), segment, checksum);
+        }
+        if shared.read().history.can_merge(segment, target) {
+            shared.write().history.merge(segment, target);
+        } else {
+            target = segment;
+        }
+        let segment = segment + 1;
+        (visited, Phase::Sweep { segment, target })
+    }
+
+    /// Records the finished compaction. Returns one job for all requests that have arrived since
+    /// this one.
+    fn finish(&self, state: &mut State) -> Option<Self> {
         state.finished = Some(self.revision);
         if self.records_hash {
             let hash = HashKv {
-                hash: sweep.hasher.sum(),
+                hash: self.hash.if_nothing_kept.unwrap_or(self.hash.hasher).sum(),
                 compact_revision: Revision(self.previous),
                 hash_revision: Revision(self.revision),
             };
-            let is_comparable = sweep.kept.live;
+            let is_comparable = self.hash.keeps_live_key;
             state.hashes.push_back(CompactionHash {
                 hash,
                 is_comparable,
@@ -245,167 +245,140 @@ impl CompactionJob {
                 state.hashes.pop_front();
             }
         }
+        (state.compacted > self.revision).then(|| Self::new(self.revision, state.compacted, false))
     }
 }
 
-/// Compacts one leaf of the key index, starting with the first key after `resume`. For each key,
-/// marks the row that survives the compaction and unlinks the older rows. Returns the number of
-/// keys visited, or 0 if no keys are left.
-fn mark_leaf(
-    state: &mut State,
-    compacted: i64,
-    resume: &mut Option<Bytes>,
-    kept: &mut KeptRows,
-) -> usize {
-    let State { arena, index, .. } = state;
-    let Some((leaf, first)) = index.next_leaf(arena, resume.as_deref()) else {
-        return 0;
+impl HashState {
+    /// Adds the rows of one segment, up to revision `compacted`. Returns the checksum of the rows
+    /// that were hashed.
+    fn add(&mut self, state: &State, rows: &[Location], previous: i64, compacted: i64) -> Hasher {
+        let arena = &state.arena;
+        let mut checksum = Hasher::default();
+        for row in rows.iter().take_while(|row| arena.main(**row) <= compacted) {
+            let (main, is_kept) = (arena.main(*row), !arena.is_dead(*row));
+            if is_kept {
+                self.if_nothing_kept = None;
+                self.keeps_live_key |= !row.is_tombstone();
+            }
+            if main == previous && row.is_tombstone() {
+                continue;
+            }
+            if main > previous || is_kept {
+                checksum.add(arena, *row);
+            }
+            if let Some(hasher) = &mut self.if_nothing_kept {
+                hasher.add(arena, *row);
+            }
+        }
+        self.hasher.append(checksum);
+        checksum
+    }
+
+    /// Adds a segment whose rows are all old, kept and live.
+    fn add_unchanged(&mut self, checksum: Hasher) {
+        self.hasher.append(checksum);
+        (self.if_nothing_kept, self.keeps_live_key) = (None, true);
+    }
+}
+
+/// Runs the mark phase on the next rows, starting at the (main, sub) revision `next`.
+fn mark_batch(state: &mut State, compacted: i64, next: (i64, i64)) -> (usize, Phase) {
+    let State { history, arena, .. } = &*state;
+    let rows = history.iter(history.seek(arena, next)).take(BATCH_ROWS);
+    let rows: Vec<_> = rows.filter(|row| arena.main(*row) <= compacted).collect();
+    let Some((main, sub)) = rows.last().map(|last| arena.revision(*last)) else {
+        state.marked = compacted;
+        let (segment, target) = (0, 0);
+        return (0, Phase::Sweep { segment, target });
     };
-    let rows = index.leaf(leaf).to_vec();
-    *resume = Some(arena.share_key(*rows.last().expect("the next leaf has keys left")));
-    let mut dropped = vec![false; rows.len()];
-    for (number, newest) in rows.iter().enumerate().skip(first) {
-        let mut newer = Location::NONE;
-        let mut row = *newest;
-        while !row.is_none() && arena.main(row) > compacted {
-            newer = row;
-            row = arena.previous(row);
-        }
-        if row.is_none() {
-            continue;
-        }
-        let is_kept = !row.is_tombstone() || arena.main(row) == compacted;
-        failpoint!(DeletionAtBoundaryCompacted if is_kept && row.is_tombstone() => let is_kept = false);
-        if is_kept {
-            arena.mark_kept(row);
-            arena.set_previous(row, Location::NONE);
-            kept.any = true;
-            kept.live |= !row.is_tombstone();
-        } else if newer.is_none() {
-            dropped[number] = true;
-        } else {
-            arena.set_previous(newer, Location::NONE);
-        }
+    for row in &rows {
+        mark(state, compacted, *row);
     }
-    if dropped.contains(&true) {
-        index.retain(leaf, |row| !dropped[row]);
-    }
-    index.merge_with_previous(arena, leaf);
-    rows.len() - first
+    let next = (main, sub + 1);
+    (rows.len(), Phase::Mark { next })
 }
 
-impl Sweep {
-    fn is_done(&self, state: &State, compacted: i64) -> bool {
-        let State { history, arena, .. } = state;
-        let is_above = |row: &Location| arena.main(*row) > compacted;
-        self.segment == history.segment_count()
-            || history.segment(self.segment).first().is_some_and(is_above)
+/// Marks the row that `row` supersedes as dead, and also `row` itself if it is an old tombstone.
+fn mark(state: &mut State, compacted: i64, row: Location) {
+    state.samples.remove(&state.arena, row);
+    let superseded = state.arena.previous(row);
+    if !superseded.is_none() {
+        state.arena.set_previous(row, Location::NONE);
+        mark_dead(state, superseded);
     }
-
-    fn step(&mut self, shared: &Shared, compacted: i64, previous: i64) -> Progress {
-        if let Stage::Hash = self.stage {
-            self.hash(&shared.read(), compacted, previous);
-            self.stage = Stage::Move { row: 0 };
-        }
-        let mut state = shared.write();
-        if shared.is_pinned_below(compacted) {
-            return Progress::Pinned;
-        }
-        let rows = state.history.segment(self.segment).len();
-        match self.stage {
-            Stage::Hash => panic!("the hash stage was completed above"),
-            Stage::Move { row } if row < rows => {
-                let end = rows.min(row + MOVE_ROWS);
-                for row in row..end {
-                    move_row(&mut state, compacted, self.segment, row);
-                }
-                self.stage = Stage::Move { row: end };
-                Progress::Rows(end - row)
-            }
-            Stage::Move { .. } => {
-                self.stage = Stage::Remove;
-                Progress::Rows(0)
-            }
-            Stage::Remove => {
-                let retained = sweep_segment(&mut state, compacted, self.segment);
-                self.removed += rows - retained.len();
-                self.target = state.history.shrink(self.segment, self.target, retained);
-                self.segment += 1;
-                self.stage = Stage::Hash;
-                Progress::Rows(rows)
-            }
-        }
-    }
-
-    /// Adds one batch of rows (key versions) up to revision `compacted` to the hash. `previous` is
-    /// the revision of the previous compaction. The rows are selected as in etcd:
-    ///
-    /// - A row newer than `previous` is always hashed.
-    /// - An older row, or one at `previous`, is hashed if this compaction keeps that row or keeps
-    ///   nothing at all. A tombstone at `previous` is never hashed.
-    fn hash(&mut self, state: &State, compacted: i64, previous: i64) {
-        for row in state.history.segment(self.segment) {
-            let main = state.arena.main(*row);
-            if main > compacted {
-                break;
-            }
-            let is_included = main > previous || !self.kept.any || state.arena.is_kept(*row);
-            if is_included && !(main == previous && row.is_tombstone()) {
-                self.hasher.add(&state.arena, *row);
-            }
-        }
-    }
-}
-
-/// Moves a row (one version of a key) out of its arena chunk so that the chunk can be freed, and
-/// updates all references to the row. The row is moved only if the compaction keeps the row but
-/// removes most of the chunk's other data.
-///
-/// `state.history` lists the rows in segments. The row to move is at offset `number` in the segment
-/// with index `segment`.
-fn move_row(state: &mut State, compacted: i64, segment: usize, number: usize) {
-    let (arena, index) = (&mut state.arena, &mut state.index);
-    let old = state.history.segment(segment)[number];
-    if arena.main(old) > compacted || !arena.is_kept(old) || !arena.is_sparse(old, compacted) {
+    if !row.is_tombstone() {
         return;
     }
-
-    // The moved row needs no link to a previous version of its key, because the compaction has
-    // already unlinked all older versions in its mark phase.
-    let new = NewRow::new(Location::NONE, arena.revision(old), old.is_tombstone());
-    let moved = arena.move_to_survivors(old, new);
-    let position = index
-        .find(arena, arena.key(moved))
-        .expect("the key of a kept row is in the index");
-    let mut newer = index.row(position);
-    if newer == old {
-        index.replace(arena, position, moved);
-    } else {
-        while arena.previous(newer) != old {
-            newer = arena.previous(newer);
-        }
-        arena.set_previous(newer, moved);
+    failpoint!(LoneDeletionUnindexed if state.index.find(&state.arena, state.arena.key(row)).is_err() => return mark_dead(state, row));
+    let is_kept = state.arena.main(row) == compacted;
+    failpoint!(DeletionAtBoundaryCompacted if is_kept => let is_kept = false);
+    if !is_kept {
+        relink(state, row, Location::NONE);
+        mark_dead(state, row);
     }
-    state.history.set(segment, number, moved);
-    arena.remove(old);
 }
 
-/// Frees the compacted rows (versions of keys) in one segment of the revision index, and returns
-/// the remaining rows. The caller replaces the segment's contents with the returned rows.
-fn sweep_segment(state: &mut State, compacted: i64, segment: usize) -> Vec<Location> {
-    let rows = state.history.segment(segment).to_vec();
-    let mut retained = Vec::with_capacity(rows.len());
-    for row in rows {
-        if state.arena.main(row) > compacted {
-            retained.push(row);
-        } else if state.arena.is_kept(row) {
-            state.arena.clear_kept(row);
-            retained.push(row);
-        } else {
-            state.checkpoint_bytes -= state.checkpoint_row_bytes(row);
-            state.arena.remove(row);
-        }
+fn mark_dead(state: &mut State, row: Location) {
+    state.arena.mark_dead(row);
+    state.history.forget_checksum(state.arena.revision(row));
+}
+
+/// Makes the index or the next newer row, whichever refers to `old`, refer to `new` instead. If
+/// `new` is [`Location::NONE`] and the key has no newer row, removes the key from the index.
+fn relink(state: &mut State, old: Location, new: Location) {
+    let (arena, index) = (&mut state.arena, &mut state.index);
+    let found = index.find(arena, arena.key(old));
+    let position = found.expect("the key of a linked row is in the index");
+    let newest = index.row(position);
+    if newest != old {
+        let revision = arena.revision(old);
+        let newer = state.samples.first_after(arena, newest, revision, &mut 0);
+        arena.set_previous(newer, new);
+    } else if new.is_none() {
+        index.remove(arena, position);
+    } else {
+        index.replace(arena, position, new);
     }
-    retained.shrink_to_fit();
-    retained
+}
+
+/// Frees the dead rows of one segment, and returns their number.
+fn remove_dead(state: &mut State, segment: usize, checksum: Option<Hasher>) -> usize {
+    let arena = &state.arena;
+    let dead = state
+        .history
+        .extract(segment, checksum, |row| arena.is_dead(row));
+    for row in &dead {
+        state.checkpoint_bytes -= state.checkpoint_row_bytes(*row);
+        state.arena.remove(*row);
+    }
+    dead.len()
+}
+
+/// Moves some of `rows` out of their chunk. If there are none, examines the next chunk that has
+/// lost rows.
+fn evacuate(
+    state: &mut State,
+    compacted: i64,
+    next_chunk: usize,
+    mut rows: Vec<Location>,
+) -> (usize, Phase) {
+    if rows.is_empty() {
+        let Some(chunk) = state.arena.next_thinned_chunk(next_chunk) else {
+            return (0, Phase::Done);
+        };
+        let (next_chunk, rows) = (chunk + 1, state.arena.rows_to_evacuate(chunk, compacted));
+        return (BATCH_ROWS, Phase::Evacuate { next_chunk, rows });
+    }
+    let batch = rows.len().min(BATCH_ROWS);
+    for old in rows.drain(..batch) {
+        // The mark phase has unlinked all older versions, so the copy needs no link.
+        let revision = state.arena.revision(old);
+        let row = NewRow::new(Location::NONE, revision, old.is_tombstone());
+        let moved = state.arena.copy_to_survivors(old, row);
+        relink(state, old, moved);
+        state.history.replace(&state.arena, revision, moved);
+        state.arena.remove(old);
+    }
+    (batch, Phase::Evacuate { next_chunk, rows })
 }

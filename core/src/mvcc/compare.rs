@@ -4,46 +4,78 @@
 //! Both steps read the store as it was before the outermost transaction began. The comparisons in a
 //! nested transaction therefore do not see earlier writes of the same request.
 
+use std::sync::Arc;
+use std::task::Poll;
+
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::mvccpb::KeyValue;
 
-use super::range::Scan;
+use super::budget::Budget;
+use super::scan::{Locked, Scan};
 use super::state::{KeyRange, Shared};
 use super::stored_record::StoredRecord;
 use crate::error::RequestError;
 
-/// Returns whether all `compares` are true at `revision`.
-pub(super) fn all_hold(shared: &Shared, revision: i64, compares: &[pb::Compare]) -> bool {
-    compares
-        .iter()
-        .all(|compare| holds(shared, revision, compare).unwrap_or(false))
+/// An unfinished comparison of a key range. Every call must pass the same comparison.
+#[derive(Debug)]
+pub(crate) struct PausedCompare {
+    scan: Scan,
+    has_found_key: bool,
 }
 
-fn holds(shared: &Shared, revision: i64, compare: &pb::Compare) -> Result<bool, RequestError> {
+/// Returns whether all `compares` are true at `revision`.
+pub(super) fn all_hold(shared: &Arc<Shared>, revision: i64, compares: &[pb::Compare]) -> bool {
+    compares.iter().all(|compare| {
+        Budget::unlimited(|budget| poll_compare(shared, revision, compare, &mut None, budget))
+    })
+}
+
+/// Returns whether `compare` is true at `revision`. Pauses once `budget` is spent, and leaves the
+/// progress in `paused`.
+pub(super) fn poll_compare(
+    shared: &Arc<Shared>,
+    revision: i64,
+    compare: &pb::Compare,
+    paused: &mut Option<PausedCompare>,
+    budget: &mut Budget,
+) -> Poll<bool> {
     let keys = KeyRange::new(&compare.key, &compare.range_end);
-    let mut scan = Scan::new(shared, keys, revision);
-    let decode = if is_target(compare, CompareTarget::Value) {
-        StoredRecord::decode
-    } else {
-        StoredRecord::decode_without_value
+    let by_value = is_target(compare, CompareTarget::Value);
+    let decode = match by_value {
+        true => StoredRecord::decode,
+        false => StoredRecord::decode_without_value,
     };
+    let mut progress = paused.take().unwrap_or_else(|| PausedCompare {
+        scan: Scan::new(revision),
+        has_found_key: false,
+    });
     let mut records = Vec::new();
-    let mut found = false;
-    while !scan.is_done() {
-        scan.collect(&shared.read(), usize::MAX, &mut records)?;
-        found |= !records.is_empty();
-        if !records
-            .drain(..)
-            .all(|record| holds_for(compare, &decode(record)))
-        {
-            return Ok(false);
+    while !progress.scan.is_done() {
+        if budget.is_spent() {
+            *paused = Some(progress);
+            return Poll::Pending;
+        }
+        let state = shared.read();
+        let store = Locked {
+            shared,
+            state: &state,
+        };
+        let scan = &mut progress.scan;
+        let collected = scan.collect(store, keys, usize::MAX, &mut records, budget);
+        drop(state);
+        progress.has_found_key |= !records.is_empty();
+        let all_hold = records.drain(..).map(decode).all(|kv| {
+            budget.spend_bytes(kv.value.len());
+            holds_for(compare, &kv)
+        });
+        if collected.is_err() || !all_hold {
+            return Poll::Ready(false);
         }
     }
     // If the compare's range contains no key, a compare of the value always fails. For any other
     // target, such as the version, the missing key's field counts as zero.
-    Ok(found
-        || (!is_target(compare, CompareTarget::Value) && holds_for(compare, &KeyValue::default())))
+    Poll::Ready(progress.has_found_key || (!by_value && holds_for(compare, &KeyValue::default())))
 }
 
 fn is_target(compare: &pb::Compare, target: CompareTarget) -> bool {

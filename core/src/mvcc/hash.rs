@@ -14,93 +14,12 @@
 //! computed from all stored rows, and one cached by a compaction to that revision. Quorate does the
 //! same. Two healthy members can thus disagree, so corruption checks skip such revisions.
 
-use bytes::Bytes;
-
 use super::HashKv;
-use super::arena::{Arena, Location};
-use super::state::{KeyRange, State};
-use super::view::{Pin, View};
+use super::hasher::Hasher;
+use super::state::State;
+use super::view::{PIN_BATCH_ROWS, Pin, View};
 use crate::error::RequestError;
 use crate::types::Revision;
-
-/// The number of key versions that are read each time the store's lock is taken.
-const BATCH_ROWS: usize = if cfg!(test) { 4 } else { 1024 };
-
-/// An incremental CRC-32C of rows (key versions). The hash covers the same bytes that a checkpoint
-/// stores for each row in its `key` bucket.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Hasher(u32);
-
-impl Hasher {
-    /// Starts a hash with the bytes `key`, the name of the bbolt bucket in which etcd stores key
-    /// versions.
-    pub(super) fn new() -> Self {
-        Self(crc32c::crc32c(b"key"))
-    }
-
-    /// Adds a stored row (one version of a key) to the hash.
-    pub(super) fn add(&mut self, arena: &Arena, row: Location) {
-        let append = |crc| arena.append_checksum(crc, row);
-        self.add_record(arena.revision(row), row.is_tombstone(), append);
-    }
-
-    /// Adds a row to the hash: first its bbolt key, then its encoded `KeyValue`. The callback
-    /// `append` receives the CRC so far, and must return that CRC extended with the encoded
-    /// `KeyValue`.
-    fn add_record(
-        &mut self,
-        (main, sub): (i64, i64),
-        is_tombstone: bool,
-        append: impl FnOnce(u32) -> u32,
-    ) {
-        let mut key = [0; 18];
-        key[..8].copy_from_slice(&main.to_be_bytes());
-        key[8] = b'_';
-        key[9..17].copy_from_slice(&sub.to_be_bytes());
-        key[17] = b't';
-        let len = if is_tombstone { 18 } else { 17 };
-        self.0 = append(crc32c::crc32c_append(self.0, &key[..len]));
-    }
-
-    /// Returns the hash of the rows added so far.
-    pub(super) fn sum(self) -> u32 {
-        self.0
-    }
-}
-
-/// A bitmap with one bit per row (one version of a key), indexed by the row's location in the
-/// store's memory. The bitmap is built for a read at one revision. A bit is set if its row is
-/// visible to that read and was written at or before the compact revision.
-///
-/// Compaction moves rows, so the bitmap is valid only while a [`Pin`] guard blocks compaction.
-#[derive(Debug, Default)]
-struct VisibleRows {
-    chunks: Vec<Vec<u64>>,
-    /// Whether any key exists at the revision being read. Unlike the bitmap in `chunks`, this also
-    /// covers keys that were written after the compact revision.
-    any: bool,
-}
-
-impl VisibleRows {
-    fn add(&mut self, row: Location) {
-        if self.chunks.len() <= row.chunk() {
-            self.chunks.resize(row.chunk() + 1, Vec::new());
-        }
-        let words = &mut self.chunks[row.chunk()];
-        if words.len() <= row.slot() / 64 {
-            words.resize(row.slot() / 64 + 1, 0);
-        }
-        words[row.slot() / 64] |= 1 << (row.slot() % 64);
-    }
-
-    fn contains(&self, row: Location) -> bool {
-        let word = self
-            .chunks
-            .get(row.chunk())
-            .and_then(|words| words.get(row.slot() / 64));
-        word.is_some_and(|word| word >> (row.slot() % 64) & 1 == 1)
-    }
-}
 
 /// Computes `HashKV` at `revision`, or returns the hash cached by a compaction to that revision.
 pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, RequestError> {
@@ -138,60 +57,58 @@ fn cached_hash(state: &State, revision: i64) -> Option<HashKv> {
 }
 
 fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<u32> {
-    let mut visible = VisibleRows::default();
-    if compacted >= 0 {
-        visible = find_visible_rows(view, pin, revision, compacted)?;
-        if !visible.any {
-            // No key exists at `revision`. In this case, etcd hashes every row (version of a key)
-            // that it still stores, including the old rows that compaction kept. Find those old
-            // rows: they are the versions that were current at the compact revision.
-            visible = find_visible_rows(view, pin, compacted, compacted)?;
-        }
+    // If no key exists at `revision`, etcd hashes every row that it still stores, including the
+    // superseded rows that compaction kept.
+    let mut superseded = Vec::new();
+    if compacted >= 0 && view.has_keys_at(revision, |state| pin.matches_epoch(state))? {
+        superseded = find_superseded(view, pin, revision, compacted)?;
     }
+    let mut superseded = superseded.into_iter().peekable();
     let mut hasher = Hasher::new();
-    let mut from = (0, 0);
-    loop {
-        let rows = pin.read_batch(from, BATCH_ROWS)?;
-        if rows.is_empty() {
-            return Some(hasher.sum());
-        }
-        for row in rows.rows() {
-            let (main, is_tombstone) = (row.main, row.location.is_tombstone());
-            if main > revision {
-                return Some(hasher.sum());
-            }
-            let is_included = main > compacted || visible.contains(row.location);
-            if is_included && !(main == compacted && is_tombstone) {
+    let mut next = Some((0, 0));
+    while let Some(from) = next.filter(|(main, _)| *main <= revision) {
+        let rows;
+        (rows, next) = pin.read_batch(from, PIN_BATCH_ROWS)?;
+        for row in rows.rows().take_while(|row| row.main <= revision) {
+            let (at, is_tombstone) = ((row.main, row.sub), row.location.is_tombstone());
+            let is_superseded = superseded.next_if_eq(&at).is_some();
+            let is_boundary_tombstone = row.main == compacted && is_tombstone;
+            if !is_superseded && !is_boundary_tombstone {
                 let append = |crc| row.record.append_checksum(crc);
-                hasher.add_record((main, row.sub), is_tombstone, append);
+                hasher.add_record(at, is_tombstone, row.record.record_len(), append);
             }
-            from = (main, row.sub + 1);
         }
     }
+    Some(hasher.sum())
 }
 
-/// Returns the key versions that are visible at `revision` and were written at or before revision
-/// `compacted`. Returns `None` if a Raft snapshot has replaced the store since the caller created
-/// `pin`, the guard that holds back compaction during hashing.
-fn find_visible_rows(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<VisibleRows> {
-    let mut visible = VisibleRows::default();
-    let mut resume: Option<Bytes> = None;
-    loop {
-        let state: &State = &view.shared.read();
-        if !pin.matches_epoch(state) {
+/// Returns the sorted (main, sub) revisions of the live rows that the compaction at `compacted`
+/// keeps, but that a read at `revision` does not see. Returns `None` if a Raft snapshot has replaced
+/// the store.
+fn find_superseded(
+    view: &View,
+    pin: &Pin,
+    revision: i64,
+    compacted: i64,
+) -> Option<Vec<(i64, i64)>> {
+    let mut superseded = Vec::new();
+    let mut next = Some((compacted + 1, 0));
+    while let Some(from) = next.take() {
+        let state = view.shared.read();
+        if !pin.matches_epoch(&state) {
             return None;
         }
-        // Start at the empty key, because `snapshot restore --bump-revision` writes a placeholder
-        // row under that key, and the scan must include it.
-        resume = state.walk(KeyRange::new(&[], &[0]), resume.as_ref(), revision, |row| {
-            visible.any = true;
-            if state.arena.main(row) <= compacted {
-                visible.add(row);
+        let State { history, arena, .. } = &*state;
+        let rows = history.iter(history.seek(arena, from)).take(PIN_BATCH_ROWS);
+        for row in rows.take_while(|row| arena.main(*row) <= revision) {
+            let (main, sub) = arena.revision(row);
+            next = Some((main, sub + 1));
+            let previous = arena.previous(row);
+            if !previous.is_tombstone() && arena.main(previous) <= compacted {
+                superseded.push(arena.revision(previous));
             }
-            true
-        });
-        if resume.is_none() {
-            return Some(visible);
         }
     }
+    superseded.sort_unstable();
+    Some(superseded)
 }

@@ -6,6 +6,7 @@
 //! revisions, never their keys or values.
 
 use super::arena::{Arena, Location};
+use super::hasher::Hasher;
 
 /// The maximum number of key versions in one `Segment` of the revision index.
 const SEGMENT_ROWS: usize = if cfg!(test) { 8 } else { 512 };
@@ -16,6 +17,8 @@ struct Segment {
     /// field.
     first: (i64, i64),
     rows: Vec<Location>,
+    /// The checksum of all `rows`, if they have not changed since a compaction hashed and kept them.
+    checksum: Option<Hasher>,
 }
 
 /// The locations of all rows, ordered by revision.
@@ -42,13 +45,17 @@ impl History {
                 last.first = revision;
                 last.rows.push(location);
             }
-            Some(last) if last.rows.len() < SEGMENT_ROWS => last.rows.push(location),
+            Some(last) if last.rows.len() < SEGMENT_ROWS => {
+                last.checksum = None;
+                last.rows.push(location);
+            }
             _ => {
                 let mut rows = Vec::with_capacity(SEGMENT_ROWS);
                 rows.push(location);
                 self.segments.push(Segment {
                     first: revision,
                     rows,
+                    checksum: None,
                 });
             }
         }
@@ -56,15 +63,7 @@ impl History {
 
     /// Returns the position of the first row whose revision is at least `from`.
     pub(super) fn seek(&self, arena: &Arena, from: (i64, i64)) -> HistoryPosition {
-        let mut segment = self
-            .segments
-            .partition_point(|segment| segment.first <= from)
-            .saturating_sub(1);
-        // If the segment is empty, compaction may have merged its rows into an earlier segment.
-        // Search the nearest earlier segment that has rows instead.
-        while segment > 0 && self.segments[segment].rows.is_empty() {
-            segment -= 1;
-        }
+        let segment = self.segment_of(from);
         let row = self.segments.get(segment).map_or(0, |found| {
             found
                 .rows
@@ -86,42 +85,76 @@ impl History {
             .copied()
     }
 
-    pub(super) fn segment_count(&self) -> usize {
-        self.segments.len()
-    }
-
-    /// Returns the locations of the rows (key versions) in segment `number`. A segment is a
-    /// consecutive part of the in-memory history.
-    pub(super) fn segment(&self, number: usize) -> &[Location] {
-        &self.segments[number].rows
-    }
-
-    /// Updates the location of a row that compaction has moved.
-    pub(super) fn set(&mut self, segment: usize, number: usize, row: Location) {
-        self.segments[segment].rows[number] = row;
-    }
-
-    /// Shrinks segment `number` to `rows`, the rows that survive compaction.
-    ///
-    /// If the earlier segment `target` has space for all of `rows`, the rows move there and segment
-    /// `number` becomes empty. All segments between the two must be empty. Returns the index of the
-    /// segment that now holds `rows`.
-    pub(super) fn shrink(&mut self, number: usize, target: usize, rows: Vec<Location>) -> usize {
-        assert!(
-            target <= number && rows.len() <= self.segments[number].rows.len(),
-            "a sweep never adds rows or moves them forward"
-        );
-        if target < number && self.segments[target].rows.len() + rows.len() <= SEGMENT_ROWS {
-            self.segments[target].rows.extend_from_slice(&rows);
-            self.segments[number].rows = Vec::new();
-            return target;
+    /// Returns the number of the segment that holds `revision`, or would hold it.
+    fn segment_of(&self, revision: (i64, i64)) -> usize {
+        let after = self.segments.partition_point(|it| it.first <= revision);
+        let mut segment = after.saturating_sub(1);
+        // If the segment is empty, compaction may have merged its rows into an earlier segment.
+        while segment > 0 && self.segments[segment].rows.is_empty() {
+            segment -= 1;
         }
-        if rows.len() < self.segments[number].rows.len() {
-            self.segments[number].rows = rows;
-        } else {
-            self.segments[number].rows.copy_from_slice(&rows);
+        segment
+    }
+
+    /// Returns the rows of a segment, or `None` if `number` is past the last segment.
+    pub(super) fn segment(&self, number: usize) -> Option<&[Location]> {
+        Some(&self.segments.get(number)?.rows)
+    }
+
+    /// Returns a segment's cached checksum.
+    pub(super) fn checksum(&self, number: usize) -> Option<Hasher> {
+        self.segments[number].checksum
+    }
+
+    /// Drops the cached checksum that covers the row at `revision`, which is about to be removed.
+    pub(super) fn forget_checksum(&mut self, revision: (i64, i64)) {
+        let number = self.segment_of(revision);
+        self.segments[number].checksum = None;
+    }
+
+    /// Updates the location of the row at `revision`, which compaction has moved.
+    pub(super) fn replace(&mut self, arena: &Arena, revision: (i64, i64), moved: Location) {
+        let HistoryPosition { segment, row } = self.seek(arena, revision);
+        self.segments[segment].rows[row] = moved;
+    }
+
+    /// Removes and returns the dead rows of a segment. `checksum` is that of the remaining rows, if
+    /// known.
+    pub(super) fn extract(
+        &mut self,
+        number: usize,
+        checksum: Option<Hasher>,
+        is_dead: impl Fn(Location) -> bool,
+    ) -> Vec<Location> {
+        let segment = &mut self.segments[number];
+        let dead: Vec<_> = segment.rows.extract_if(.., |row| is_dead(*row)).collect();
+        if !dead.is_empty() {
+            segment.rows = segment.rows.as_slice().to_vec();
         }
-        number
+        segment.checksum = checksum.filter(|_| !segment.rows.is_empty());
+        dead
+    }
+
+    /// Returns whether the earlier segment `target` has space for the rows of segment `number`.
+    pub(super) fn can_merge(&self, number: usize, target: usize) -> bool {
+        let len = |number: usize| self.segments[number].rows.len();
+        target < number && len(target) + len(number) <= SEGMENT_ROWS
+    }
+
+    /// Moves the rows of segment `number` to the earlier segment `target`. All segments between the
+    /// two must be empty.
+    pub(super) fn merge(&mut self, number: usize, target: usize) {
+        let rows = std::mem::take(&mut self.segments[number].rows);
+        let checksum = self.segments[number].checksum.take();
+        if rows.is_empty() {
+            return;
+        }
+        let target = &mut self.segments[target];
+        target.rows.extend(rows);
+        target.checksum = target.checksum.zip(checksum).map(|(mut first, second)| {
+            first.append(second);
+            first
+        });
     }
 
     /// Removes the segments that compaction has emptied.

@@ -5,7 +5,7 @@
 //! sorted by key. Both levels are searched with [`AbbreviatedKeys`], so full keys are read only to
 //! break ties. The root also has each leaf's number of live keys, so counting a range scans only
 //! the two boundary leaves. Older rows of a key are not indexed; they form a linked list from the
-//! newest row.
+//! newest row (see `versions`).
 
 use std::hint::black_box;
 
@@ -233,6 +233,11 @@ impl Index {
         *slot = row;
     }
 
+    /// Returns the number of leaves that `from..to` touches.
+    pub(super) fn leaf_count(from: IndexPosition, to: IndexPosition) -> usize {
+        (to.leaf + 1).saturating_sub(from.leaf)
+    }
+
     /// Returns the number of keys in `from..to` that are not deleted, meaning that their newest
     /// version is not a tombstone.
     pub(super) fn count_live(&self, from: IndexPosition, to: IndexPosition) -> u64 {
@@ -254,45 +259,24 @@ impl Index {
         between + u64::from(first) + u64::from(last)
     }
 
-    /// Finds the first key greater than `after`, or the first key of all if `after` is `None`.
-    /// Returns the key's position as (leaf index, offset in the leaf), or `None` if there is no
-    /// such key.
-    pub(super) fn next_leaf(&self, arena: &Arena, after: Option<&[u8]>) -> Option<(usize, usize)> {
-        let from = match after {
-            None => IndexPosition { leaf: 0, row: 0 },
-            Some(key) => self
-                .find(arena, key)
-                .map_or_else(|position| position, Self::after),
-        };
-        self.iter(from, self.end())
-            .next()
-            .map(|(position, _)| (position.leaf, position.row))
+    /// Removes the key at `position`.
+    pub(super) fn remove(&mut self, arena: &Arena, position: IndexPosition) {
+        let leaf = &mut self.leaves[position.leaf];
+        leaf.abbrevs.remove(position.row);
+        let removed = leaf.rows.remove(position.row);
+        self.live[position.leaf] -= u32::from(!removed.is_tombstone());
+        self.merge_with_previous(arena, position.leaf + 1);
+        self.merge_with_previous(arena, position.leaf);
     }
 
-    /// Returns the location of the newest version of each key in one leaf node of the index. `leaf`
-    /// is the number of that leaf node.
-    pub(super) fn leaf(&self, leaf: usize) -> &[Location] {
-        &self.leaves[leaf].rows
-    }
-
-    /// Calls `keep` with the offset of each key in `leaf`, and removes the keys for which it
-    /// returns false.
-    pub(super) fn retain(&mut self, leaf: usize, mut keep: impl FnMut(usize) -> bool) {
-        let Leaf { abbrevs, rows, .. } = &mut self.leaves[leaf];
-        abbrevs.retain(&mut keep);
-        let mut number = 0;
-        rows.retain(|_| {
-            number += 1;
-            keep(number - 1)
-        });
-        self.live[leaf] = count_live(rows);
-    }
-
-    /// Merges a leaf into its predecessor if the result is at most half full.
-    pub(super) fn merge_with_previous(&mut self, arena: &Arena, leaf: usize) {
-        if leaf == 0
-            || self.leaves[leaf - 1].rows.len() + self.leaves[leaf].rows.len() > LEAF_KEYS_MAX / 2
-        {
+    /// Merges a leaf into its predecessor if either is empty, or if the result is at most half
+    /// full.
+    fn merge_with_previous(&mut self, arena: &Arena, leaf: usize) {
+        if leaf == 0 || leaf >= self.leaves.len() {
+            return;
+        }
+        let [left, right] = [leaf - 1, leaf].map(|it| self.leaves[it].rows.len());
+        if left > 0 && right > 0 && left + right > LEAF_KEYS_MAX / 2 {
             return;
         }
         self.separators.remove(leaf - 1);

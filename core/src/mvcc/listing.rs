@@ -14,6 +14,7 @@ use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
+use super::budget::Budget;
 use super::header;
 use super::stored_record::StoredRecord;
 
@@ -129,6 +130,19 @@ impl Listing {
             }
         }
         self.remaining_bytes -= out.len() - start;
+    }
+
+    /// Decodes the next rows into `kvs`, until `budget` is spent or no rows are left.
+    pub(super) fn decode_into(&mut self, kvs: &mut Vec<KeyValue>, budget: &mut Budget) {
+        kvs.reserve_exact(self.rows.len());
+        while !budget.is_spent()
+            && let Some(row) = self.rows.next()
+        {
+            let kv = self.projection.apply(row);
+            budget.spend(1);
+            budget.spend_bytes(kv.value.len());
+            kvs.push(kv);
+        }
     }
 
     /// Decodes all remaining rows into a complete `RangeResponse`.

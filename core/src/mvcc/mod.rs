@@ -2,7 +2,7 @@
 //!
 //! The store owns keys, values, revisions and compaction. It performs no file I/O, and treats
 //! leases as plain IDs on keys. One [`Store`] writes while any number of [`View`]s read, under a
-//! reader-writer lock that is held for one transaction or a few hundred keys. A reader fixes its
+//! reader-writer lock that is held for a few hundred rows at a time. A reader fixes its
 //! revision when it starts and ignores newer rows, so transactions become visible atomically.
 //!
 //! A *row* is one version of one key. Its *record* is the `mvccpb.KeyValue` that etcd would store,
@@ -10,7 +10,7 @@
 //! structures hold the rows:
 //!
 //! - The *arena* stores each row's record, its revision and a link to the key's previous row.
-//! - The *index* maps each key to its newest row.
+//! - The *index* maps each key to its newest row. `versions` finds the older ones.
 //! - The *history* lists all rows in revision order.
 //!
 //! Large values can be stored *out of line*, that is, apart from their record: either compressed,
@@ -23,6 +23,7 @@
 mod abbreviated_keys;
 mod arena;
 mod backing_file;
+mod budget;
 mod checksum;
 mod codec;
 mod compact;
@@ -30,6 +31,7 @@ mod compare;
 mod compressor;
 mod counts;
 mod hash;
+mod hasher;
 mod history;
 mod index;
 mod listing;
@@ -37,6 +39,8 @@ mod offload;
 mod range;
 mod record;
 mod restore;
+mod scan;
+mod selection;
 mod state;
 mod store;
 mod stored_record;
@@ -44,6 +48,7 @@ mod streaming;
 #[cfg(test)]
 mod tests;
 mod training;
+mod versions;
 mod view;
 
 use bytes::Bytes;
@@ -53,14 +58,18 @@ use crate::types::Revision;
 
 pub use crate::compat::mvcc::*;
 pub(crate) use backing_file::BackingFile;
+pub(crate) use budget::Budget;
+pub(crate) use compare::PausedCompare;
 pub use compressor::{COMPRESSION_BACKLOG_BYTES_MAX, Compressor};
 pub use counts::Counts;
 pub(crate) use index::PREFETCHED_KEYS;
 pub use listing::Listing;
 pub(crate) use offload::{OffloadHandle, ValueLocator};
-pub use range::is_in_order;
-pub(crate) use range::{has_filters, is_default_order};
+pub(crate) use range::PausedRange;
 pub use restore::RestoreError;
+pub use selection::is_in_order;
+pub(crate) use selection::{has_filters, is_default_order};
+pub(crate) use store::{PausedDelete, PausedTxn};
 pub use store::{Store, WriteTxn};
 pub(crate) use streaming::Relocator;
 pub use streaming::{Canceled, StreamedListing};

@@ -12,10 +12,11 @@ use super::Row;
 use super::abbreviated_keys;
 use super::arena::{Arena, LARGE_RECORD_BYTES, Lane, Location, NewRow};
 use super::backing_file::BackingFile;
-use super::compact;
+use super::compact::CompactionJob;
 use super::compressor::VALUE_BYTES_MIN;
 use super::index::{Index, SortableRow};
 use super::record;
+use super::state::State;
 use super::store::Store;
 use super::stored_record::StoredRecord;
 use crate::museum::failpoint;
@@ -85,6 +86,8 @@ impl Store {
         let mut unsorted = UnsortedRows::default();
         let mut leased = Vec::new();
         let mut last = (0, -1);
+        // The lowest compact revision at which one of the rows is dead.
+        let mut first_dead = i64::MAX;
         for row in rows {
             let row = row.map_err(RestoreError::Source)?;
             let (main, sub) = (row.main, row.sub);
@@ -103,12 +106,15 @@ impl Store {
             if fields.lease != 0 && !row.tombstone {
                 leased.push((location, LeaseId(fields.lease)));
             }
+            if row.tombstone {
+                first_dead = first_dead.min(main.saturating_add(1));
+            }
             let key = &row.key_value[fields.key];
             unsorted.push(key, row.main, location);
         }
         state.newest = last.0;
         let (rows, prefix_len) = unsorted.finish(&state.arena);
-        let newest = link_versions(&mut state.arena, rows, prefix_len);
+        let newest = link_versions(&mut state, rows, prefix_len, &mut first_dead);
         failpoint!(let newest = hook storage::LostIndex::omit(bug, newest, |it| it.row.is_tombstone() && state.arena.previous(it.row).is_none()));
         state.index = Index::build(&state.arena, &newest, prefix_len);
         let leased_keys = leased_keys(&state.arena, &newest, leased);
@@ -118,6 +124,7 @@ impl Store {
         state.scheduled = number(scheduled);
         state.compacted = number(finished).unwrap_or(-1);
         state.floor = state.compacted;
+        state.loaded_clean = state.compacted.min(first_dead.saturating_sub(1));
         // The current revision is normally the revision of the newest row. If that row was a
         // tombstone, compaction may have removed it. The current revision must therefore not be
         // lower than the revision of the last compaction, whether that compaction has finished or
@@ -127,10 +134,11 @@ impl Store {
         state.revision = from_rows.max(compaction);
         failpoint!(RevisionFromRows if compaction > from_rows => state.revision = from_rows);
         let unfinished = number(scheduled).filter(|scheduled| *scheduled > state.compacted);
-        let job = unfinished.map(|revision| compact::begin(&mut state, revision, false));
+        let job = unfinished.map(|revision| CompactionJob::new(state.compacted, revision, false));
+        state.compacted = unfinished.unwrap_or(state.compacted);
         store.shared.publish(&state);
         drop(state);
-        store.jobs.extend(job);
+        store.compaction = job;
         Ok((store, leased_keys))
     }
 }
@@ -201,18 +209,23 @@ impl UnsortedRows {
 }
 
 /// Links each row to the previous version of its key. Returns each key's newest row, in key order.
+/// Lowers `first_dead` to the first revision that supersedes a row.
 fn link_versions(
-    arena: &mut Arena,
+    state: &mut State,
     mut rows: Vec<SortableRow>,
     prefix_len: usize,
+    first_dead: &mut i64,
 ) -> Vec<SortableRow> {
+    let State { arena, samples, .. } = state;
     sort(arena, &mut rows, prefix_len, RADIX_PASSES_MAX);
     // After sorting, the rows (versions) of each key are adjacent and in revision order. Link each
     // row to its predecessor, and keep only the key's newest row in `rows`.
     rows.dedup_by(|next, last| {
         let is_same = next.abbrev == last.abbrev && arena.key(next.row) == arena.key(last.row);
         if is_same {
-            arena.set_previous(next.row, last.row);
+            arena.link(next.row, last.row);
+            samples.add(arena, next.row);
+            *first_dead = next.main.min(*first_dead);
             *last = *next;
         }
         is_same

@@ -1,8 +1,8 @@
 //! The MVCC store's data, and the reader-writer lock that protects it.
 //!
 //! Every method of [`State`] runs under the lock and returns quickly. For example, a range scan
-//! examines about [`SCAN_STEPS_MAX`] keys and older versions per call, and then returns a key to
-//! resume from. Readers ignore the writes of an unfinished transaction, because those writes have a
+//! examines one batch of keys and older versions per call, and then returns a key to resume
+//! from. Readers ignore the writes of an unfinished transaction, because those writes have a
 //! revision above `State::revision`.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -14,19 +14,20 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::HashKv;
 use super::arena::{Arena, Lane, Location, NewRow};
+use super::budget::Budget;
 use super::history::History;
 use super::index::{Index, IndexPosition};
 use super::record::{self, Fields};
 use super::stored_record::StoredRecord;
 use super::streaming::Registry;
+use super::versions::VersionSamples;
 use crate::error::RequestError;
-
-/// The approximate number of steps after which a scan releases the store's lock. Visiting a key, or
-/// an older version of a key, counts as one step.
-pub(super) const SCAN_STEPS_MAX: usize = if cfg!(test) { 4 } else { 128 };
 
 /// The per-row overhead in a checkpoint: the 17-byte bbolt key and the 16-byte leaf element.
 const CHECKPOINT_ROW_BYTES: u64 = 17 + 16;
+
+/// Summing the cached key counts of this many index leaves takes about as long as visiting a row.
+const LEAVES_PER_ROW: usize = 64;
 
 /// The range of keys that a request's `key` and `range_end` select.
 #[derive(Clone, Copy, Debug)]
@@ -190,6 +191,7 @@ pub(super) struct State {
     pub(super) arena: Arena,
     pub(super) index: Index,
     pub(super) history: History,
+    pub(super) samples: VersionSamples,
     /// The current revision, which is that of the last committed transaction.
     pub(super) revision: i64,
     /// The main revision (as opposed to the sub revision) of the most recently written key version.
@@ -201,6 +203,12 @@ pub(super) struct State {
     /// The revision of the most recent compaction that has actually begun removing old key
     /// versions. A read below this revision could miss some of the versions that it needs.
     pub(super) floor: i64,
+    /// The revision up to which compaction has flagged or removed every dead row, or -1. The first
+    /// compaction after a restore visits all rows, because a `db` file can hold leftover rows.
+    pub(super) marked: i64,
+    /// The revision up to which the rows that were loaded from a checkpoint are known to include no
+    /// dead row, or -1.
+    pub(super) loaded_clean: i64,
     /// The revision of the last requested compaction.
     pub(super) scheduled: Option<i64>,
     /// The revision of the most recent finished compaction. A compaction is finished once it has
@@ -221,10 +229,13 @@ impl State {
             arena: Arena::default(),
             index: Index::new(),
             history: History::default(),
+            samples: VersionSamples::default(),
             revision: 1,
             newest: 0,
             compacted: -1,
             floor: -1,
+            marked: -1,
+            loaded_clean: -1,
             scheduled: None,
             finished: None,
             hashes: VecDeque::new(),
@@ -267,95 +278,113 @@ impl State {
         (!row.is_tombstone()).then(|| self.arena.share(row))
     }
 
-    /// Follows a key's versions backward from `newest`, and returns the first version whose
-    /// revision is at most `revision`. Adds the number of skipped versions to `steps`.
+    /// Returns the newest version at or below `revision` of the key whose newest row is `newest`.
+    /// Adds the number of other versions visited to `steps`.
     pub(super) fn row_at(&self, newest: Location, revision: i64, steps: &mut usize) -> Location {
-        let mut row = newest;
-        if self.newest > revision {
-            while !row.is_none() && self.arena.main(row) > revision {
-                row = self.arena.previous(row);
-                *steps += 1;
-            }
+        if self.newest <= revision || self.arena.main(newest) <= revision {
+            return newest;
         }
-        row
+        let bound = (revision, i64::MAX);
+        let next = self.samples.first_after(&self.arena, newest, bound, steps);
+        self.arena.previous(next)
+    }
+
+    /// Returns whether a compaction at revision `compacted` keeps `row`, however far that
+    /// compaction has progressed. No later compaction may have started.
+    pub(super) fn survives(&self, row: Location, compacted: i64) -> bool {
+        let main = self.arena.main(row);
+        if main > compacted || self.marked.max(self.loaded_clean) >= compacted {
+            return !self.arena.is_dead(row);
+        }
+        (!row.is_tombstone() || main == compacted)
+            && self.get(self.arena.key(row), compacted) == row
     }
 
     /// Scans the keys in `keys` that exist at `revision`, in key order. For each key, calls `visit`
     /// with the location of the version that is visible at `revision`. Stops if `visit` returns
     /// `false`.
     ///
-    /// One call examines only about [`SCAN_STEPS_MAX`] keys and older versions. If the scan is
-    /// unfinished by then, returns the key to pass as `resume` in the next call. Returns `None` if
-    /// the scan is complete or `visit` stopped it.
+    /// One call examines one batch of keys and older versions, and charges them to `budget`. If the
+    /// scan is unfinished by then, returns the key to pass as `resume` in the next call. Returns
+    /// `None` if the scan is complete or `visit` stopped it.
     pub(super) fn walk(
         &self,
         keys: KeyRange<'_>,
         resume: Option<&Bytes>,
         revision: i64,
+        budget: &mut Budget,
         mut visit: impl FnMut(Location) -> bool,
     ) -> Option<Bytes> {
         let (from, to) = self.index_bounds(keys, resume);
-        let mut steps = 0;
-        let mut last = Location::NONE;
+        let (mut steps, steps_max) = (0, budget.batch_rows());
+        let (mut last, mut resume) = (Location::NONE, None);
         for (_, newest) in self.index.iter(from, to) {
-            if steps >= SCAN_STEPS_MAX {
-                return Some(self.arena.share_key(last));
+            if steps >= steps_max {
+                resume = Some(self.arena.share_key(last));
+                break;
             }
             steps += 1;
             let row = self.row_at(newest, revision, &mut steps);
             if !row.is_tombstone() && !visit(row) {
-                return None;
+                break;
             }
             last = newest;
         }
-        None
+        budget.spend(steps);
+        resume
     }
 
     /// Returns the number of live keys in `keys` at `revision`, using the counts cached in the key
     /// index. Those counts are valid only for the newest state, so this returns `None` if the store
     /// has a write above `revision`.
-    pub(super) fn count_without_scan(&self, keys: KeyRange<'_>, revision: i64) -> Option<u64> {
+    pub(super) fn count_without_scan(
+        &self,
+        keys: KeyRange<'_>,
+        revision: i64,
+        budget: &mut Budget,
+    ) -> Option<u64> {
         if self.newest > revision {
             return None;
         }
         let (from, to) = self.index_bounds(keys, None);
+        budget.spend(Index::leaf_count(from, to) / LEAVES_PER_ROW);
         Some(self.index.count_live(from, to))
     }
 
-    /// Counts the keys in `keys` that exist at `revision`, and adds the result to `count`. Each
-    /// leaf of the key index caches its key count. A leaf is scanned only if one of its keys has
-    /// changed since `revision`.
+    /// Counts one batch of the keys in `keys` that exist at `revision`. Each leaf of the key index
+    /// caches its key count. A leaf is scanned only if one of its keys has changed since
+    /// `revision`.
     ///
-    /// Returns `None` when the count is complete. If the count needs more than about
-    /// [`SCAN_STEPS_MAX`] steps, returns a key instead. Pass that key as `resume` in the next call
-    /// to continue.
+    /// Returns the count and, like [`Self::walk`], the key to pass as `resume` in the next call.
     pub(super) fn count(
         &self,
         keys: KeyRange<'_>,
         resume: Option<&Bytes>,
         revision: i64,
-        count: &mut u64,
-    ) -> Option<Bytes> {
+        budget: &mut Budget,
+    ) -> (u64, Option<Bytes>) {
         let (from, to) = self.index_bounds(keys, resume);
-        let mut steps = 0;
-        let mut last = Location::NONE;
+        let (mut count, mut steps, steps_max) = (0, 0, budget.batch_rows());
+        let (mut last, mut resume) = (Location::NONE, None);
         for part in self.index.leaves(from, to) {
-            if steps >= SCAN_STEPS_MAX && !last.is_none() {
-                return Some(self.arena.share_key(last));
+            if steps >= steps_max && !last.is_none() {
+                resume = Some(self.arena.share_key(last));
+                break;
             }
             steps += 1;
             if part.main_max <= revision {
-                *count += part.live();
+                count += part.live();
             } else {
                 for newest in part.rows {
                     steps += 1;
                     let row = self.row_at(*newest, revision, &mut steps);
-                    *count += u64::from(!row.is_tombstone());
+                    count += u64::from(!row.is_tombstone());
                 }
             }
             last = part.rows.last().copied().unwrap_or(last);
         }
-        None
+        budget.spend(steps);
+        (count, resume)
     }
 
     /// Returns the start and end positions of `keys` in the index, starting after `resume` if it is
@@ -438,24 +467,43 @@ impl State {
         self.link(found, key, revision, location);
     }
 
-    /// Deletes a key by appending a tombstone. `newest` is the location of the key's newest
-    /// version. Returns that version's `KeyValue`.
-    pub(super) fn delete(&mut self, revision: (i64, i64), newest: Location) -> StoredRecord {
-        let deleted = self.arena.share(newest);
-        let key = deleted.key();
-        let position = self.index.find(&self.arena, key);
-        assert_eq!(
-            position.map(|position| self.index.row(position)),
-            Ok(newest),
-            "only the newest row can be deleted"
-        );
-        let row = NewRow::new(newest, revision, true);
-        let len_max = record::len_max(key, &[]);
-        let location = self.arena.append(Lane::New, row, len_max, |out| {
-            record::encode_tombstone(out, key)
-        });
-        self.link(position, key, revision, location);
-        deleted
+    /// Deletes one batch of the keys in `keys`, by appending tombstones whose (main, sub) revisions
+    /// start at `first`. Calls `on_delete` with each deleted key and its lease ID.
+    ///
+    /// Returns the number of deleted keys and, like [`Self::walk`], the key to pass as `resume` in
+    /// the next call.
+    pub(super) fn delete_batch(
+        &mut self,
+        keys: KeyRange<'_>,
+        resume: Option<&Bytes>,
+        first: (i64, i64),
+        budget: &mut Budget,
+        mut on_delete: impl FnMut(&[u8], i64),
+    ) -> (i64, Option<Bytes>) {
+        let (from, to) = self.index_bounds(keys, resume);
+        let batch_rows = budget.batch_rows();
+        // A tombstone replaces a row in the index, so the positions stay valid.
+        let mut batch: Vec<_> = self.index.iter(from, to).take(batch_rows + 1).collect();
+        let has_more = batch.len() > batch_rows;
+        batch.truncate(batch_rows);
+        budget.spend(batch.len());
+        let last = batch.last().filter(|_| has_more);
+        let resume = last.map(|(_, row)| self.arena.share_key(*row));
+        let (mut deleted, mut key) = (0, Vec::new());
+        for (position, newest) in batch.into_iter().filter(|(_, row)| !row.is_tombstone()) {
+            self.arena.key(newest).clone_into(&mut key);
+            on_delete(&key, self.arena.metadata(newest).lease);
+            let revision = (first.0, first.1 + deleted);
+            let row = NewRow::new(newest, revision, true);
+            let len_max = record::len_max(&key, &[]);
+            let location = self.arena.append(Lane::New, row, len_max, |out| {
+                record::encode_tombstone(out, &key)
+            });
+            self.link(Ok(position), &key, revision, location);
+            budget.spend_bytes(key.len());
+            deleted += 1;
+        }
+        (deleted, resume)
     }
 
     fn link(
@@ -470,6 +518,7 @@ impl State {
             Err(position) => self.index.insert(&self.arena, position, key, row),
         }
         self.history.push(revision, row);
+        self.samples.add(&self.arena, row);
         self.newest = revision.0;
         self.checkpoint_bytes += self.checkpoint_row_bytes(row);
     }

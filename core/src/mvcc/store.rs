@@ -1,18 +1,20 @@
 //! The single writer of the MVCC store, and its write transactions.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, RwLockWriteGuard};
+use std::task::Poll;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::arena::{LARGE_RECORD_BYTES, Location};
+use super::arena::LARGE_RECORD_BYTES;
 use super::backing_file::BackingFile;
+use super::budget::Budget;
 use super::compact::CompactionJob;
+use super::compare::PausedCompare;
 use super::counts::Counts;
 use super::index::PREFETCHED_KEYS;
-use super::range;
+use super::range::{self, PausedRange};
 use super::record::Fields;
 use super::state::{KeyRange, Shared, State};
 use super::stored_record::StoredRecord;
@@ -24,12 +26,16 @@ use crate::types::{Index, LeaseId, Revision};
 /// The size in bytes of a checkpoint (the `db` file) of an empty store.
 const CHECKPOINT_BYTES_MIN: u64 = 20 << 10;
 
+/// The number of changes after which a transaction briefly releases the store's lock.
+const LOCKED_CHANGES_MAX: i64 = if cfg!(test) { 4 } else { 128 };
+
 /// The write handle of the MVCC store. Other threads read through a [`View`].
 #[derive(Debug)]
 pub struct Store {
     pub(super) shared: Arc<Shared>,
-    /// Compactions whose rows are still to be removed, oldest first.
-    pub(super) jobs: VecDeque<CompactionJob>,
+    /// The compaction that is removing rows or waiting to start. Later requests only raise the
+    /// compact revision, and are served together when this one has finished.
+    pub(super) compaction: Option<CompactionJob>,
     /// Whether the last compaction step was blocked by a reader that still needs the compacted
     /// revisions.
     pub(super) is_compaction_blocked: bool,
@@ -57,7 +63,7 @@ impl Store {
     pub fn new() -> Self {
         Self {
             shared: Arc::new(Shared::new(State::new())),
-            jobs: VecDeque::new(),
+            compaction: None,
             is_compaction_blocked: false,
             is_compression_behind: false,
             source: None,
@@ -92,7 +98,7 @@ impl Store {
     /// Replaces this store's contents with those of `other`, to install a snapshot. Existing read
     /// handles (`View`s) see the new contents.
     pub fn replace(&mut self, other: Self) {
-        self.jobs = other.jobs;
+        self.compaction = other.compaction;
         let mut other = other.shared.write();
         let mut state = self.shared.write();
         let epoch = state.epoch + 1;
@@ -104,6 +110,12 @@ impl Store {
     /// Returns the current version of `key`, or `None` if it does not exist.
     pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
         self.shared.get(key)
+    }
+
+    /// Returns whether `key` exists.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        let state = self.shared.read();
+        !state.get(key, state.revision).is_tombstone()
     }
 
     /// Declares that the values of subsequent puts are slices of `source`, a memory-mapped file.
@@ -127,6 +139,11 @@ impl Store {
 
     /// Begins a write transaction.
     pub fn begin(&mut self) -> WriteTxn<'_> {
+        self.resume(PausedTxn::default())
+    }
+
+    /// Continues a write transaction that [`WriteTxn::pause`] has interrupted.
+    pub(crate) fn resume(&mut self, paused: PausedTxn) -> WriteTxn<'_> {
         if std::mem::take(&mut self.is_compression_behind) {
             compressor::catch_up(&self.shared);
         }
@@ -135,8 +152,9 @@ impl Store {
             shared: &self.shared,
             guard: None,
             start_revision,
-            changes: 0,
-            txn_counts: Counts::default(),
+            changes: paused.changes,
+            changes_at_lock: 0,
+            txn_counts: paused.counts,
             counts: &mut self.counts,
             is_compression_behind: &mut self.is_compression_behind,
             source: self.source.as_ref(),
@@ -144,9 +162,16 @@ impl Store {
         }
     }
 
-    /// Returns whether all `compares` are true at the current revision.
-    pub(crate) fn all_hold(&self, compares: &[pb::Compare]) -> bool {
-        compare::all_hold(&self.shared, self.shared.revision(), compares)
+    /// Returns whether `compare` is true at the current revision. Pauses once `budget` is spent, and
+    /// leaves the progress in `paused`.
+    pub(crate) fn poll_compare(
+        &self,
+        compare: &pb::Compare,
+        paused: &mut Option<PausedCompare>,
+        budget: &mut Budget,
+    ) -> Poll<bool> {
+        let revision = self.shared.revision();
+        compare::poll_compare(&self.shared, revision, compare, paused, budget)
     }
 
     /// Validates the revision of `request`, a range request that is part of a transaction.
@@ -164,6 +189,7 @@ impl Store {
     pub fn check(&self) {
         let state = self.shared.read();
         state.index.check(&state.arena);
+        state.samples.check(&state.arena);
         assert!(
             state.floor <= state.compacted,
             "rows are removed only up to the compact revision"
@@ -184,13 +210,15 @@ impl Store {
 /// is no rollback, so the caller must validate the request first.
 #[derive(Debug)]
 pub struct WriteTxn<'a> {
-    shared: &'a Shared,
-    /// The store's write lock. The transaction holds the lock from one change to the next, but
+    shared: &'a Arc<Shared>,
+    /// The store's write lock. The transaction holds the lock for a batch of changes, and
     /// releases it to run a range read.
     guard: Option<RwLockWriteGuard<'a, State>>,
     /// The store's revision when the transaction began.
     start_revision: i64,
     changes: i64,
+    /// The value of `changes` when `guard` was acquired.
+    changes_at_lock: i64,
     /// The operation counters of this transaction.
     txn_counts: Counts,
     /// The store's counters, to which `txn_counts` is added on drop.
@@ -198,6 +226,22 @@ pub struct WriteTxn<'a> {
     is_compression_behind: &'a mut bool,
     source: Option<&'a Arc<BackingFile>>,
     entry: Index,
+}
+
+/// A write transaction between two of its steps. Readers do not see its changes yet, and no other
+/// transaction may begin. The default value has no changes.
+#[derive(Debug, Default)]
+pub(crate) struct PausedTxn {
+    changes: i64,
+    counts: Counts,
+}
+
+/// An unfinished deletion of a key range. Every call must pass the same range.
+#[derive(Debug, Default)]
+pub(crate) struct PausedDelete {
+    /// The last key visited.
+    resume: Option<Bytes>,
+    deleted: i64,
 }
 
 impl<'a> WriteTxn<'a> {
@@ -221,6 +265,19 @@ impl<'a> WriteTxn<'a> {
         self.guard = None;
         self.txn_counts.ranges += 1;
         range::range(self.shared, Some(self.revision().0), request)
+    }
+
+    /// Like [`Self::range`], but pauses once `budget` is spent, and leaves the progress in `paused`.
+    pub(crate) fn poll_range(
+        &mut self,
+        request: &pb::RangeRequest,
+        paused: &mut Option<PausedRange>,
+        budget: &mut Budget,
+    ) -> Poll<Result<pb::RangeResponse, RequestError>> {
+        self.guard = None;
+        let result = range::poll_range(self.shared, self.revision().0, request, paused, budget);
+        self.txn_counts.ranges += u64::from(result.is_ready());
+        result
     }
 
     /// Writes a key, and returns its previous lease, or 0 if it had none.
@@ -259,37 +316,58 @@ impl<'a> WriteTxn<'a> {
         &mut self,
         key: &[u8],
         range_end: &[u8],
-        mut on_delete: impl FnMut(&[u8], LeaseId),
+        on_delete: impl FnMut(&[u8], LeaseId),
     ) -> i64 {
-        self.txn_counts.deletes += 1;
+        let paused = &mut PausedDelete::default();
+        Budget::unlimited(|budget| {
+            self.poll_delete_range(key, range_end, paused, budget, on_delete)
+        })
+    }
+
+    /// Like [`Self::delete_range`], but pauses once `budget` is spent, and leaves the progress in
+    /// `paused`.
+    pub(crate) fn poll_delete_range(
+        &mut self,
+        key: &[u8],
+        range_end: &[u8],
+        paused: &mut PausedDelete,
+        budget: &mut Budget,
+        mut on_delete: impl FnMut(&[u8], LeaseId),
+    ) -> Poll<i64> {
         let keys = KeyRange::new(key, range_end);
-        let mut resume = None;
-        let mut count = 0;
-        loop {
-            let revision = self.revision().0;
-            let mut rows: Vec<Location> = Vec::new();
+        while !budget.is_spent() {
+            let (from, first) = (
+                paused.resume.take(),
+                (self.start_revision + 1, self.changes),
+            );
+            let on_delete = |key: &[u8], lease| on_delete(key, LeaseId(lease));
             let state = self.state();
-            resume = state.walk(keys, resume.as_ref(), revision, |row| {
-                rows.push(row);
-                true
-            });
-            for row in rows {
-                let revision = self.next_revision();
-                let row = self.state().delete(revision, row);
-                on_delete(row.key(), LeaseId(row.lease()));
-                count += 1;
-            }
+            let (deleted, resume) =
+                state.delete_batch(keys, from.as_ref(), first, budget, on_delete);
+            self.changes += deleted;
+            paused.deleted += deleted;
             if resume.is_none() {
-                return count;
+                self.txn_counts.deletes += 1;
+                return Poll::Ready(std::mem::take(&mut paused.deleted));
             }
-            self.guard = None; // Unlock between batches. Readers ignore uncommitted tombstones.
+            paused.resume = resume;
+            self.guard = None;
         }
+        Poll::Pending
     }
 
     /// Commits the transaction. Returns the store's revision, which is unchanged if nothing was
     /// written.
     pub fn end(self) -> Revision {
         self.revision()
+    }
+
+    /// Interrupts the transaction without committing it. [`Store::resume`] continues it.
+    pub(crate) fn pause(mut self) -> PausedTxn {
+        PausedTxn {
+            changes: std::mem::take(&mut self.changes),
+            counts: std::mem::take(&mut self.txn_counts),
+        }
     }
 
     fn count_put(&mut self, key: &[u8], value: &[u8]) {
@@ -315,7 +393,12 @@ impl<'a> WriteTxn<'a> {
     }
 
     fn state(&mut self) -> &mut State {
+        // Let readers in between batches. They ignore uncommitted rows.
+        if self.changes - self.changes_at_lock >= LOCKED_CHANGES_MAX {
+            self.guard = None;
+        }
         self.guard.get_or_insert_with(|| {
+            self.changes_at_lock = self.changes;
             let mut state = self.shared.write();
             state.arena.entry = self.entry;
             state

@@ -115,8 +115,9 @@ impl StoredRecord {
         record::key(&self.bytes)
     }
 
-    pub(super) fn lease(&self) -> i64 {
-        fields(&self.bytes, self.is_out_of_line()).lease
+    /// Parses the revisions, version and lease without decompressing the value.
+    pub(super) fn metadata(&self) -> Fields {
+        fields(&self.bytes, self.is_out_of_line())
     }
 
     pub(super) fn into_key(self) -> Bytes {

@@ -21,7 +21,7 @@ use prost::Message as _;
 use super::View;
 use super::listing::{Listing, Projection};
 use super::state::Shared;
-use super::stored_record::{self, StoredRecord};
+use super::stored_record::StoredRecord;
 
 /// The limit on the compacted values that one range response copies to memory right away, in bytes.
 ///
@@ -317,8 +317,7 @@ fn relocate(
             projection.apply(row.clone()).encode_to_vec().into(),
         ));
     }
-    let modified =
-        |row: &StoredRecord| stored_record::fields(&row.bytes, row.is_out_of_line()).modified;
+    let modified = |row: &StoredRecord| row.metadata().modified;
     let current = {
         let state = shared.read();
         state.find(row.key(), modified(row).max(state.compacted))

@@ -8,6 +8,7 @@ use quorate_proto::etcdserverpb::{request_op, response_op};
 use quorate_proto::mvccpb::KeyValue;
 
 use super::arena::batch::RowBatch;
+use super::budget::Budget;
 use super::compressor::{Compressor, VALUE_BYTES_MIN};
 use super::listing::Listing;
 use super::offload::OffloadHandle;
@@ -17,6 +18,12 @@ use super::stored_record::StoredRecord;
 use super::{HashKv, Row, compare, hash};
 use crate::error::RequestError;
 use crate::types::Revision;
+
+/// The maximum number of rows that a [`Pin`] reads under one acquisition of the store's lock.
+pub(super) const PIN_BATCH_ROWS: usize = if cfg!(test) { 4 } else { 512 };
+
+/// Rows of the history, and the (main, sub) revision after them.
+type PinnedBatch = (RowBatch, Option<(i64, i64)>);
 
 /// A handle for reading the store concurrently with the writer. Cheap to clone, and `Send + Sync`.
 ///
@@ -126,20 +133,30 @@ impl View {
     /// As in etcd, the hash of a store without keys depends on whether the member has run a
     /// compaction, so it can differ between healthy members.
     pub fn is_hash_comparable_at(&self, revision: Revision) -> bool {
-        let mut any = false;
-        let mut resume = None;
+        self.has_keys_at(revision.0, |state| revision.0 >= state.compacted) == Some(true)
+    }
+
+    /// Returns whether any key exists at `revision`, or `None` once `is_readable` returns `false`.
+    pub(super) fn has_keys_at(
+        &self,
+        revision: i64,
+        is_readable: impl Fn(&State) -> bool,
+    ) -> Option<bool> {
+        // Start at the empty key, because `snapshot restore --bump-revision` writes a placeholder
+        // row under that key.
+        let (all, mut budget) = (KeyRange::new(&[], &[0]), Budget::UNLIMITED);
+        let (mut any, mut resume) = (false, None);
         loop {
             let state = self.shared.read();
-            if revision.0 < state.compacted {
-                return false;
+            if !is_readable(&state) {
+                return None;
             }
-            let all = KeyRange::new(&[], &[0]);
-            resume = state.walk(all, resume.as_ref(), revision.0, |_| {
+            resume = state.walk(all, resume.as_ref(), revision, &mut budget, |_| {
                 any = true;
                 false
             });
             if any || resume.is_none() {
-                return any;
+                return Some(any);
             }
         }
     }
@@ -203,11 +220,11 @@ impl View {
             .corrupt_file_backed_value(path, random_below)
     }
 
-    /// Prevents compaction from removing any row (key version) until the returned `Pin` is dropped.
-    /// Use this for a full scan of the store.
+    /// Holds back all compactions that are requested from now on, until the returned `Pin` is
+    /// dropped. Use this for a full scan of the store.
     pub fn pin(&self) -> Pin {
         let state = self.shared.read();
-        self.pin_at(&state, i64::MIN)
+        self.pin_at(&state, state.compacted)
     }
 
     /// Returns a guard that holds back compaction. Until the guard is dropped, compaction keeps the
@@ -239,12 +256,15 @@ impl View {
     /// Returns the heap memory used by the rows, the key index and the history, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let state = self.shared.read();
-        state.arena.memory_bytes() + state.index.memory_bytes() + state.history.memory_bytes()
+        state.arena.memory_bytes()
+            + state.index.memory_bytes()
+            + state.history.memory_bytes()
+            + state.samples.memory_bytes()
     }
 }
 
-/// While this guard exists, compaction does not remove old versions of keys. The guard does not
-/// block writes.
+/// While this guard exists, compaction does not remove the versions of keys that it protects. The
+/// guard does not block writes.
 #[derive(Debug)]
 pub struct Pin {
     view: View,
@@ -266,33 +286,45 @@ impl Pin {
     /// Returns up to `limit` rows (versions of keys) in revision order. The rows start at `from`,
     /// which is a (main, sub) revision, and end at the revision that the store had when this `Pin`
     /// was created. Returns `None` if a snapshot has since replaced the store.
+    ///
+    /// The rows that a compaction at [`Self::compact_revision`] removes are omitted, even if that
+    /// compaction has not finished. The result is therefore the same on all members.
     pub fn history(&self, from: (i64, i64), limit: usize) -> Option<Vec<Row>> {
         self.stored_history(from, limit).map(decode_rows)
     }
 
     /// Like [`Self::history`], but does not decompress the rows.
     pub(crate) fn stored_history(&self, from: (i64, i64), limit: usize) -> Option<Vec<StoredRow>> {
-        let batch = self.read_batch(from, limit)?;
-        let rows = batch.rows().map(|row| StoredRow {
-            main: row.main,
-            sub: row.sub,
-            tombstone: row.location.is_tombstone(),
-            record: row.record,
-        });
-        Some(rows.take_while(|row| row.main <= self.revision.0).collect())
+        let (mut rows, mut next) = (Vec::new(), Some(from));
+        while let Some(from) = next {
+            let batch;
+            (batch, next) = self.read_batch(from, (limit - rows.len()).min(PIN_BATCH_ROWS))?;
+            rows.extend(batch.rows().map(|row| StoredRow {
+                main: row.main,
+                sub: row.sub,
+                tombstone: row.location.is_tombstone(),
+                record: row.record,
+            }));
+        }
+        Some(rows)
     }
 
-    /// Returns up to `limit` key versions in revision order, starting at the (main, sub) revision
-    /// `from`. The result can include versions that were written after `self` was created. Returns
-    /// `None` if a Raft snapshot has replaced the store.
-    pub(super) fn read_batch(&self, from: (i64, i64), limit: usize) -> Option<RowBatch> {
+    /// Examines up to `limit` rows, starting at the (main, sub) revision `from`. Returns those that
+    /// belong to [`Self::history`], and the revision at which to continue unless no row was left.
+    /// Returns `None` if a Raft snapshot has replaced the store.
+    pub(super) fn read_batch(&self, from: (i64, i64), limit: usize) -> Option<PinnedBatch> {
         let state = self.view.shared.read();
         if !self.matches_epoch(&state) {
             return None;
         }
-        let position = state.history.seek(&state.arena, from);
-        let rows = state.history.iter(position).take(limit).collect();
-        Some(state.arena.read_batch(rows))
+        let State { history, arena, .. } = &*state;
+        let rows = history.iter(history.seek(arena, from)).take(limit);
+        let mut rows: Vec<_> = rows.collect();
+        rows.truncate(rows.partition_point(|row| arena.main(*row) <= self.revision.0));
+        let last = rows.last().map(|last| arena.revision(*last));
+        rows.retain(|row| state.survives(*row, self.compact_revision.0));
+        let next = last.map(|(main, sub)| (main, sub + 1));
+        Some((arena.read_batch(rows), next))
     }
 
     /// Returns whether the key versions that this guard protects from compaction can still be read.

@@ -1,23 +1,47 @@
 //! The apply loop: decodes committed entries, applies them and replies to the waiting requests.
 
+use std::task::Poll;
+
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::{decode, raftpb};
 use raft::eraftpb;
 
+use super::backlog::PausedRequest;
 use super::{Node, measure, versions};
 use crate::apply::kv::ResponseMode;
-use crate::apply::{ApplyError, ApplyResult, entry};
+use crate::apply::{ApplyError, ApplyResult, Applying, entry};
 use crate::boundary::{Output, Response};
 use crate::consensus::{self, JOINT_CONSENSUS_UNSUPPORTED};
 use crate::error::RequestError;
 use crate::member::is_removal_of;
 use crate::member::version::major_minor;
 use crate::mvcc::{BackingFile, PREFETCHED_KEYS};
-use crate::types::{Index, MemberId, Term, Ticket};
+use crate::types::{Index, MemberId, Term, Ticket, Time};
 
 impl Node {
+    /// Continues with the entries that earlier flushes have left unapplied.
+    pub(super) fn apply_backlog(&mut self) {
+        let (entries, began_at) = self.backlog.begin_flush(self.cx.now);
+        self.apply_batch(entries, began_at);
+        // Lease renewals have waited for the batch. Treat a long wait like a stall of the process.
+        let took = self.cx.now.since(began_at);
+        let excess = took.saturating_sub(self.cx.config.election_timeout());
+        if !self.backlog.is_paused() && !excess.is_zero() {
+            self.cx.state.lessor.prolong(excess);
+        }
+    }
+
     pub(super) fn apply_committed(&mut self, entries: Vec<eraftpb::Entry>) {
+        if self.backlog.is_empty() {
+            self.apply_batch(entries, self.cx.now);
+        } else {
+            self.backlog.push(entries);
+        }
+    }
+
+    /// Applies `entries` until the budget is spent, and leaves the rest in the backlog.
+    fn apply_batch(&mut self, mut entries: Vec<eraftpb::Entry>, began_at: Time) {
         let Some(last) = entries.last().map(|entry| Index(entry.index)) else {
             return;
         };
@@ -32,10 +56,25 @@ impl Node {
             if number.is_multiple_of(PREFETCHED_KEYS) && !is_replayed {
                 self.prefetch_keys(&entries[number..]);
             }
-            if let Err(error) = self.apply_or_skip(entry) {
-                return self.cx.lifecycle.stop(error.to_string(), &mut self.cx.out);
+            self.backlog.begin_entry();
+            match self.apply_or_skip(entry) {
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(error)) => {
+                    return self.cx.lifecycle.stop(error.to_string(), &mut self.cx.out);
+                }
+                Poll::Pending => {
+                    if let Some(applied) = entries.drain(..number).next_back() {
+                        self.report_applied(Index(applied.index));
+                    }
+                    return self.backlog.pause(entries, began_at);
+                }
             }
         }
+        self.report_applied(last);
+    }
+
+    /// Tells Raft that the entries up to `last` are applied.
+    fn report_applied(&mut self, last: Index) {
         // A single-member cluster needs no entry cache, because the cache serves only followers. If
         // a member is added later, the leader reads the entries for it from the WAL.
         let cache_bytes_max = match self.cx.state.membership.members().count() {
@@ -50,20 +89,25 @@ impl Node {
     /// Skipping can be necessary after a restart. Replay starts at the WAL's last snapshot record,
     /// but the state is loaded from the checkpoint, which can be newer than that record. A skipped
     /// entry can still update the membership, if the membership lags behind the rest of the state.
-    fn apply_or_skip(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {
+    fn apply_or_skip(&mut self, entry: &eraftpb::Entry) -> Poll<Result<(), ApplyError>> {
         let (state, index) = (&mut self.cx.state, Index(entry.index));
         if index <= state.index {
             if index > state.membership_index() {
                 self.catch_up_membership(entry)?;
             }
-            return Ok(());
+            return Poll::Ready(Ok(()));
         }
         assert_eq!(index, state.index.next(), "gap in the applied entries");
-        state.index = index;
-        state.term = Term(entry.term);
+        let before = (state.index, state.term);
+        (state.index, state.term) = (index, Term(entry.term));
         state.store.begin_entry(index);
-        self.checkpoints.on_entry_applied(entry.data.len());
-        self.apply_entry(entry)
+        let polled = self.apply_entry(entry);
+        if polled.is_pending() {
+            (self.cx.state.index, self.cx.state.term) = before;
+        } else {
+            self.checkpoints.on_entry_applied(entry.data.len());
+        }
+        polled
     }
 
     /// Applies only the membership effects of an entry, because the key-value store already
@@ -75,7 +119,7 @@ impl Node {
         let (index, term) = (Index(entry.index), Term(entry.term));
         self.cx.state.catch_up_membership(index, term, data);
         if !is_normal {
-            return self.apply_entry(entry);
+            return self.apply_conf_entry(entry);
         }
         self.announcer.on_members_changed(&mut self.cx);
         Ok(())
@@ -101,36 +145,35 @@ impl Node {
         }
     }
 
-    fn apply_entry(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {
-        let index = entry.index;
-        let fail = |reason: String| ApplyError { index, reason };
-        match entry.get_entry_type() {
-            eraftpb::EntryType::EntryNormal if entry.data.is_empty() => {
-                self.leases.on_empty_entry(&mut self.cx, Term(entry.term));
-                Ok(())
-            }
-            eraftpb::EntryType::EntryNormal => {
-                let applied =
-                    entry::with_request(&entry.data, |request| self.apply_request(request));
-                let applied = applied
-                    .map_err(|error| entry::apply_error(index, entry::not_a_request(&error)))?;
-                applied.unwrap_or_else(|| {
-                    self.apply_v2(&entry.data);
-                    Ok(())
-                })
-            }
-            eraftpb::EntryType::EntryConfChange => {
-                let change: raftpb::ConfChange = decode(consensus::conf_change_payload(entry))
-                    .map_err(|error| {
-                        fail(format!("the entry is not a valid conf change: {error}"))
-                    })?;
-                self.apply_conf_change(change).map_err(fail)
-            }
-            eraftpb::EntryType::EntryConfChangeV2 => Err(fail(JOINT_CONSENSUS_UNSUPPORTED.into())),
+    fn apply_entry(&mut self, entry: &eraftpb::Entry) -> Poll<Result<(), ApplyError>> {
+        if entry.get_entry_type() != eraftpb::EntryType::EntryNormal {
+            return Poll::Ready(self.apply_conf_entry(entry));
         }
+        if entry.data.is_empty() {
+            self.leases.on_empty_entry(&mut self.cx, Term(entry.term));
+            return Poll::Ready(Ok(()));
+        }
+        let applied = entry::with_request(&entry.data, |request| self.apply_request(request));
+        let applied = applied
+            .map_err(|error| entry::apply_error(entry.index, entry::not_a_request(&error)))?;
+        applied.unwrap_or_else(|| {
+            self.apply_v2(&entry.data);
+            Poll::Ready(Ok(()))
+        })
     }
 
-    fn apply_request(&mut self, request: &pb::InternalRaftRequest) -> Result<(), ApplyError> {
+    fn apply_conf_entry(&mut self, entry: &eraftpb::Entry) -> Result<(), ApplyError> {
+        let index = entry.index;
+        let fail = |reason: String| ApplyError { index, reason };
+        if !consensus::is_conf_change(entry) {
+            return Err(fail(JOINT_CONSENSUS_UNSUPPORTED.into()));
+        }
+        let change: raftpb::ConfChange = decode(consensus::conf_change_payload(entry))
+            .map_err(|error| fail(format!("the entry is not a valid conf change: {error}")))?;
+        self.apply_conf_change(change).map_err(fail)
+    }
+
+    fn apply_request(&mut self, request: &pb::InternalRaftRequest) -> Poll<Result<(), ApplyError>> {
         let cx = &mut self.cx;
         let ticket = Ticket(request.header.as_ref().map_or(request.id, |it| it.id));
         let had_no_space = cx.state.has_alarm(pb::AlarmType::Nospace);
@@ -145,18 +188,31 @@ impl Node {
                 self.checkpoints.on_downgrade(cx.state.index);
             }
         }
-        let started_at = cx.metrics.start_time();
-        let quota_bytes = cx.config.quota_bytes;
-        let applied = cx.state.apply(cx.now, quota_bytes, request, mode)?;
+        let mut paused = match self.backlog.request.take() {
+            Some(paused) => *paused,
+            None => PausedRequest {
+                applying: Applying::new(mode),
+                started_at: cx.metrics.start_time(),
+            },
+        };
+        let (quota, budget) = (cx.config.quota_bytes, &mut self.backlog.budget);
+        let applying = &mut paused.applying;
+        let Poll::Ready(applied) = cx
+            .state
+            .poll_apply(cx.now, quota, request, applying, budget)?
+        else {
+            self.backlog.request = Some(Box::new(paused));
+            return Poll::Pending;
+        };
         let operation = measure::operation(request);
-        cx.metrics.applied(started_at, operation, &applied);
+        cx.metrics.applied(paused.started_at, operation, &applied);
         if applied == Err(RequestError::NoSpace) && !had_no_space {
             self.upkeep.on_quota_exceeded();
         }
         self.announce_effects(request);
         let is_physical = request.compaction.is_some_and(|it| it.physical);
         self.reply_to_proposal(ticket, applied, is_physical);
-        Ok(())
+        Poll::Ready(Ok(()))
     }
 
     /// Announces the changes that an applied request made to alarms, auth tokens and member
@@ -191,7 +247,9 @@ impl Node {
         }
         match applied {
             Ok(response) if is_physical && self.cx.state.store.is_compacting() => {
-                self.upkeep.reply_after_compaction(ticket, response);
+                let revision = self.cx.state.store.compact_revision();
+                self.upkeep
+                    .reply_after_compaction(revision, ticket, response);
             }
             applied => self.cx.reply(ticket, applied),
         }

@@ -128,7 +128,8 @@ impl Checkpoints {
     }
 
     pub(super) fn start_when_due(&mut self, cx: &mut Context) {
-        if self.is_writing() || !is_state_stable(cx) || cx.consensus.is_sending_checkpoint() {
+        if self.is_writing() || cx.consensus.is_restoring() || cx.consensus.is_sending_checkpoint()
+        {
             return;
         }
         if cx.state.index <= self.durable_index {
@@ -172,9 +173,9 @@ impl Checkpoints {
     }
 
     /// Replies to the waiting backup requests with a consistent view of the applied state. The
-    /// requests keep waiting while a compaction is in progress or a snapshot is being installed.
+    /// requests keep waiting while a snapshot is being installed.
     pub(super) fn serve_backups(&mut self, cx: &mut Context) {
-        if !self.backup_requests.is_empty() && is_state_stable(cx) {
+        if !self.backup_requests.is_empty() && !cx.consensus.is_restoring() {
             let job = SharedJob::new(cx.state.checkpoint());
             for ticket in std::mem::take(&mut self.backup_requests) {
                 cx.reply(ticket, Ok(Response::Image(job.clone())));
@@ -231,12 +232,6 @@ impl Checkpoints {
             assert!(record.index <= applied, "checkpoint_not_beyond_applied");
         }
     }
-}
-
-/// Returns whether the applied state can be captured for a checkpoint or backup. It cannot while a
-/// compaction is in progress or a snapshot is being installed.
-fn is_state_stable(cx: &Context) -> bool {
-    !cx.state.store.is_compacting() && !cx.consensus.is_restoring()
 }
 
 /// Builds the WAL record that describes a checkpoint of `state`. etcd's WAL format calls it a

@@ -9,7 +9,8 @@
 //! - Submit the queued proposals, and start a ReadIndex round for the queued reads.
 //! - Step Raft, which emits messages and WAL writes. A message that depends on a write is held
 //!   until the driver reports [`Input::Written`].
-//! - Apply the committed entries and reply to their requests.
+//! - Apply the committed entries and reply to their requests. A request that scans or deletes many
+//!   keys continues in later flushes (see `backlog`).
 //!
 //! Only `flush` releases outputs. Safety does not depend on how quickly the driver executes them.
 //!
@@ -23,6 +24,7 @@
 
 mod announcer;
 mod applying;
+mod backlog;
 mod check;
 mod checkpoints;
 mod context;
@@ -43,6 +45,7 @@ mod status;
 mod upkeep;
 mod versions;
 
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 pub use quorate_proto::ETCD_VERSION;
@@ -66,6 +69,7 @@ use crate::museum::failpoint;
 use crate::policy::{Decision, Policies};
 use crate::types::{MemberId, Ticket, Time};
 use announcer::Announcer;
+use backlog::Backlog;
 use checkpoints::Checkpoints;
 use context::Context;
 use corruption::CorruptionChecks;
@@ -91,6 +95,7 @@ pub struct Node {
     tick_due: Time,
     announcer: Announcer,
     automation: Automation,
+    backlog: Backlog,
     checkpoints: Checkpoints,
     corruption_checks: CorruptionChecks,
     leadership: Leadership,
@@ -127,6 +132,7 @@ impl Node {
             tick_due: now.after(cx.config.tick),
             announcer: Announcer::new(&mut cx),
             automation: Automation::default(),
+            backlog: Backlog::default(),
             checkpoints: Checkpoints::new(&mut cx, reconciliation.as_ref()),
             corruption_checks: CorruptionChecks::new(&cx),
             leadership: Leadership::new(now),
@@ -163,6 +169,18 @@ impl Node {
     /// actions. Each action comes with its reason.
     pub fn take_decisions(&mut self) -> impl Iterator<Item = Decision> + '_ {
         self.automation.take_decisions()
+    }
+
+    /// Sets how many keys one [`Self::flush`] may scan or delete while it applies requests. The
+    /// default suits production. A small number lets tests interrupt small requests.
+    pub fn set_rows_per_flush(&mut self, rows: NonZeroUsize) {
+        self.backlog.set_rows_per_flush(rows.get());
+    }
+
+    /// Returns whether committed entries are waiting for later calls to [`Self::flush`], because a
+    /// request needs more work than one call may do.
+    pub fn has_apply_backlog(&self) -> bool {
+        !self.backlog.is_empty()
     }
 
     /// Sets a monotonic clock for measuring apply latency. Once a clock is set, the caller must
@@ -214,9 +232,12 @@ impl Node {
         self.run_ticks();
     }
 
-    /// Runs all pending work and appends the outputs to `out`, in order. Call once per batch of
-    /// inputs.
+    /// Runs the pending work and appends the outputs to `out`, in order. Call once per batch of
+    /// inputs. If a large request is left unfinished, [`Self::deadline`] is due immediately.
     pub fn flush(&mut self, out: &mut Vec<Output>) {
+        if !self.cx.lifecycle.is_stopped() {
+            self.apply_backlog();
+        }
         while !self.cx.lifecycle.is_stopped() {
             self.run_background_work();
             // Serve the ready reads before submitting proposals. A request to promote a learner
@@ -255,6 +276,9 @@ impl Node {
         let cx = &self.cx;
         if cx.lifecycle.is_stopped() {
             return Time::NEVER;
+        }
+        if self.has_apply_backlog() {
+            return cx.now;
         }
         // If a compaction is in progress, wake up soon to run its next step. The exception is a
         // compaction that a reader is blocking. That compaction waits for the next Raft tick, to
@@ -348,8 +372,11 @@ impl Node {
         self.expire_requests();
         let cx = &mut self.cx;
         self.upkeep.run_compaction_step(cx);
-        self.checkpoints.start_when_due(cx);
-        self.checkpoints.serve_backups(cx);
+        let is_between_entries = !self.backlog.is_paused();
+        if is_between_entries {
+            self.checkpoints.start_when_due(cx);
+            self.checkpoints.serve_backups(cx);
+        }
         if !cx.lifecycle.is_removed() {
             Leadership::campaign_if_sole_voter(cx);
         }
@@ -357,14 +384,16 @@ impl Node {
             self.upkeep.publish_when_due(cx);
             self.upkeep.raise_no_space_when_due(cx);
             self.corruption_checks.start_when_due(cx);
-            if cx.consensus.is_leader() {
+            if cx.consensus.is_leader() && is_between_entries {
                 Leases::propose_expirations(cx);
                 let elected_at = self.leadership.elected_at();
                 self.versions.propose_when_due(cx, elected_at);
             }
         }
-        let is_checkpointing = self.checkpoints.is_writing();
-        self.snapshots.pass_to_raft(cx, is_checkpointing);
+        if self.backlog.is_empty() {
+            let is_checkpointing = self.checkpoints.is_writing();
+            self.snapshots.pass_to_raft(cx, is_checkpointing);
+        }
     }
 
     /// Fails the requests that have exceeded the request timeout.
@@ -390,6 +419,10 @@ impl Node {
 
     /// Resumes the reads whose read index has been applied.
     fn release_reads(&mut self) {
+        // A partly applied request has already changed which keys are attached to leases.
+        if self.backlog.is_paused() {
+            return;
+        }
         let cx = &mut self.cx;
         for read in cx.reads.release(cx.state.index) {
             match read.purpose {
@@ -406,9 +439,8 @@ impl Node {
         let cx = &mut self.cx;
         let is_stale = self.snapshots.restore(cx);
         self.checkpoints.on_installed(cx, is_stale);
-        // Reply to the requests that wait for a physical compaction. The snapshot replaced the
-        // store that was being compacted, so nothing is left to remove.
-        self.upkeep.on_compaction_finished(cx);
+        // The snapshot replaced the store that was being compacted.
+        self.upkeep.reply_to_finished_compactions(cx);
         self.announcer.on_alarms_changed(cx);
         self.announcer.on_members_changed(cx);
     }

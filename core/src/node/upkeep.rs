@@ -1,6 +1,7 @@
 //! A member's background work. It publishes the member's name and client URLs, raises the NOSPACE
 //! alarm, and runs compactions in small steps.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
@@ -12,12 +13,12 @@ use crate::apply::v2;
 use crate::boundary::Response;
 use crate::checkpoint::MemberRecord;
 use crate::consensus::Proposal;
-use crate::types::{Ticket, Time};
+use crate::types::{Revision, Ticket, Time};
 
 /// How long the node waits for one of its own proposals to take effect before it retries the
 /// proposal.
 pub(super) const PROPOSAL_RETRY: Duration = Duration::from_secs(2);
-/// The number of rows (key revisions) that one compaction step removes. A step of this size takes
+/// The number of rows (key revisions) that one compaction step visits. A step of this size takes
 /// about a millisecond.
 const COMPACT_ROWS_PER_FLUSH: usize = 2000;
 /// The interval between compaction steps on an idle node. A step takes about half of the interval,
@@ -39,8 +40,8 @@ pub(super) struct Upkeep {
     wants_no_space_alarm: bool,
     alarm_due: Time,
     /// The delayed replies to compaction requests that set `physical`. Each reply is sent once the
-    /// compacted revisions have been removed from the store.
-    compactions: Vec<(Ticket, Response)>,
+    /// compaction to its revision has finished. The revisions are ascending.
+    compactions: VecDeque<(Revision, Ticket, Response)>,
 }
 
 impl Upkeep {
@@ -106,18 +107,26 @@ impl Upkeep {
     /// Defers the reply to a physical compaction request until the compacted revisions have been
     /// removed. The request is already applied, so it must not time out, however long the removal
     /// takes.
-    pub(super) fn reply_after_compaction(&mut self, ticket: Ticket, response: Response) {
-        self.compactions.push((ticket, response));
+    pub(super) fn reply_after_compaction(
+        &mut self,
+        revision: Revision,
+        ticket: Ticket,
+        response: Response,
+    ) {
+        self.compactions.push_back((revision, ticket, response));
     }
 
     pub(super) fn run_compaction_step(&mut self, cx: &mut Context) {
-        if cx.state.store.is_compacting() && cx.state.store.compact_step(COMPACT_ROWS_PER_FLUSH) {
-            self.on_compaction_finished(cx);
+        if cx.state.store.is_compacting() {
+            cx.state.store.compact_step(COMPACT_ROWS_PER_FLUSH);
+            self.reply_to_finished_compactions(cx);
         }
     }
 
-    pub(super) fn on_compaction_finished(&mut self, cx: &mut Context) {
-        for (ticket, response) in std::mem::take(&mut self.compactions) {
+    pub(super) fn reply_to_finished_compactions(&mut self, cx: &mut Context) {
+        let finished = cx.state.store.finished_compaction();
+        let is_finished = |(revision, ..): &mut (Revision, _, _)| Some(*revision) <= finished;
+        while let Some((_, ticket, response)) = self.compactions.pop_front_if(is_finished) {
             cx.reply(ticket, Ok(response));
         }
     }

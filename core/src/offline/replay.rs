@@ -113,7 +113,7 @@ impl Replay {
         self.state.index = next;
         self.state.term = Term(entry.term);
         self.execute(entry)?;
-        // Finish any compaction, because a checkpoint must not contain a partial one.
+        // No node runs compaction steps in the background here.
         while self.state.store.is_compacting() {
             self.state.store.compact_step(usize::MAX);
         }

@@ -17,7 +17,7 @@ const CREDIT_INITIAL: usize = if cfg!(test) { 3 } else { 32 };
 /// The rows that a watcher may read by itself per event. Skipping this many rows costs about as
 /// much as seeking to one row that the shared scan has found.
 const CREDIT_PER_EVENT: usize = if cfg!(test) { 2 } else { 8 };
-/// The number of rows that a search reads at once. It bounds the rows that are read in vain when
+/// The number of rows that a search reads at once. It bounds the reads that are wasted when
 /// the response fills up.
 const CHUNK_ROWS_MAX: usize = 256;
 /// The number of spans at which a watcher leaves the shared scan. One step of the scan fills this

@@ -49,7 +49,7 @@ fn backup_equals_the_checkpoint_despite_concurrent_writes() {
 }
 
 #[test]
-fn backup_waits_for_a_compaction_and_delays_the_next() {
+fn backup_omits_compacted_rows_and_delays_the_next_compaction() {
     let mut cluster = Cluster::new(1);
     for number in 0..5000 {
         cluster.put(1, "key", &number.to_string()).unwrap();
@@ -69,8 +69,7 @@ fn backup_waits_for_a_compaction_and_delays_the_next() {
         pinned_rows,
         "compaction must not remove the rows of an open snapshot"
     );
-    assert!(!cluster.responses.contains_key(&next));
-    drop(job);
+    assert!(cluster.nodes[&1].counts().is_compacting);
     let job = wait_for_snapshot(&mut cluster, next);
     assert!(row_count(stream_to_bytes(&job)) < 10);
 }

@@ -12,6 +12,7 @@ mod downgrade;
 mod elections;
 mod entries;
 mod force_new_cluster;
+mod large_requests;
 mod leases;
 mod members;
 mod migration;

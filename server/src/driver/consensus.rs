@@ -93,8 +93,8 @@ impl Worker for Consensus {
     }
 
     fn can_run_inline(&self, inputs: &[Input]) -> bool {
-        let is_compacting = self.node.counts().is_compacting;
-        InlinePolicy { is_compacting }.allows(inputs)
+        let is_busy = self.node.counts().is_compacting || self.node.has_apply_backlog();
+        InlinePolicy { is_busy }.allows(inputs)
     }
 
     fn work(&mut self, inputs: &mut Vec<Input>) {

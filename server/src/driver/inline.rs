@@ -12,10 +12,9 @@ use quorate_core::boundary::{Input, Request};
 /// affects this decision.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InlinePolicy {
-    /// Whether an MVCC compaction is in progress. During a compaction, the node runs a slow
-    /// compaction step with every batch of inputs. Running such a batch on an event loop's thread
-    /// would stall that event loop.
-    pub(super) is_compacting: bool,
+    /// Whether the node is compacting or applying a large request. It then runs a slow step with
+    /// every batch of inputs, which would stall the event loop.
+    pub(super) is_busy: bool,
 }
 
 impl InlinePolicy {
@@ -24,7 +23,7 @@ impl InlinePolicy {
             Input::Request { request, .. } => matches!(request, Request::ReadIndex),
             _ => false,
         };
-        !self.is_compacting && inputs.iter().all(is_read)
+        !self.is_busy && inputs.iter().all(is_read)
     }
 }
 
@@ -40,9 +39,8 @@ mod tests {
     }
 
     #[test]
-    fn only_reads_run_inline_and_never_during_compaction() {
-        let allows =
-            |is_compacting, inputs: &[Input]| InlinePolicy { is_compacting }.allows(inputs);
+    fn only_reads_run_inline_and_never_while_the_node_is_busy() {
+        let allows = |is_busy, inputs: &[Input]| InlinePolicy { is_busy }.allows(inputs);
         let read = || request(Request::ReadIndex);
         assert!(allows(false, &[read(), read()]));
         assert!(!allows(true, &[read()]));

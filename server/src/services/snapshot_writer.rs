@@ -4,10 +4,10 @@
 //! The thread encodes the store as bbolt pages, hashes them with SHA-256, and queues them in chunks
 //! of about 1 MiB. A client that keeps up causes no disk writes.
 //!
-//! Compaction is blocked while the thread reads the store, and a slow client must not extend that
+//! New compactions wait while the thread reads the store, and a slow client must not extend that
 //! time. Once the thread has waited for the client for [`SPILL_TIMEOUT`] in total, it writes the
 //! rest of the snapshot to an unlinked temporary file (the spill file). Only one snapshot is
-//! generated at a time, so compaction can run between two snapshots.
+//! generated at a time.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};

@@ -6,6 +6,8 @@ use quorate_proto::etcdserverpb::compare::CompareTarget;
 use quorate_proto::etcdserverpb::compare::TargetUnion::{
     self, CreateRevision, Lease, ModRevision, Value, Version,
 };
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
 
 use super::*;
 use crate::testing::requests::{compare_request, delete_request, op, put_request, txn_request};

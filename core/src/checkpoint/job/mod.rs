@@ -34,16 +34,16 @@ const SNAP_TEMPORARY: &str = "member/snap/db.tmp.membership";
 /// The number of `.snap` files to retain, like etcd's `--max-snapshots`.
 const SNAPS_KEPT: usize = 5;
 
-/// The number of MVCC rows (versions of keys) that a checkpoint job reads each time that it locks
-/// the store.
+/// The number of MVCC rows (versions of keys) that a checkpoint job fetches from the store at a
+/// time.
 const BATCH_ROWS: usize = 1024;
 
 /// A checkpoint to be written: a consistent view of all state at one applied index.
 #[derive(Debug)]
 pub struct Job {
     contents: Contents,
-    /// A guard that keeps the checkpoint's MVCC rows readable while writes continue: compaction
-    /// removes no rows until the job is dropped.
+    /// A guard that keeps the checkpoint's MVCC rows readable while writes continue: later
+    /// compactions wait until the job is dropped.
     pin: Pin,
 }
 
@@ -73,11 +73,11 @@ pub enum CheckpointError {
 }
 
 impl Job {
-    /// Creates a job that writes a checkpoint. The checkpoint holds `contents` and all key versions
+    /// Creates a job that writes a checkpoint. The checkpoint holds `contents` and the key versions
     /// that are currently in `view`.
     ///
-    /// Different members write identical files only if no compaction is in progress, because
-    /// compaction advances at a different pace on each member.
+    /// A compaction advances at a different pace on each member. The checkpoint omits the versions
+    /// that a running compaction has yet to remove, so all members write identical files.
     pub fn new(contents: Contents, view: &View) -> Self {
         Self {
             contents,

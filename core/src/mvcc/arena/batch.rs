@@ -84,10 +84,6 @@ impl Arena {
 }
 
 impl RowBatch {
-    pub(in crate::mvcc) fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-    }
-
     /// Iterates over the rows (key versions), in the order in which they were passed to
     /// `Arena::read_batch`.
     pub(in crate::mvcc) fn rows(&self) -> impl Iterator<Item = BatchRow> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{CHUNK_BYTES, CHUNK_ROWS_MAX, KEPT, Location, NewRow, REMOVED};
+use super::{CHUNK_BYTES, CHUNK_ROWS_MAX, Location, NewRow, SAMPLE_INTERVAL};
 use crate::mvcc::codec::Base;
 use crate::types::Index;
 
@@ -25,8 +25,6 @@ pub(super) struct Chunk {
     /// The number of rows (versions of keys) in the chunk that have not been removed. The chunk is
     /// freed when this count reaches zero.
     pub(super) rows: usize,
-    /// The total size in bytes of the rows that the current compaction keeps.
-    pub(super) kept_bytes: usize,
     /// The revision of the chunk's first row. This is the main part of etcd's (main, sub) revision
     /// pair.
     pub(super) main_base: i64,
@@ -49,7 +47,6 @@ impl Chunk {
             bases: Vec::new(),
             file_backed_bytes: 0,
             rows: 0,
-            kept_bytes: 0,
             main_base,
             main_max: i64::MIN,
             entries: Default::default(),
@@ -107,12 +104,14 @@ pub(super) fn push_header(
     chunk: &mut Chunk,
     number: usize,
     row: NewRow,
+    depth: u32,
     entry: Index,
     offset: usize,
 ) -> Location {
     let sub = u32::try_from(row.sub).expect("a transaction has less than 2^31 changes");
-    assert!(sub & KEPT == 0, "a transaction has less than 2^31 changes");
-    let offset = u32::try_from(offset).expect("records begin in the first 256 KiB");
+    assert!(sub & DEAD == 0, "a transaction has less than 2^31 changes");
+    let offset = Header::checked_offset(offset).expect("records begin in the first 256 KiB");
+    let tombstone = if row.tombstone { TOMBSTONE } else { 0 };
     let main = chunk.relative(row.main).expect("checked by `has_capacity`");
     let location = Location::new(number, chunk.headers.len(), row.tombstone);
     if chunk.headers.is_empty() {
@@ -123,7 +122,7 @@ pub(super) fn push_header(
         previous: row.previous,
         main,
         sub,
-        offset,
+        packed: tombstone | depth << DEPTH_SHIFT | offset,
     });
     chunk.rows += 1;
     chunk.main_max = chunk.main_max.max(row.main);
@@ -142,23 +141,68 @@ pub(super) struct Header {
     pub(super) previous: Location,
     /// The main revision, relative to the chunk's `main_base`.
     pub(super) main: i32,
-    /// The sub revision. The top bit ([`KEPT`]) marks a row that the current compaction keeps.
-    pub(super) sub: u32,
-    /// The record's byte offset in the chunk. The top bit ([`REMOVED`]) is set if compaction has
-    /// removed this version of the key.
-    pub(super) offset: u32,
+    /// The sub revision, and the flag [`DEAD`].
+    sub: u32,
+    /// From the top bit down: the flags [`REMOVED`] and [`TOMBSTONE`], the depth, and the record's
+    /// byte offset in the chunk.
+    packed: u32,
 }
 
+/// The current compaction has unlinked the row and will remove it.
+const DEAD: u32 = 1 << 31;
+/// Compaction has removed the row.
+const REMOVED: u32 = 1 << 31;
+const TOMBSTONE: u32 = 1 << 30;
+const DEPTH_SHIFT: u32 = 26;
+const DEPTH_MASK: u32 = 0xf << DEPTH_SHIFT;
+const OFFSET_MASK: u32 = (1 << DEPTH_SHIFT) - 1;
+const _: () = assert!(SAMPLE_INTERVAL - 1 <= DEPTH_MASK >> DEPTH_SHIFT);
+
 impl Header {
-    pub(super) fn is_removed(&self) -> bool {
-        self.offset & REMOVED != 0
+    /// Returns `offset` if a header can store it.
+    pub(super) fn checked_offset(offset: usize) -> Option<u32> {
+        u32::try_from(offset).ok().filter(|it| *it <= OFFSET_MASK)
     }
 
     pub(super) fn offset(&self) -> usize {
-        (self.offset & !REMOVED) as usize
+        (self.packed & OFFSET_MASK) as usize
+    }
+
+    /// Sets an offset that [`Self::checked_offset`] has returned.
+    pub(super) fn set_offset(&mut self, offset: u32) {
+        self.packed = self.packed & !OFFSET_MASK | offset;
+    }
+
+    /// Returns the row's position among its key's rows, counted from 1, modulo [`SAMPLE_INTERVAL`].
+    pub(super) fn depth(&self) -> u32 {
+        (self.packed & DEPTH_MASK) >> DEPTH_SHIFT
+    }
+
+    pub(super) fn set_depth(&mut self, depth: u32) {
+        self.packed = self.packed & !DEPTH_MASK | depth << DEPTH_SHIFT;
+    }
+
+    pub(super) fn is_tombstone(&self) -> bool {
+        self.packed & TOMBSTONE != 0
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.packed & REMOVED != 0
+    }
+
+    pub(super) fn mark_removed(&mut self) {
+        self.packed |= REMOVED;
+    }
+
+    pub(super) fn is_dead(&self) -> bool {
+        self.sub & DEAD != 0
+    }
+
+    pub(super) fn mark_dead(&mut self) {
+        self.sub |= DEAD;
     }
 
     pub(super) fn sub(&self) -> i64 {
-        i64::from(self.sub & !KEPT)
+        i64::from(self.sub & !DEAD)
     }
 }

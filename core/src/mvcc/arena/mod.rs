@@ -18,7 +18,7 @@ mod chunk;
 pub(super) mod incompressible;
 pub(super) mod rewrite;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -48,9 +48,11 @@ const CHUNK_ROWS_MAX: usize = 1 << SLOT_BITS;
 /// because each such record occupies a chunk of its own.
 const CHUNKS_MAX: usize = (1 << (31 - SLOT_BITS)) - 1;
 
+/// One in this many versions of a key is a sample; see `versions`. A lookup follows fewer than
+/// twice this many links.
+pub(super) const SAMPLE_INTERVAL: u32 = if cfg!(test) { 4 } else { 16 };
+
 const TOMBSTONE: u32 = 1 << 31;
-const KEPT: u32 = 1 << 31;
-const REMOVED: u32 = 1 << 31;
 
 /// A 32-bit reference to a row (one version of a key). It holds a tombstone flag, a chunk number
 /// and the row's index within the chunk (its *slot*). The tombstone flag is checked very often, so
@@ -125,6 +127,8 @@ pub(super) struct Arena {
     /// The chunks that still hold incompressible values in memory. Each such value is waiting to be
     /// replaced with a reference to its copy in a checkpoint or WAL segment.
     offload_queue: OffloadQueue,
+    /// The chunks that have lost rows, and that compaction has yet to consider for evacuation.
+    thinned: BTreeSet<usize>,
     /// The index of the Raft entry that is being applied, or 0 if there is none. New rows (key
     /// versions) are recorded as coming from this entry.
     pub(super) entry: Index,
@@ -146,6 +150,7 @@ impl Arena {
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Location {
         let (number, entry) = (self.chunk_for(lane, len_max, row.main), self.entry_of(lane));
+        let depth = self.depth_after(row.previous);
         let chunk = allocated(self.chunks[number].as_mut());
         let Data::Filling(bytes) = &mut chunk.data else {
             panic!("chunk {number} is frozen")
@@ -156,7 +161,7 @@ impl Arena {
             bytes.len() - offset <= len_max,
             "the record is at most `len_max` bytes long"
         );
-        push_header(chunk, number, row, entry, offset)
+        push_header(chunk, number, row, depth, entry, offset)
     }
 
     /// Appends a row (one version of a key). `record` holds the row's already encoded bytes. A
@@ -175,10 +180,10 @@ impl Arena {
         let is_large = len >= LARGE_RECORD_BYTES;
         let location = if is_large {
             let number = self.insert_chunk(Chunk::new(Data::Frozen(bytes), row.main));
-            let entry = self.entry_of(lane);
+            let (depth, entry) = (self.depth_after(row.previous), self.entry_of(lane));
             let chunk = allocated(self.chunks[number].as_mut());
             chunk.headers.reserve_exact(1);
-            push_header(chunk, number, row, entry, 0)
+            push_header(chunk, number, row, depth, entry, 0)
         } else {
             self.append(lane, row, len, |out| out.extend_from_slice(&bytes))
         };
@@ -313,54 +318,66 @@ impl Arena {
         self.header_mut(location).previous = previous;
     }
 
-    /// Marks a row as surviving the current compaction.
-    pub(super) fn mark_kept(&mut self, location: Location) {
-        let len = self.stored(location).len();
-        self.header_mut(location).sub |= KEPT;
-        self.chunk_mut(location).kept_bytes += len;
+    /// Links the newest row of a key to its predecessor, when rows are bulk-loaded.
+    pub(super) fn link(&mut self, location: Location, previous: Location) {
+        let depth = self.depth_after(previous);
+        let header = self.header_mut(location);
+        header.previous = previous;
+        header.set_depth(depth);
     }
 
-    pub(super) fn is_kept(&self, location: Location) -> bool {
-        self.header(location).sub & KEPT != 0
-    }
-
-    /// Clears the flag that [`Self::mark_kept`] sets on a row (one version of a key) that survives
-    /// the current compaction.
-    ///
-    /// The `kept_bytes` count of the row's chunk deliberately stays unchanged. [`Self::is_sparse`]
-    /// uses that count, and must return the same result for all rows of the chunk.
-    pub(super) fn clear_kept(&mut self, location: Location) {
-        self.header_mut(location).sub &= !KEPT;
-    }
-
-    /// Resets `kept_bytes` in every chunk. Called at the start of a compaction, which uses that
-    /// field to count how many bytes of the chunk survive.
-    pub(super) fn reset_kept_bytes(&mut self) {
-        for chunk in self.chunks.iter_mut().flatten() {
-            chunk.kept_bytes = 0;
+    /// Returns the depth (see [`Header::depth`]) of a row that follows `previous`.
+    fn depth_after(&self, previous: Location) -> u32 {
+        if previous.is_none() {
+            return 1;
         }
+        (self.header(previous).depth() + 1) % SAMPLE_INTERVAL
     }
 
-    /// Returns whether the row's chunk is sparse, which means that the chunk is full and that less
-    /// than half of its bytes survive the compaction. The surviving rows of a sparse chunk should
-    /// be moved to another chunk.
+    /// Returns whether the row is one of its key's samples; see `versions`.
+    pub(super) fn is_sample(&self, location: Location) -> bool {
+        self.header(location).depth() == 0
+    }
+
+    /// Flags a row that the current compaction will remove.
+    pub(super) fn mark_dead(&mut self, location: Location) {
+        self.header_mut(location).mark_dead();
+    }
+
+    pub(super) fn is_dead(&self, location: Location) -> bool {
+        self.header(location).is_dead()
+    }
+
+    /// Returns the lowest chunk number, starting at `from`, whose chunk has lost rows since
+    /// [`Self::rows_to_evacuate`] last decided about it.
+    pub(super) fn next_thinned_chunk(&self, from: usize) -> Option<usize> {
+        self.thinned.range(from..).next().copied()
+    }
+
+    /// Returns the remaining rows of a chunk if they take up less than half of it. Moving them
+    /// elsewhere frees the chunk.
     ///
-    /// Always returns `false` if the chunk has rows with a revision above `compacted`, because
-    /// `kept_bytes` does not count those rows.
-    pub(super) fn is_sparse(&self, location: Location, compacted: i64) -> bool {
-        let chunk = self.chunk(location);
-        let is_frozen = matches!(chunk.data, Data::Frozen(_));
-        is_frozen && chunk.main_max <= compacted && chunk.kept_bytes * 2 < chunk.bytes().len()
+    /// The decision is left to a later compaction if the chunk is still being filled or has rows
+    /// above `compacted`.
+    pub(super) fn rows_to_evacuate(&mut self, number: usize, compacted: i64) -> Vec<Location> {
+        let chunk = allocated(self.chunks[number].as_ref());
+        if matches!(chunk.data, Data::Filling(_)) || chunk.main_max > compacted {
+            return Vec::new();
+        }
+        self.thinned.remove(&number);
+        let slots = || (0..chunk.headers.len()).filter(|slot| !chunk.headers[*slot].is_removed());
+        let used_bytes: usize = slots().map(|slot| chunk.range(slot).len()).sum();
+        if used_bytes * 2 >= chunk.bytes().len() {
+            return Vec::new();
+        }
+        let location = |slot| Location::new(number, slot, chunk.headers[slot].is_tombstone());
+        slots().map(location).collect()
     }
 
-    /// Copies a row (one version of a key) that survives the current compaction, and marks the copy
-    /// as surviving too. The copy goes to the chunk that collects surviving rows
-    /// ([`Lane::Survivors`]). The caller must redirect all references to the copy, and then remove
-    /// the original.
-    pub(super) fn move_to_survivors(&mut self, old: Location, row: NewRow) -> Location {
-        let moved = self.append_stored(Lane::Survivors, row, self.share(old));
-        self.mark_kept(moved);
-        moved
+    /// Copies a row to the chunk that collects surviving rows ([`Lane::Survivors`]). The caller
+    /// must redirect all references to the copy, and then remove the original.
+    pub(super) fn copy_to_survivors(&mut self, old: Location, row: NewRow) -> Location {
+        self.append_stored(Lane::Survivors, row, self.share(old))
     }
 
     /// Marks a row (key version) as removed by compaction. Frees the row's chunk if no rows remain
@@ -368,13 +385,15 @@ impl Arena {
     pub(super) fn remove(&mut self, location: Location) {
         let number = location.chunk();
         let chunk = self.chunk_mut(location);
-        chunk.headers[location.slot()].offset |= REMOVED;
+        chunk.headers[location.slot()].mark_removed();
         if let Some(base) = chunk.bases.get_mut(location.slot()) {
             *base = None;
         }
         chunk.rows -= 1;
         if chunk.rows == 0 && !self.filling.contains(&Some(number)) {
             self.free_chunk(number);
+        } else {
+            self.thinned.insert(number);
         }
     }
 
@@ -440,6 +459,7 @@ impl Arena {
     fn free_chunk(&mut self, number: usize) {
         let chunk = allocated(self.chunks[number].take());
         self.offload_queue.remove(chunk.entries.1, number);
+        self.thinned.remove(&number);
         self.free_numbers.push(number);
     }
 

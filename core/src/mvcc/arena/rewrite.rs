@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Arena, Chunk, Data, Header, Lane, Location, REMOVED};
+use super::{Arena, Chunk, Data, Header, Lane, Location};
 use crate::mvcc::codec::{Base, Dictionary};
 
 /// A view of the records (encoded `KeyValue`s) in one full chunk of the store's memory. The view
@@ -71,14 +71,13 @@ pub(in crate::mvcc) struct RewrittenChunk {
 
 impl RewrittenChunk {
     /// Adds a row to the chunk. The caller must already have appended the row's encoded bytes to
-    /// `bytes`, beginning at offset `start`. Returns `None` if `start` does not fit in 31 bits.
+    /// `bytes`, beginning at offset `start`. Returns `None` if `start` is too large for a row header.
     pub(in crate::mvcc) fn finish_record(
         &mut self,
         start: usize,
         base: Option<Arc<Base>>,
     ) -> Option<()> {
-        let offset = u32::try_from(start).ok().filter(|it| it & REMOVED == 0)?;
-        self.offsets.push(offset);
+        self.offsets.push(Header::checked_offset(start)?);
         self.bases.push(base);
         Some(())
     }
@@ -209,9 +208,7 @@ impl Arena {
         if previous.chunk() == number {
             return PreviousBase::SameChunk(previous.slot());
         }
-        // `previous` locates the previous version of a key. The chunk that held that version may
-        // already be freed, so this lookup can fail. That happens if compaction is also about to
-        // remove the newer version, which links to `previous`.
+        // The lookup fails if there is no previous version.
         let other = self.chunks.get(previous.chunk()).and_then(Option::as_ref);
         let base = other.and_then(|other| other.base(previous.slot()));
         PreviousBase::OtherChunk(base.filter(|base| !base.is_file_backed()).cloned())
@@ -256,14 +253,9 @@ impl Arena {
         let Some(new) = outcome.rewritten else {
             return;
         };
-        // A running compaction compares `kept_bytes` with the chunk's size. That size is about to
-        // change, so scale `kept_bytes` by the same factor.
-        let kept = chunk.kept_bytes as u128 * new.bytes.len() as u128 / old.bytes.len() as u128;
-        chunk.kept_bytes =
-            usize::try_from(kept).expect("the kept bytes are at most the chunk's size");
         chunk.bases = Vec::with_capacity(new.bases.len());
         for ((header, offset), base) in chunk.headers.iter_mut().zip(new.offsets).zip(new.bases) {
-            header.offset = offset | header.offset & REMOVED;
+            header.set_offset(offset);
             chunk.bases.push(base.filter(|_| !header.is_removed()));
         }
         chunk.data = Data::Frozen(Bytes::from(new.bytes));

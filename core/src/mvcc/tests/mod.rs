@@ -2,6 +2,7 @@
 
 mod compression;
 mod concurrency;
+mod cost;
 mod model;
 mod properties;
 mod unit;

@@ -48,7 +48,8 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
         Just("registry/nodes/"),
         Just("z")
     ];
-    (prefix, 0..24u8)
+    // One number is frequent, so that some keys get many versions.
+    (prefix, prop_oneof![0..24u8, Just(0)])
         .prop_map(|(prefix, number)| format!("{prefix}{:02}", number * 7 % 24).into_bytes())
 }
 
@@ -255,7 +256,8 @@ impl Harness {
     fn restore(&mut self) {
         self.pin = None;
         let pin = self.store.view().pin();
-        let rows = all_rows(&pin).into_iter().map(Ok::<_, Infallible>);
+        // Like a `db` file of etcd, these rows can be partly compacted.
+        let rows = history(&self.store).into_iter().map(Ok::<_, Infallible>);
         let (store, attached) = Store::restore(rows, pin.scheduled, pin.finished).unwrap();
         drop(pin);
         self.store.replace(store);
@@ -285,6 +287,11 @@ impl Harness {
                 self.store.finished_compaction()
             );
         }
+        let pinned = all_rows(&self.store.view().pin());
+        assert_eq!(
+            pinned, rows,
+            "a pin omits the rows that are being compacted"
+        );
         let first = self.model.compacted + 1;
         let above = self.store.view().history((first, 0), usize::MAX);
         let expected: Vec<_> = rows.into_iter().filter(|row| row.main >= first).collect();
@@ -308,7 +315,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn store_equals_the_model(steps in proptest::collection::vec(step(), 1..80)) {
+    fn store_equals_the_model(steps in proptest::collection::vec(step(), 1..120)) {
         let store = Store::new();
         let compressor = || store.view().compressor();
         let compressors = vec![compressor(), compressor(), compressor().eager()];

@@ -1,0 +1,190 @@
+//! The single writes that requests are made of, and the progress of a request that has paused.
+
+use std::task::{Poll, ready};
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::mvccpb::KeyValue;
+
+use crate::error::RequestError;
+use crate::lease::Lessor;
+use crate::museum::failpoint;
+use crate::mvcc::{
+    Budget, PausedCompare, PausedDelete, PausedRange, PausedTxn, Store, WriteTxn, header,
+};
+use crate::types::{LeaseId, Revision};
+
+/// Whether a client of this member is waiting for the response to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResponseMode {
+    /// A client is waiting, so the response must be complete.
+    Wanted,
+    /// The response will be discarded, so it may omit range results and the deleted key-values.
+    Unwanted,
+}
+
+/// The results of a request's earlier steps. A new request starts with the default value.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    txn: PausedTxn,
+    /// The results of the compares evaluated so far, in the order of evaluation.
+    pub(super) compared: Vec<bool>,
+    /// The responses so far of each unfinished transaction, innermost first. Empty until the
+    /// transaction has been validated.
+    pub(super) responses: Vec<Vec<pb::ResponseOp>>,
+    pub(super) compare: Option<PausedCompare>,
+    pub(super) range: Option<PausedRange>,
+    /// The result of reading the keys that the current delete removes, once that read is complete.
+    prev_kvs: Option<Vec<KeyValue>>,
+    delete: PausedDelete,
+}
+
+/// One step of applying a request. It ends when the request is complete or `budget` is spent.
+pub(crate) struct Step<'a> {
+    pub(crate) lessor: &'a mut Lessor,
+    /// Must be the same in all steps of a request.
+    pub(crate) mode: ResponseMode,
+    pub(crate) progress: &'a mut Progress,
+    pub(crate) budget: &'a mut Budget,
+}
+
+impl Step<'_> {
+    /// Runs `body` in the request's write transaction, which is committed when `body` is ready.
+    /// Returns the result of `body` and the store's new revision.
+    pub(super) fn write<T>(
+        &mut self,
+        store: &mut Store,
+        body: impl FnOnce(&mut Self, &mut WriteTxn<'_>) -> Poll<Result<T, RequestError>>,
+    ) -> Poll<Result<(T, Revision), RequestError>> {
+        let mut txn = store.resume(std::mem::take(&mut self.progress.txn));
+        let Poll::Ready(result) = body(self, &mut txn)? else {
+            self.progress.txn = txn.pause();
+            return Poll::Pending;
+        };
+        Poll::Ready(Ok((result, txn.end())))
+    }
+
+    pub(super) fn delete_range(
+        &mut self,
+        txn: &mut WriteTxn<'_>,
+        request: &pb::DeleteRangeRequest,
+    ) -> Poll<Result<pb::DeleteRangeResponse, RequestError>> {
+        let (progress, budget) = (&mut *self.progress, &mut *self.budget);
+        if request.prev_kv && self.mode == ResponseMode::Wanted && progress.prev_kvs.is_none() {
+            let range = pb::RangeRequest {
+                key: request.key.clone(),
+                range_end: request.range_end.clone(),
+                ..pb::RangeRequest::default()
+            };
+            let response = ready!(txn.poll_range(&range, &mut progress.range, budget))?;
+            progress.prev_kvs = Some(response.kvs);
+        }
+        let (key, end, paused) = (&request.key, &request.range_end, &mut progress.delete);
+        let on_delete = |key: &[u8], lease| detach(self.lessor, lease, key);
+        let deleted = ready!(txn.poll_delete_range(key, end, paused, budget, on_delete));
+        Poll::Ready(Ok(pb::DeleteRangeResponse {
+            header: Some(header(txn.revision().0)),
+            deleted,
+            prev_kvs: progress.prev_kvs.take().unwrap_or_default(),
+        }))
+    }
+
+    /// Deletes the keys of a lease in byte order, and then the lease itself.
+    pub(super) fn revoke(
+        &mut self,
+        txn: &mut WriteTxn<'_>,
+        id: LeaseId,
+    ) -> Poll<Result<(), RequestError>> {
+        while !self.budget.is_spent() {
+            let keys = self.lessor.detach_first(id, self.budget.batch_rows());
+            if keys.is_empty() {
+                return Poll::Ready(self.lessor.revoke(id).map(drop));
+            }
+            self.budget.spend(keys.len());
+            delete_keys(txn, self.lessor, keys, Some(id));
+        }
+        Poll::Pending
+    }
+}
+
+/// Deletes `keys`, which must be sorted. `detached` is a lease from which they are already
+/// detached.
+pub(super) fn delete_keys(
+    txn: &mut WriteTxn<'_>,
+    lessor: &mut Lessor,
+    keys: Vec<Bytes>,
+    detached: Option<LeaseId>,
+) {
+    failpoint!(LeasedKeysUnordered if lessor.is_leader() && keys.len() > 1 => let keys = keys.into_iter().rev().collect());
+    for key in keys {
+        txn.delete_range(&key, &[], |key, lease| {
+            if Some(lease) != detached {
+                detach(lessor, lease, key);
+            }
+        });
+    }
+}
+
+pub(super) fn check_put(
+    store: &Store,
+    lessor: &Lessor,
+    request: &pb::PutRequest,
+) -> Result<(), RequestError> {
+    if request.lease != 0 && !lessor.contains(LeaseId(request.lease)) {
+        return Err(RequestError::LeaseNotFound);
+    }
+    if (request.ignore_value || request.ignore_lease) && !store.contains(&request.key) {
+        return Err(RequestError::KeyNotFound);
+    }
+    Ok(())
+}
+
+/// Executes a put. Only reading the previous value is charged to `budget`, because the size of the
+/// request already limits the rest of the work.
+pub(super) fn put_in_txn(
+    txn: &mut WriteTxn<'_>,
+    lessor: &mut Lessor,
+    request: &pb::PutRequest,
+    budget: &mut Budget,
+) -> pb::PutResponse {
+    let needs_previous = request.ignore_value || request.ignore_lease || request.prev_kv;
+    let previous = needs_previous.then(|| txn.get(&request.key)).flatten();
+    // `ignore_value` and `ignore_lease` require the key to exist, but `previous` can still be
+    // `None`: an earlier operation in the transaction may have deleted the key after the request
+    // was validated. etcd crashes in that case. Quorate uses an empty value or no lease.
+    let kept = previous.clone().unwrap_or_default();
+    budget.spend_bytes(kept.value.len());
+    let value = if request.ignore_value {
+        &kept.value
+    } else {
+        &request.value
+    };
+    let lease = LeaseId(if request.ignore_lease {
+        kept.lease
+    } else {
+        request.lease
+    });
+    let old_lease = txn.put_shared(&request.key, value, lease);
+    if old_lease != lease {
+        detach(lessor, old_lease, &request.key);
+    }
+    // Attach the key even if its lease ID is unchanged. A key that was loaded from a checkpoint is
+    // unattached if its lease did not exist at that time, but the lease might have been granted
+    // since.
+    //
+    // If the lease still does not exist, which is possible with `ignore_lease`, `attach` does
+    // nothing.
+    if lease.0 != 0 {
+        lessor.attach(lease, &request.key);
+    }
+    pb::PutResponse {
+        header: Some(header(txn.revision().0)),
+        prev_kv: previous.filter(|_| request.prev_kv),
+    }
+}
+
+fn detach(lessor: &mut Lessor, lease: LeaseId, key: &[u8]) {
+    if lease.0 != 0 {
+        lessor.detach(lease, key);
+    }
+}

@@ -1,0 +1,55 @@
+//! Limits the work of one step of a long operation, without using a clock.
+
+use std::task::Poll;
+
+/// The number of rows after which a scan releases the store's lock.
+const BATCH_ROWS_MAX: usize = if cfg!(test) { 4 } else { 128 };
+
+/// Decompressing this many bytes takes about as long as deleting or scanning a few rows.
+const BYTES_PER_ROW: usize = 1024;
+
+/// The number of rows (versions of keys) that an operation may still visit before it must pause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Budget {
+    rows: usize,
+}
+
+impl Budget {
+    /// A budget for callers that run an operation to completion.
+    pub(crate) const UNLIMITED: Self = Self::new(usize::MAX);
+
+    pub(crate) const fn new(rows: usize) -> Self {
+        Self { rows }
+    }
+
+    /// Runs a resumable operation to completion.
+    pub(crate) fn unlimited<T>(poll: impl FnOnce(&mut Self) -> Poll<T>) -> T {
+        match poll(&mut Self::new(usize::MAX)) {
+            Poll::Ready(result) => result,
+            Poll::Pending => unreachable!("an operation pauses only when its budget is spent"),
+        }
+    }
+
+    pub(crate) fn rows(self) -> usize {
+        self.rows
+    }
+
+    pub(crate) fn is_spent(self) -> bool {
+        self.rows == 0
+    }
+
+    /// Returns how many rows to visit under one acquisition of the store's lock. The result is
+    /// never zero, so that every batch makes progress.
+    pub(crate) fn batch_rows(self) -> usize {
+        self.rows.clamp(1, BATCH_ROWS_MAX)
+    }
+
+    pub(crate) fn spend(&mut self, rows: usize) {
+        self.rows = self.rows.saturating_sub(rows);
+    }
+
+    /// Charges for copying or decompressing `bytes` bytes.
+    pub(crate) fn spend_bytes(&mut self, bytes: usize) {
+        self.spend(bytes / BYTES_PER_ROW);
+    }
+}

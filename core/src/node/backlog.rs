@@ -1,0 +1,87 @@
+//! The committed entries that wait to be applied, because one request needs more than one flush.
+//!
+//! Deleting millions of keys takes seconds. Each call to `Node::flush` therefore applies only a
+//! budget of rows, and Raft keeps running in between. A paused request has no visible effect: its
+//! rows are above the store's revision, and the applied index is still that of the previous entry.
+//! The node starts no checkpoint and serves no lease query until the batch of entries is complete.
+
+use std::time::Duration;
+
+use raft::eraftpb::Entry;
+
+use crate::apply::Applying;
+use crate::mvcc::Budget;
+use crate::types::Time;
+
+/// The number of rows that one flush may scan or delete, which takes a millisecond or two.
+const ROWS_PER_FLUSH: usize = 4096;
+/// Each entry adds this many rows to the budget, so that ordinary requests never use it up.
+const ROWS_PER_ENTRY: usize = 32;
+
+#[derive(Debug)]
+pub(super) struct Backlog {
+    rows_per_flush: usize,
+    /// The remainder of the current flush's budget.
+    pub(super) budget: Budget,
+    /// The rest of a batch whose first entry is partly applied, and the time when the batch began.
+    paused: Option<(Vec<Entry>, Time)>,
+    /// The progress of that first entry.
+    pub(super) request: Option<Box<PausedRequest>>,
+    /// The entries that were committed after the batch began. They form the next batch.
+    waiting: Vec<Entry>,
+}
+
+/// A partly applied request.
+#[derive(Debug)]
+pub(super) struct PausedRequest {
+    pub(super) applying: Applying,
+    /// The stopwatch reading when the request began, for metrics.
+    pub(super) started_at: Option<Duration>,
+}
+
+impl Default for Backlog {
+    fn default() -> Self {
+        Self {
+            rows_per_flush: ROWS_PER_FLUSH,
+            budget: Budget::new(ROWS_PER_FLUSH),
+            paused: None,
+            request: None,
+            waiting: Vec::new(),
+        }
+    }
+}
+
+impl Backlog {
+    pub(super) fn set_rows_per_flush(&mut self, rows: usize) {
+        self.rows_per_flush = rows;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.paused.is_none() && self.waiting.is_empty()
+    }
+
+    /// Whether an entry is partly applied.
+    pub(super) fn is_paused(&self) -> bool {
+        self.paused.is_some()
+    }
+
+    /// Renews the budget. Returns the batch to continue or begin, and the time when it began.
+    pub(super) fn begin_flush(&mut self, now: Time) -> (Vec<Entry>, Time) {
+        self.budget = Budget::new(self.rows_per_flush);
+        let next = || (std::mem::take(&mut self.waiting), now);
+        self.paused.take().unwrap_or_else(next)
+    }
+
+    pub(super) fn begin_entry(&mut self) {
+        let rows = self.budget.rows().saturating_add(ROWS_PER_ENTRY);
+        self.budget = Budget::new(rows.min(self.rows_per_flush));
+    }
+
+    pub(super) fn pause(&mut self, rest: Vec<Entry>, began_at: Time) {
+        self.paused = Some((rest, began_at));
+    }
+
+    pub(super) fn push(&mut self, entries: Vec<Entry>) {
+        self.waiting.extend(entries);
+    }
+}

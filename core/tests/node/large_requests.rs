@@ -1,0 +1,167 @@
+//! Tests that large requests and streams of compactions hold up neither Raft nor other work.
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_core::LeaseId;
+use quorate_core::boundary::{Request, Response};
+use quorate_core::checkpoint::DATABASE;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request as Operation;
+
+use super::client::put_request;
+use super::cluster::Cluster;
+
+const KEYS: usize = 6_000;
+const LEASE: i64 = 7;
+
+fn txn(compare: Vec<pb::Compare>, operations: impl Iterator<Item = Operation>) -> pb::TxnRequest {
+    let operations = operations.map(|it| pb::RequestOp { request: Some(it) });
+    pb::TxnRequest {
+        compare,
+        success: operations.collect(),
+        failure: Vec::new(),
+    }
+}
+
+/// Writes `KEYS` keys that start with `k`, in one revision.
+fn fill(cluster: &mut Cluster, lease: i64) {
+    let put = |key| pb::PutRequest {
+        lease,
+        ..put_request(&format!("k{key}"), "value")
+    };
+    let puts = (0..KEYS).map(put).map(Operation::RequestPut);
+    cluster.apply(cluster.leader(), |it| it.txn = Some(txn(Vec::new(), puts)));
+}
+
+/// Returns a cluster in which a request that visits all keys takes about five simulated seconds.
+fn slow_cluster() -> (Cluster, u64) {
+    let (mut cluster, leader) = Cluster::with_leader(3);
+    cluster.grant(leader, LEASE, 3600);
+    fill(&mut cluster, LEASE);
+    for node in cluster.nodes.values_mut() {
+        node.set_rows_per_flush(NonZeroUsize::new(10).unwrap());
+    }
+    (cluster, leader)
+}
+
+fn delete_all() -> pb::DeleteRangeRequest {
+    pb::DeleteRangeRequest {
+        key: Bytes::from_static(b"k"),
+        range_end: Bytes::from_static(b"l"),
+        prev_kv: false,
+    }
+}
+
+#[test]
+fn raft_keeps_running_while_a_large_request_is_applied() {
+    let pb::DeleteRangeRequest { key, range_end, .. } = delete_all();
+    let range = Operation::RequestRange(pb::RangeRequest {
+        key: key.clone(),
+        range_end: range_end.clone(),
+        ..Default::default()
+    });
+    let exists = pb::Compare {
+        result: pb::compare::CompareResult::Greater as i32,
+        key,
+        range_end,
+        ..Default::default()
+    };
+    let mut requests: [pb::InternalRaftRequest; 4] = Default::default();
+    requests[0].delete_range = Some(delete_all());
+    requests[1].lease_revoke = Some(pb::LeaseRevokeRequest { id: LEASE });
+    requests[2].txn = Some(txn(vec![exists], [].into_iter()));
+    requests[3].txn = Some(txn(Vec::new(), [range].into_iter()));
+    for mut request in requests {
+        let (mut cluster, leader) = slow_cluster();
+        let before = cluster.status(leader);
+        let large = cluster.propose(leader, |it| {
+            request.header = it.header.take();
+            *it = request;
+        });
+        cluster.run_until("the start", |it| it.nodes[&leader].has_apply_backlog());
+        let put = cluster.start_put(leader, "other", "value");
+        cluster.run_for(Duration::from_secs(3));
+        let during = cluster.status(leader);
+        assert_eq!(during.committed.0, before.committed.0 + 2);
+        assert_eq!(during.applied, before.applied);
+        assert_eq!(during.revision, before.revision);
+        assert_eq!(cluster.read_locally(leader, "k0").as_deref(), Some("value"));
+        assert_eq!(cluster.nodes[&leader].deadline(), cluster.now);
+        // The last request outlasts the request timeout.
+        let _ = (cluster.response(large), cluster.response(put));
+        cluster.run_until("the end", |it| {
+            it.status(leader).applied >= during.committed
+        });
+        assert_eq!(cluster.read(leader, "other").as_deref(), Some("value"));
+        assert_eq!(cluster.status(leader).term, before.term);
+    }
+}
+
+#[test]
+fn checkpoint_and_lease_query_wait_for_a_partly_applied_request() {
+    let (mut cluster, leader) = slow_cluster();
+    let id = LeaseId(LEASE);
+    let query = cluster.request(leader, Request::LeaseTimeToLive { id, keys: true });
+    let delete = cluster.propose(leader, |it| it.delete_range = Some(delete_all()));
+    cluster.run_until("the start", |it| it.nodes[&leader].has_apply_backlog());
+    let index = cluster.checkpoint(leader);
+    assert!(cluster.responses.contains_key(&delete));
+    assert_eq!(index, cluster.status(leader).applied);
+    let Ok(Response::LeaseTimeToLive(lease)) = cluster.response(query) else {
+        panic!("expected the lease")
+    };
+    assert!(
+        [0, KEYS].contains(&lease.keys.len()),
+        "{}",
+        lease.keys.len()
+    );
+}
+
+#[test]
+fn lease_does_not_expire_while_its_renewal_waits_for_a_large_request() {
+    let (mut cluster, leader) = slow_cluster();
+    cluster.grant(leader, 8, 2);
+    cluster.propose(leader, |it| it.delete_range = Some(delete_all()));
+    cluster.run_for(Duration::from_millis(500));
+    let renewed = cluster.call(leader, Request::LeaseRenew(LeaseId(8)));
+    assert_eq!(renewed, Ok(Response::LeaseRenewed { ttl: 2 }));
+}
+
+#[test]
+fn stream_of_compactions_starves_no_checkpoint_backup_or_physical_compaction() {
+    let mut cluster = Cluster::new(1);
+    let mut tickets = Vec::new();
+    // Each round leaves more work than the compaction steps between two rounds can do.
+    for round in 0..12 {
+        fill(&mut cluster, 0);
+        fill(&mut cluster, 0);
+        let revision = cluster.status(1).revision.0;
+        let compaction = cluster.start_compaction(1, revision, true);
+        cluster.flush(1);
+        assert!(cluster.nodes[&1].counts().is_compacting);
+        if round == 0 {
+            let others = [Request::Checkpoint, Request::Image];
+            tickets.extend(others.map(|request| cluster.request(1, request)));
+            tickets.push(compaction);
+        }
+        tickets.retain(|it| cluster.responses.remove(it).is_none_or(|it| it.is_err()));
+    }
+    assert!(tickets.is_empty(), "{tickets:?}");
+}
+
+#[test]
+fn checkpoint_does_not_depend_on_the_progress_of_a_compaction() {
+    let (mut cluster, leader) = Cluster::with_leader(3);
+    fill(&mut cluster, 0);
+    fill(&mut cluster, 0);
+    let follower = cluster.follower();
+    let _blocks_compaction = cluster.nodes[&follower].view().pin();
+    cluster.compact(leader, 3, true).unwrap();
+    cluster.wait_until_caught_up(follower);
+    assert_eq!(cluster.checkpoint(follower), cluster.checkpoint(leader));
+    assert!(cluster.nodes[&follower].counts().is_compacting);
+    let file = |id| cluster.disks[&id].files.bytes(DATABASE);
+    assert!(file(follower) == file(leader));
+}
