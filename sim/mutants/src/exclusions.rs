@@ -13,6 +13,7 @@ use std::path::Path;
 /// - Injected bugs and test support.
 const PATHS: &[&str] = &[
     "apply/entry",
+    "apply/kv/step_tests.rs",
     "checkpoint/bolt/check.rs",
     "checkpoint/bolt/checksum.rs",
     "checkpoint/error.rs",
@@ -41,6 +42,7 @@ const PATHS: &[&str] = &[
     "wal/error.rs",
     "wal/skip.rs",
     "watch/model",
+    "watch/steps.rs",
 ];
 
 /// Functions that are not mutated, because they only report memory usage.

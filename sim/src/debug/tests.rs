@@ -13,8 +13,9 @@ fn stepping_forward_and_back_restores_the_state() {
     let mut session = session();
     let end = session.execute("go end").unwrap();
     let middle = session.execute("go 2000").unwrap();
+    // The debugger stops at the next event that has a description.
     let number = middle.split_whitespace().next().unwrap();
-    assert!(["2000", "2001"].contains(&number), "{middle}");
+    assert!((2000..2010).contains(&number.parse().unwrap()), "{middle}");
     let states = session.execute("state").unwrap();
     assert_eq!(states.lines().count(), 3);
     session.execute("next 500").unwrap();

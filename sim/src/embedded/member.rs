@@ -352,7 +352,7 @@ impl State {
     }
 
     /// Brings the member's watches up to date with its store, and wakes the tasks that are waiting
-    /// for watch responses. Also schedules the Raft node to run again when its next timer expires.
+    /// for watch responses. Also schedules the Raft node to run again when a timer expires.
     fn serve_watches(&mut self, index: usize) {
         let (now, now_ns) = (self.now(), self.now_ns);
         let Some(process) = &mut self.members[index].process else {
@@ -362,7 +362,7 @@ impl State {
         if !process.watch_hub.ready().is_empty() {
             process.watchers.drain(..).for_each(Waker::wake);
         }
-        let deadline = process.node.deadline();
+        let deadline = process.node.deadline().min(process.watch_hub.deadline());
         if deadline != Time::NEVER {
             self.schedule_step(index, deadline.0.max(now_ns + 1_000));
         }

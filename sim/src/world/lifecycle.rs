@@ -161,6 +161,9 @@ impl World {
         };
         let mut node = Node::new(config, startup.recovered, now);
         node.set_policies(setup.policies);
+        if let Some(rows) = setup.rows_per_flush(member) {
+            node.set_rows_per_flush(rows);
+        }
         let (compressor, offloader) =
             compression::workers(setup.seed, &node.view(), &machine.disk, setup.wal_options());
         machine.process = Some(Process {

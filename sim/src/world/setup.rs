@@ -1,5 +1,7 @@
 //! The settings of a run, and the member configuration that follows from them.
 
+use std::num::NonZeroUsize;
+
 use quorate_core::boundary::{Config, RequestIds};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::member::cluster_id;
@@ -75,6 +77,17 @@ impl Setup {
 
     pub(super) fn has_quota(&self) -> bool {
         self.options.quota_room_bytes.is_some()
+    }
+
+    /// Returns a limit on the keys that a member scans or deletes in one step, so small that most
+    /// requests are applied in several steps. One in four members has such a limit.
+    ///
+    /// Runs with a quota have none, because the quota checker expects a request to be applied in
+    /// the step that checks the quota.
+    pub(super) fn rows_per_flush(&self, member: MemberId) -> Option<NonZeroUsize> {
+        let sample = mix(self.seed ^ mix(member.0));
+        let is_limited = sample.is_multiple_of(4) && !self.has_quota();
+        NonZeroUsize::new(1 + (sample >> 8) as usize % 4).filter(|_| is_limited)
     }
 
     /// Returns the quota that members are configured with, in bytes, or -1 for no quota.
