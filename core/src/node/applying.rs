@@ -1,5 +1,6 @@
 //! The apply loop: decodes committed entries, applies them and replies to the waiting requests.
 
+use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -153,6 +154,10 @@ impl Node {
             self.leases.on_empty_entry(&mut self.cx, Term(entry.term));
             return Poll::Ready(Ok(()));
         }
+        let paused = self.backlog.request.as_ref();
+        if let Some(request) = paused.and_then(|it| it.decoded.clone()) {
+            return self.apply_request(&request);
+        }
         let applied = entry::with_request(&entry.data, |request| self.apply_request(request));
         let applied = applied
             .map_err(|error| entry::apply_error(entry.index, entry::not_a_request(&error)))?;
@@ -192,6 +197,7 @@ impl Node {
             Some(paused) => *paused,
             None => PausedRequest {
                 applying: Applying::new(mode),
+                decoded: None,
                 started_at: cx.metrics.start_time(),
             },
         };
@@ -201,6 +207,8 @@ impl Node {
             .state
             .poll_apply(cx.now, quota, request, applying, budget)?
         else {
+            let copy = || Arc::new(request.clone());
+            paused.decoded.get_or_insert_with(copy);
             self.backlog.request = Some(Box::new(paused));
             return Poll::Pending;
         };

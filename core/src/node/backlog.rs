@@ -5,8 +5,10 @@
 //! rows are above the store's revision, and the applied index is still that of the previous entry.
 //! The node starts no checkpoint and serves no lease query until the batch of entries is complete.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_proto::etcdserverpb as pb;
 use raft::eraftpb::Entry;
 
 use crate::apply::Applying;
@@ -35,6 +37,8 @@ pub(super) struct Backlog {
 #[derive(Debug)]
 pub(super) struct PausedRequest {
     pub(super) applying: Applying,
+    /// The request, once it has paused. Decoding a large one can take longer than a step.
+    pub(super) decoded: Option<Arc<pb::InternalRaftRequest>>,
     /// The stopwatch reading when the request began, for metrics.
     pub(super) started_at: Option<Duration>,
 }
