@@ -11,12 +11,16 @@ use std::sync::Arc;
 use std::thread::LocalKey;
 
 use bytes::Bytes;
-use zstd_safe::{CCtx, CDict, DCtx, DDict, SafeResult};
+use zstd_safe::{CCtx, CParameter, DCtx, DDict, SafeResult};
 
 use super::backing_file::BackingFile;
 
 /// The default zstd level. Higher levels are slower and save almost no space.
 const LEVEL: i32 = 3;
+/// The shortest match that a [`Base`] encodes. zstd's default of 4 or 5 finds many accidental
+/// matches in hexadecimal and base64 text, which make compression several times slower and the
+/// result larger. Kubernetes objects grow by about 4%.
+const MATCH_BYTES_MIN: u32 = 7;
 /// The zstd level for delta-encoding a value whose size is at most [`FAST_LEVEL_BYTES_MAX`]. Larger
 /// values use the default level, because zstd's match tables at this level are too small for them.
 const FAST_LEVEL: i32 = 1;
@@ -33,9 +37,9 @@ thread_local! {
     static DELTA_CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
-/// A zstd dictionary, prepared for both compression and decompression.
+/// A zstd dictionary.
 pub(super) struct Dictionary {
-    encoder: CDict<'static>,
+    content: Box<[u8]>,
     /// The decompression form of the dictionary. Every value that was compressed with this
     /// dictionary holds a reference to it.
     decoder: Arc<DDict<'static>>,
@@ -45,7 +49,7 @@ impl Dictionary {
     /// Prepares a dictionary from `content`, or returns `None` if zstd rejects it.
     pub(super) fn new(content: &[u8]) -> Option<Self> {
         Some(Self {
-            encoder: CDict::try_create(content, LEVEL)?,
+            content: content.into(),
             decoder: Arc::new(DDict::try_create(content)?),
         })
     }
@@ -162,24 +166,30 @@ fn decompress(
     result.expect("cannot decompress a stored value");
 }
 
-/// Compresses values, either whole or as deltas against an earlier value, reusing one zstd context.
+/// Compresses values, either whole or as deltas against an earlier value.
 #[derive(Default)]
 pub(super) struct ZstdEncoder {
-    context: CCtx<'static>,
+    /// The context for whole values, and the decoder of the dictionary that it has loaded.
+    base_context: Option<(CCtx<'static>, Option<Arc<DDict<'static>>>)>,
+    delta_context: CCtx<'static>,
     /// A reusable output buffer.
     buffer: Vec<u8>,
 }
 
 impl ZstdEncoder {
     pub(super) fn compress_base(&mut self, value: &[u8], dictionary: Option<&Dictionary>) -> Base {
-        let compressed = self.compress(value, |context, buffer| match dictionary {
-            Some(dictionary) => context.compress_using_cdict(buffer, value, &dictionary.encoder),
-            None => context.compress(buffer, value, LEVEL),
-        });
+        let decoder = dictionary.map(|dictionary| Arc::clone(&dictionary.decoder));
+        let identity = |decoder: &Option<Arc<DDict<'static>>>| decoder.as_ref().map(Arc::as_ptr);
+        self.base_context
+            .take_if(|(_, loaded)| identity(loaded) != identity(&decoder));
+        let (context, _) = self
+            .base_context
+            .get_or_insert_with(|| (base_context(dictionary), decoder.clone()));
+        let frame = compress(&mut self.buffer, value, |out| context.compress2(out, value));
         Base::Compressed {
-            frame: compressed.into(),
+            frame: frame.into(),
             value_len: value.len(),
-            decoder: dictionary.map(|dictionary| Arc::clone(&dictionary.decoder)),
+            decoder,
         }
     }
 
@@ -189,21 +199,35 @@ impl ZstdEncoder {
             ..=FAST_LEVEL_BYTES_MAX => FAST_LEVEL,
             _ => LEVEL,
         };
-        self.compress(value, |context, buffer| {
-            context.compress_using_dict(buffer, value, &base.0, level)
+        compress(&mut self.buffer, value, |out| {
+            self.delta_context
+                .compress_using_dict(out, value, &base.0, level)
         })
     }
+}
 
-    fn compress(
-        &mut self,
-        value: &[u8],
-        call: impl FnOnce(&mut CCtx<'static>, &mut Vec<u8>) -> SafeResult,
-    ) -> &[u8] {
-        self.buffer.clear();
-        self.buffer.reserve(zstd_safe::compress_bound(value.len()));
-        call(&mut self.context, &mut self.buffer).expect("the buffer holds `compress_bound` bytes");
-        &self.buffer
-    }
+/// Creates a context that compresses whole values. It loads its own copy of the dictionary, because
+/// a shared `CDict` would override [`MATCH_BYTES_MIN`].
+fn base_context(dictionary: Option<&Dictionary>) -> CCtx<'static> {
+    let mut context = CCtx::create();
+    let content = dictionary.map_or(&[][..], |dictionary| &dictionary.content);
+    context
+        .set_parameter(CParameter::CompressionLevel(LEVEL))
+        .and_then(|_| context.set_parameter(CParameter::MinMatch(MATCH_BYTES_MIN)))
+        .and_then(|_| context.load_dictionary(content))
+        .expect("the compression parameters are valid");
+    context
+}
+
+fn compress<'a>(
+    buffer: &'a mut Vec<u8>,
+    value: &[u8],
+    call: impl FnOnce(&mut Vec<u8>) -> SafeResult,
+) -> &'a [u8] {
+    buffer.clear();
+    buffer.reserve(zstd_safe::compress_bound(value.len()));
+    call(buffer).expect("the buffer holds `compress_bound` bytes");
+    buffer
 }
 
 impl fmt::Debug for Dictionary {
@@ -222,5 +246,33 @@ impl fmt::Debug for Base {
 impl fmt::Debug for ZstdEncoder {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("ZstdEncoder")
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Returns `len` pseudorandom bytes with `bits` bits of entropy each.
+    pub(in crate::mvcc) fn noise(mut random: u64, bits: u32, len: usize) -> Vec<u8> {
+        std::iter::repeat_with(|| {
+            random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (random >> (64 - bits)) as u8
+        })
+        .take(len)
+        .collect()
+    }
+
+    #[test]
+    fn accidental_matches_are_not_encoded() {
+        let dictionary = Dictionary::new(&noise(1, 4, 100_000));
+        let (mut encoder, value) = (ZstdEncoder::default(), noise(2, 4, 100_000));
+        for dictionary in [None, dictionary.as_ref(), None] {
+            let base = encoder.compress_base(&value, dictionary);
+            assert!(base.compressed_len() < 51_000, "{base:?}");
+            assert_eq!(base.decompressed().0[1..], value);
+        }
     }
 }

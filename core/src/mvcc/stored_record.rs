@@ -442,6 +442,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::mvcc::codec::tests::noise;
 
     fn encoded(key: &[u8], value: &[u8], lease: i64) -> Vec<u8> {
         let metadata = Fields {
@@ -484,18 +485,6 @@ mod tests {
             prop_assert_eq!(stored.clone().decode(), message);
             prop_assert_eq!(stored.into_encoded(), plain);
         }
-    }
-
-    /// Returns `len` pseudorandom bytes with `bits` bits of entropy each.
-    fn noise(mut random: u64, bits: u32, len: usize) -> Vec<u8> {
-        std::iter::repeat_with(|| {
-            random = random
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            (random >> (64 - bits)) as u8
-        })
-        .take(len)
-        .collect()
     }
 
     /// Compresses successive versions of a key. Returns, for each version after the first, whether

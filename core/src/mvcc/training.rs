@@ -56,16 +56,33 @@ impl Trainer {
         }
         let next = Self::new(self.due_bytes.saturating_mul(INTERVAL_GROWTH));
         let samples = std::mem::replace(self, next).samples.kept;
+        if require_savings && !have_common_content(&samples) {
+            return None;
+        }
         let trained = Dictionary::new(&build_dictionary(&samples))?;
-        let len = |dictionary: Option<&Dictionary>| {
-            let mut compressor = ZstdEncoder::default();
-            let subset = samples.iter().step_by(8);
-            subset
-                .map(|value| compressor.compress_base(value, dictionary).compressed_len())
-                .sum::<usize>()
-        };
-        (!require_savings || len(Some(&trained)) < len(current) / 16 * 15).then_some(trained)
+        (!require_savings || is_better(&trained, current, &samples)).then_some(trained)
     }
+}
+
+/// Returns whether `new` compresses every eighth sample at least 1/16 smaller than `old` does.
+fn is_better(new: &Dictionary, old: Option<&Dictionary>, samples: &[Vec<u8>]) -> bool {
+    let len = |dictionary: Option<&Dictionary>| -> usize {
+        let mut encoder = ZstdEncoder::default();
+        let subset = samples.iter().step_by(8);
+        subset
+            .map(|value| encoder.compress_base(value, dictionary).compressed_len())
+            .sum()
+    };
+    len(Some(new)) < len(old) / 16 * 15
+}
+
+/// Returns whether some samples help to compress the others. If not, as with hashes or encrypted
+/// text, no dictionary can. This check is about a hundred times cheaper than training.
+fn have_common_content(samples: &[Vec<u8>]) -> bool {
+    // Use samples that `is_better` does not compress.
+    let others: Vec<_> = samples.iter().skip(1).step_by(8).cloned().collect();
+    Dictionary::new(&raw_dictionary(&others.concat()))
+        .is_some_and(|dictionary| is_better(&dictionary, None, samples))
 }
 
 /// A bounded sample of values, evenly spaced over all values observed.
@@ -105,10 +122,32 @@ fn build_dictionary(samples: &[Vec<u8>]) -> Vec<u8> {
             return content;
         }
     }
-    // If there is too little data to train on, or training fails, use the concatenated samples as a
-    // raw-content dictionary. Prepend a zero byte, so that the dictionary cannot start with zstd's
-    // dictionary magic number.
+    // There is too little data to train on, or training has failed.
     joined.truncate(DICTIONARY_BYTES_MAX);
-    joined.insert(0, 0);
-    joined
+    raw_dictionary(&joined)
+}
+
+/// Returns a raw-content dictionary. Its first byte is zero, so that it cannot start with zstd's
+/// dictionary magic number.
+fn raw_dictionary(content: &[u8]) -> Vec<u8> {
+    [&[0], content].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::codec::tests::noise;
+
+    fn train_on(value: impl Fn(u64) -> Vec<u8>) -> Option<Dictionary> {
+        let mut trainer = Trainer::new(1);
+        (0..32).for_each(|number| trainer.observe(&value(number)));
+        trainer.train(None, true)
+    }
+
+    #[test]
+    fn only_values_with_common_content_get_a_dictionary() {
+        let unique = |number: u64| noise(1 + number, 4, 1_000);
+        assert!(train_on(unique).is_none());
+        assert!(train_on(|number| [noise(99, 4, 500), unique(number)].concat()).is_some());
+    }
 }
