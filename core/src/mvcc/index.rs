@@ -8,6 +8,7 @@
 //! newest row (see `versions`).
 
 use std::hint::black_box;
+use std::ops::Range;
 
 use super::abbreviated_keys::{self, AbbreviatedKeys};
 use super::arena::{Arena, Location};
@@ -178,12 +179,37 @@ impl Index {
         from: IndexPosition,
         to: IndexPosition,
     ) -> impl Iterator<Item = (IndexPosition, Location)> {
-        (from.leaf..self.leaves.len().min(to.leaf + 1)).flat_map(move |leaf| {
-            let rows = &self.leaves[leaf].rows;
-            let start = if leaf == from.leaf { from.row } else { 0 };
-            let end = if leaf == to.leaf { to.row } else { rows.len() };
-            (start..end.max(start)).map(move |row| (IndexPosition { leaf, row }, rows[row]))
-        })
+        self.leaf_numbers(from, to)
+            .flat_map(move |leaf| self.iter_leaf(leaf, from, to))
+    }
+
+    /// Like [`Self::iter`], but skips deleted keys. A leaf without live keys is not read.
+    pub(super) fn iter_live(
+        &self,
+        from: IndexPosition,
+        to: IndexPosition,
+    ) -> impl Iterator<Item = (IndexPosition, Location)> {
+        self.leaf_numbers(from, to)
+            .filter(|leaf| self.live[*leaf] > 0)
+            .flat_map(move |leaf| self.iter_leaf(leaf, from, to))
+            .filter(|(_, row)| !row.is_tombstone())
+    }
+
+    fn leaf_numbers(&self, from: IndexPosition, to: IndexPosition) -> Range<usize> {
+        from.leaf..self.leaves.len().min(to.leaf + 1)
+    }
+
+    /// Iterates over the keys of one leaf that are in `from..to`.
+    fn iter_leaf(
+        &self,
+        leaf: usize,
+        from: IndexPosition,
+        to: IndexPosition,
+    ) -> impl Iterator<Item = (IndexPosition, Location)> {
+        let rows = &self.leaves[leaf].rows;
+        let start = if leaf == from.leaf { from.row } else { 0 };
+        let end = if leaf == to.leaf { to.row } else { rows.len() };
+        (start..end.max(start)).map(move |row| (IndexPosition { leaf, row }, rows[row]))
     }
 
     /// Iterates over the keys in `from..to`, one leaf at a time.
@@ -192,7 +218,7 @@ impl Index {
         from: IndexPosition,
         to: IndexPosition,
     ) -> impl Iterator<Item = LeafPart<'_>> {
-        (from.leaf..self.leaves.len().min(to.leaf + 1)).map(move |number| {
+        self.leaf_numbers(from, to).map(move |number| {
             let leaf = &self.leaves[number];
             let start = if number == from.leaf { from.row } else { 0 };
             let len = leaf.rows.len();

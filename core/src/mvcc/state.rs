@@ -289,6 +289,17 @@ impl State {
         self.arena.previous(next)
     }
 
+    /// Returns whether the key whose newest row is `newest` existed at `revision`. Older versions
+    /// are visited only if the key has been deleted or created since.
+    fn exists_at(&self, newest: Location, revision: i64, steps: &mut usize) -> bool {
+        if self.arena.main(newest) <= revision {
+            return !newest.is_tombstone();
+        }
+        let created = (!newest.is_tombstone()).then(|| self.arena.metadata(newest).create);
+        created.is_some_and(|created| (1..=revision).contains(&created))
+            || !self.row_at(newest, revision, steps).is_tombstone()
+    }
+
     /// Returns whether a compaction at revision `compacted` keeps `row`, however far that
     /// compaction has progressed. No later compaction may have started.
     pub(super) fn survives(&self, row: Location, compacted: i64) -> bool {
@@ -377,8 +388,7 @@ impl State {
             } else {
                 for newest in part.rows {
                     steps += 1;
-                    let row = self.row_at(*newest, revision, &mut steps);
-                    count += u64::from(!row.is_tombstone());
+                    count += u64::from(self.exists_at(*newest, revision, &mut steps));
                 }
             }
             last = part.rows.last().copied().unwrap_or(last);
@@ -483,14 +493,19 @@ impl State {
         let (from, to) = self.index_bounds(keys, resume);
         let batch_rows = budget.batch_rows();
         // A tombstone replaces a row in the index, so the positions stay valid.
-        let mut batch: Vec<_> = self.index.iter(from, to).take(batch_rows + 1).collect();
+        let mut batch: Vec<_> = self
+            .index
+            .iter_live(from, to)
+            .take(batch_rows + 1)
+            .collect();
         let has_more = batch.len() > batch_rows;
         batch.truncate(batch_rows);
-        budget.spend(batch.len());
         let last = batch.last().filter(|_| has_more);
+        let leaves = Index::leaf_count(from, last.map_or(to, |(position, _)| *position));
+        budget.spend(1 + batch.len() + leaves / LEAVES_PER_ROW);
         let resume = last.map(|(_, row)| self.arena.share_key(*row));
         let (mut deleted, mut key) = (0, Vec::new());
-        for (position, newest) in batch.into_iter().filter(|(_, row)| !row.is_tombstone()) {
+        for (position, newest) in batch {
             self.arena.key(newest).clone_into(&mut key);
             on_delete(&key, self.arena.metadata(newest).lease);
             let revision = (first.0, first.1 + deleted);

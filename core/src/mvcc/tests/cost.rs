@@ -2,12 +2,13 @@
 //! readers can starve the other.
 
 use std::convert::Infallible;
+use std::task::Poll;
 
 use quorate_proto::etcdserverpb as pb;
 
 use super::{compact_fully, delete, history, put, range};
 use crate::mvcc::arena::SAMPLE_INTERVAL;
-use crate::mvcc::{Row, Store};
+use crate::mvcc::{Budget, PausedDelete, Row, Store};
 use crate::types::Revision;
 
 /// Returns the most rows that a lookup of `key` visits, over all readable revisions.
@@ -139,9 +140,40 @@ fn scan_at_an_old_revision_counts_old_versions_as_work() {
     };
     let (mut txn, mut paused) = (store.begin(), None);
     let is_ready = |_: &usize| {
-        let budget = &mut crate::mvcc::Budget::new(50);
+        let budget = &mut Budget::new(50);
         txn.poll_range(&request, &mut paused, budget).is_ready()
     };
     let steps = (1..).find(is_ready).unwrap();
     assert!((10..40).contains(&steps), "{steps}");
+}
+
+#[test]
+fn count_at_an_old_revision_does_not_visit_old_versions() {
+    let mut store = store_with_keys(100);
+    let old = store.revision().0;
+    for key in (0..20).flat_map(|_| 0..100) {
+        put(&mut store, &format!("key-{key:05}"), "new");
+    }
+    delete(&mut store, "key-00001");
+    delete(&mut store, "key-00002");
+    put(&mut store, "key-00002", "created again");
+    put(&mut store, "key-new", "");
+    let request = pb::RangeRequest {
+        revision: old,
+        count_only: true,
+        ..range("key-", "key.")
+    };
+    let budget = &mut Budget::new(200);
+    let response = store.begin().poll_range(&request, &mut None, budget);
+    assert_eq!(response.map(|it| it.unwrap().count), Poll::Ready(100));
+}
+
+#[test]
+fn range_delete_skips_deleted_keys() {
+    let mut store = store_with_keys(1000);
+    let (mut txn, budget) = (store.begin(), &mut Budget::new(10));
+    txn.delete_range(b"key-", b"key-00999", |_, _| ());
+    let paused = &mut PausedDelete::default();
+    let deleted = txn.poll_delete_range(b"key-", b"key.", paused, budget, |_, _| ());
+    assert_eq!(deleted, Poll::Ready(1));
 }
