@@ -82,9 +82,8 @@ impl Job {
             storage_version: None,
             ..self.contents().clone()
         };
-        let discarding = StreamSink::new(|_: &[u8]| Ok(()));
-        let (_, written) = schema::write(discarding, &contents, self.rows())?;
-        Ok(written.hash)
+        let hash = schema::hash(&contents, |crc| self.pin.append_checksum(crc));
+        hash.ok_or(CheckpointError::Superseded)
     }
 
     /// Encodes the snapshot and passes all of it to `emit` in order, chunk by chunk. `header` must

@@ -69,15 +69,12 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
     while let Some(from) = next.filter(|(main, _)| *main <= revision) {
         let rows;
         (rows, next) = pin.read_batch(from, PIN_BATCH_ROWS)?;
-        for row in rows.rows().take_while(|row| row.main <= revision) {
-            let (at, is_tombstone) = ((row.main, row.sub), row.location.is_tombstone());
-            let is_superseded = superseded.next_if_eq(&at).is_some();
-            let is_boundary_tombstone = row.main == compacted && is_tombstone;
-            if !is_superseded && !is_boundary_tombstone {
-                let append = |crc| row.record.append_checksum(crc);
-                hasher.add_record(at, is_tombstone, row.record.record_len(), append);
-            }
-        }
+        let rows = rows.rows().take_while(|row| row.main <= revision);
+        hasher.add_all(rows.filter(|row| {
+            let is_superseded = superseded.next_if_eq(&(row.main, row.sub)).is_some();
+            let is_boundary_tombstone = row.main == compacted && row.location.is_tombstone();
+            !is_superseded && !is_boundary_tombstone
+        }));
     }
     Some(hasher.sum())
 }

@@ -10,6 +10,7 @@ use quorate_proto::mvccpb::KeyValue;
 use super::arena::batch::RowBatch;
 use super::budget::Budget;
 use super::compressor::{Compressor, VALUE_BYTES_MIN};
+use super::hasher::Hasher;
 use super::listing::Listing;
 use super::offload::OffloadHandle;
 use super::range::{self, TotalCount};
@@ -303,10 +304,24 @@ impl Pin {
                 main: row.main,
                 sub: row.sub,
                 tombstone: row.location.is_tombstone(),
-                record: row.record,
+                record: row.record(),
             }));
         }
         Some(rows)
+    }
+
+    /// Extends the CRC-32C `crc` with the bbolt key and the record of every row of
+    /// [`Self::history`], without decompressing values. Returns `None` if a Raft snapshot has
+    /// replaced the store.
+    pub(crate) fn append_checksum(&self, crc: u32) -> Option<u32> {
+        let mut hasher = Hasher::continuing(crc);
+        let mut next = Some((0, 0));
+        while let Some(from) = next {
+            let batch;
+            (batch, next) = self.read_batch(from, PIN_BATCH_ROWS)?;
+            hasher.add_all(batch.rows());
+        }
+        Some(hasher.sum())
     }
 
     /// Examines up to `limit` rows, starting at the (main, sub) revision `from`. Returns those that

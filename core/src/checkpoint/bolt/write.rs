@@ -64,7 +64,7 @@ impl<F: DiskFile> Writer<F> {
         pages.append(&Node::new(FLAG_FREELIST))?;
         Ok(Self {
             pages,
-            root: Tree::new(),
+            root: Tree::new(0),
             bucket: None,
             hash: 0,
             pairs: 0,
@@ -75,8 +75,8 @@ impl<F: DiskFile> Writer<F> {
     pub fn bucket(&mut self, name: &[u8]) -> Result<(), DiskError> {
         check_key(name)?;
         self.end_bucket()?;
-        self.hash = crc32c::crc32c_append(self.hash, name);
-        self.bucket = Some((name.to_vec(), Tree::new()));
+        let tree = Tree::new(crc32c::crc32c_append(self.hash, name));
+        self.bucket = Some((name.to_vec(), tree));
         Ok(())
     }
 
@@ -84,7 +84,6 @@ impl<F: DiskFile> Writer<F> {
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), DiskError> {
         check_key(key)?;
         let (_, tree) = self.bucket.as_mut().expect("a bucket is started first");
-        self.hash = crc32c::crc32c_append(crc32c::crc32c_append(self.hash, key), value);
         self.pairs += 1;
         tree.put(&mut self.pages, 0, key, value)
     }
@@ -105,6 +104,7 @@ impl<F: DiskFile> Writer<F> {
         let Some((name, tree)) = self.bucket.take() else {
             return Ok(());
         };
+        self.hash = tree.hash();
         let mut value = vec![0; BUCKET_HEADER_BYTES];
         if tree.is_inline() {
             tree.leaf.encode(0, 0, &mut value);
@@ -140,14 +140,22 @@ struct Tree {
     leaf: Node,
     /// The branch page being filled on each level above the leaves.
     branches: Vec<Node>,
+    /// [`Written::hash`] of everything before `leaf`. It grows by a page at a time, which is much
+    /// faster than by a key or value at a time.
+    hash_before_leaf: u32,
 }
 
 impl Tree {
-    fn new() -> Self {
+    fn new(hash_before_leaf: u32) -> Self {
         Self {
             leaf: Node::new(FLAG_LEAF),
             branches: Vec::new(),
+            hash_before_leaf,
         }
+    }
+
+    fn hash(&self) -> u32 {
+        crc32c::crc32c_append(self.hash_before_leaf, &self.leaf.content)
     }
 
     fn is_inline(&self) -> bool {
@@ -168,6 +176,7 @@ impl Tree {
         if self.leaf.elements.len() >= 2 && !self.leaf.fits(key.len() + value.len()) {
             let page = pages.append(&self.leaf)?;
             let first = self.leaf.first_key().to_vec();
+            self.hash_before_leaf = self.hash();
             self.leaf.clear();
             self.add_child(pages, 0, &first, page)?;
         }
@@ -315,9 +324,8 @@ impl Node {
             if self.flags == FLAG_LEAF {
                 let flags = u32::try_from(element.flags_or_child).expect("leaf flags fit in a u32");
                 let value_length = length(element.value_length).to_le_bytes();
-                for field in [flags.to_le_bytes(), position, key_length, value_length] {
-                    out.extend_from_slice(&field);
-                }
+                let fields = [flags.to_le_bytes(), position, key_length, value_length];
+                out.extend_from_slice(fields.as_flattened());
             } else {
                 out.extend_from_slice(&position);
                 out.extend_from_slice(&key_length);

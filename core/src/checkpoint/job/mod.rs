@@ -44,7 +44,7 @@ pub struct Job {
     contents: Contents,
     /// A guard that keeps the checkpoint's MVCC rows readable while writes continue: later
     /// compactions wait until the job is dropped.
-    pin: Pin,
+    pub(super) pin: Pin,
 }
 
 /// A summary of a durably written checkpoint.

@@ -137,3 +137,26 @@ fn job_is_isolated_from_later_writes_and_compactions() {
     let revisions: Vec<_> = loaded.rows.map(|row| row.unwrap().main).collect();
     assert_eq!(revisions, (2..3_002).collect::<Vec<_>>());
 }
+
+#[test]
+fn data_hash_equals_the_hash_of_the_encoded_file() {
+    let mut store = Store::new();
+    for number in 0..200 {
+        let (key, value) = (format!("key-{}", number % 50), vec![b'v'; number]);
+        store.begin().put(key.as_bytes(), &value, LeaseId(0));
+        if number == 100 {
+            store.begin().delete_range(b"key-1", b"key-2", |_, _| ());
+            let mut compressor = store.view().compressor().eager();
+            while compressor.step() {}
+        }
+    }
+    store.compact(Revision(80)).unwrap();
+    let contents = Contents {
+        consistent_index: Index(0),
+        term: crate::types::Term(0),
+        storage_version: None,
+        ..contents(10)
+    };
+    let job = Job::new(contents, &store.view());
+    assert_eq!(job.data_hash(), job.stream_header().map(|it| it.hash));
+}

@@ -1,6 +1,7 @@
 //! Encodes [`Contents`] and MVCC rows as a bbolt database. The output is deterministic and does not
 //! depend on the order of the lists in `Contents`.
 
+use crc32c::crc32c_append;
 use prost::Message;
 
 use super::{ConfStateJson, Contents, REVISION_SEPARATOR, TOMBSTONE, bucket, name};
@@ -19,62 +20,78 @@ type Pair = (Vec<u8>, Vec<u8>);
 pub(in crate::checkpoint) fn write<F: DiskFile, E: From<DiskError>>(
     file: F,
     contents: &Contents,
-    rows: impl Iterator<Item = Result<Row, E>>,
+    mut rows: impl Iterator<Item = Result<Row, E>>,
 ) -> Result<(F, Written), E> {
     let mut writer = Writer::new(file)?;
-    let auth = &contents.auth;
-    put_each(&mut writer, bucket::ALARM, &contents.alarms, |alarm| {
-        (alarm.encode_to_vec(), Vec::new())
-    })?;
-    put_all(&mut writer, bucket::AUTH, auth_pairs(contents))?;
-    put_each(&mut writer, bucket::AUTH_ROLES, &auth.roles, |role| {
-        (role.name.to_vec(), role.encode_to_vec())
-    })?;
-    put_each(&mut writer, bucket::AUTH_USERS, &auth.users, |user| {
-        (user.name.to_vec(), user.encode_to_vec())
-    })?;
-    put_all(&mut writer, bucket::CLUSTER, cluster_pairs(contents))?;
-    writer.bucket(bucket::KEY.as_bytes())?;
-    for row in rows {
-        let row = row?;
-        let (key, length) = row_key(&row);
-        writer.put(&key[..length], &row.key_value)?;
+    for (name, pairs) in buckets(contents) {
+        writer.bucket(name.as_bytes())?;
+        for (key, value) in pairs {
+            writer.put(&key, &value)?;
+        }
+        if name == bucket::KEY {
+            for row in &mut rows {
+                let row = row?;
+                let (key, length) = row_key(&row);
+                writer.put(&key[..length], &row.key_value)?;
+            }
+        }
     }
-    put_each(&mut writer, bucket::LEASE, &contents.leases, |lease| {
-        (lease.id.to_be_bytes().to_vec(), lease.encode_to_vec())
-    })?;
-    put_each(&mut writer, bucket::MEMBERS, &contents.members, |member| {
-        (hex(member.id.0), member.to_json())
-    })?;
-    let removed = &contents.members_removed;
-    put_each(&mut writer, bucket::MEMBERS_REMOVED, removed, |id| {
-        (hex(id.0), b"removed".to_vec())
-    })?;
-    put_all(&mut writer, bucket::META, meta_pairs(contents))?;
     Ok(writer.finish()?)
 }
 
-/// Writes a bbolt bucket that holds one key-value pair for each element of `items`.
-fn put_each<F: DiskFile, T>(
-    writer: &mut Writer<F>,
-    bucket: &str,
-    items: &[T],
-    encode: impl Fn(&T) -> Pair,
-) -> Result<(), DiskError> {
-    put_all(writer, bucket, items.iter().map(encode).collect())
+/// Computes [`Written::hash`] without encoding any page. `append_rows` must extend the given
+/// CRC-32C with the keys and values of the MVCC rows, or return `None`.
+pub(in crate::checkpoint) fn hash(
+    contents: &Contents,
+    append_rows: impl Fn(u32) -> Option<u32>,
+) -> Option<u32> {
+    let mut crc = 0;
+    for (name, pairs) in buckets(contents) {
+        crc = crc32c_append(crc, name.as_bytes());
+        for (key, value) in pairs {
+            crc = crc32c_append(crc32c_append(crc, &key), &value);
+        }
+        if name == bucket::KEY {
+            crc = append_rows(crc)?;
+        }
+    }
+    Some(crc)
 }
 
-fn put_all<F: DiskFile>(
-    writer: &mut Writer<F>,
-    bucket: &str,
-    mut pairs: Vec<Pair>,
-) -> Result<(), DiskError> {
-    pairs.sort_unstable();
-    writer.bucket(bucket.as_bytes())?;
-    for (key, value) in pairs {
-        writer.put(&key, &value)?;
+/// Returns the name and the sorted pairs of each bucket, in name order. The `key` bucket, which
+/// holds the MVCC rows, is left empty.
+fn buckets(contents: &Contents) -> [(&'static str, Vec<Pair>); 10] {
+    let auth = &contents.auth;
+    let alarms = pairs(&contents.alarms, |it| (it.encode_to_vec(), Vec::new()));
+    let roles = pairs(&auth.roles, |it| (it.name.to_vec(), it.encode_to_vec()));
+    let users = pairs(&auth.users, |it| (it.name.to_vec(), it.encode_to_vec()));
+    let leases = pairs(&contents.leases, |it| {
+        (it.id.to_be_bytes().to_vec(), it.encode_to_vec())
+    });
+    let members = pairs(&contents.members, |it| (hex(it.id.0), it.to_json()));
+    let removed = pairs(&contents.members_removed, |id| {
+        (hex(id.0), b"removed".to_vec())
+    });
+    let mut buckets = [
+        (bucket::ALARM, alarms),
+        (bucket::AUTH, auth_pairs(contents)),
+        (bucket::AUTH_ROLES, roles),
+        (bucket::AUTH_USERS, users),
+        (bucket::CLUSTER, cluster_pairs(contents)),
+        (bucket::KEY, Vec::new()),
+        (bucket::LEASE, leases),
+        (bucket::MEMBERS, members),
+        (bucket::MEMBERS_REMOVED, removed),
+        (bucket::META, meta_pairs(contents)),
+    ];
+    for (_, pairs) in &mut buckets {
+        pairs.sort_unstable();
     }
-    Ok(())
+    buckets
+}
+
+fn pairs<T>(items: &[T], encode: impl Fn(&T) -> Pair) -> Vec<Pair> {
+    items.iter().map(encode).collect()
 }
 
 fn auth_pairs(contents: &Contents) -> Vec<Pair> {

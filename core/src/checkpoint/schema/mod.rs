@@ -35,7 +35,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub use decode::Rows;
 pub(crate) use decode::row;
 pub(super) use decode::{read, read_membership};
-pub(super) use encode::write;
+pub(super) use encode::{hash, write};
 pub(crate) use lookup::Lookup;
 
 use super::json::{null_is_empty, to_go_json};

@@ -40,12 +40,26 @@ struct Run {
 }
 
 /// One row of a [`RowBatch`].
-#[derive(Clone, Debug)]
-pub(in crate::mvcc) struct BatchRow {
+#[derive(Clone, Copy, Debug)]
+pub(in crate::mvcc) struct BatchRow<'a> {
     pub(in crate::mvcc) location: Location,
     pub(in crate::mvcc) main: i64,
     pub(in crate::mvcc) sub: i64,
-    pub(in crate::mvcc) record: StoredRecord,
+    /// The row's bytes in its chunk, which exclude an out-of-line value.
+    pub(in crate::mvcc) stored: &'a [u8],
+    pub(in crate::mvcc) base: Option<&'a Arc<Base>>,
+    /// The buffer that contains `stored`.
+    buffer: &'a Bytes,
+}
+
+impl BatchRow<'_> {
+    /// Returns a handle to the row's record that outlives the batch.
+    pub(in crate::mvcc) fn record(self) -> StoredRecord {
+        StoredRecord {
+            bytes: self.buffer.slice_ref(self.stored),
+            base: self.base.cloned(),
+        }
+    }
 }
 
 impl Arena {
@@ -86,7 +100,7 @@ impl Arena {
 impl RowBatch {
     /// Iterates over the rows (key versions), in the order in which they were passed to
     /// `Arena::read_batch`.
-    pub(in crate::mvcc) fn rows(&self) -> impl Iterator<Item = BatchRow> {
+    pub(in crate::mvcc) fn rows(&self) -> impl Iterator<Item = BatchRow<'_>> {
         let runs = self
             .runs
             .iter()
@@ -97,21 +111,17 @@ impl RowBatch {
 }
 
 impl Run {
-    fn row(&self, location: Location) -> BatchRow {
+    fn row(&self, location: Location) -> BatchRow<'_> {
         let at = location.slot() - self.first_slot;
         let header = &self.headers[at];
         let end = self.headers.get(at + 1).map_or(self.end, Header::offset);
-        let bytes = self
-            .bytes
-            .slice(header.offset() - self.start..end - self.start);
         BatchRow {
             location,
             main: self.main_base + i64::from(header.main),
             sub: header.sub(),
-            record: StoredRecord {
-                bytes,
-                base: self.bases.get(at).cloned().flatten(),
-            },
+            stored: &self.bytes[header.offset() - self.start..end - self.start],
+            base: self.bases.get(at).and_then(Option::as_ref),
+            buffer: &self.bytes,
         }
     }
 }
