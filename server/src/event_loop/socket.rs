@@ -8,6 +8,7 @@
 //!
 //! With TLS, encryption is deferred in the same way, which yields fewer and larger TLS records.
 
+use std::cell::RefCell;
 use std::io;
 use std::mem;
 use std::pin::Pin;
@@ -36,8 +37,14 @@ const READ_BYTES_MAX: usize = 16 * 1024;
 /// dozen small RPCs.
 const SLICE_BYTES_MAX: usize = 1024;
 
-/// An empty write buffer is freed if its capacity exceeds this many bytes.
+/// A connection gives up its empty write buffer if the capacity exceeds this many bytes.
 const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
+
+thread_local! {
+    /// The large write buffer that a connection gave up last. A large response empties its buffer
+    /// many times, and growing a new one each time would copy the response twice more.
+    static SPARE_BUFFER: RefCell<BytesMut> = RefCell::default();
+}
 
 /// A connection's socket and write buffer. The connection fills the buffer, and the event loop or
 /// [`drain_in_background`] writes it to the socket.
@@ -102,9 +109,7 @@ impl Socket {
                 Err(error) => outgoing.fail(error.kind()),
             }
         }
-        if outgoing.buffer.capacity() > IDLE_BUFFER_BYTES_MAX {
-            outgoing.buffer = BytesMut::new();
-        }
+        outgoing.release_large_buffer();
     }
 
     /// Queues this socket for the event loop to flush. Does nothing if the socket is already
@@ -130,6 +135,21 @@ impl Outgoing {
                     .session
                     .as_ref()
                     .is_none_or(|session| !session.wants_write()))
+    }
+
+    fn append(&mut self, bytes: &[u8]) {
+        if self.buffer.capacity() == 0 {
+            self.buffer = SPARE_BUFFER.take();
+        }
+        self.buffer.extend_from_slice(bytes);
+    }
+
+    /// Passes the buffer, which must be empty, on to the thread's other connections if it is large.
+    fn release_large_buffer(&mut self) {
+        // Unlike `capacity`, this counts the space of the data that has been sent.
+        if self.buffer.try_reclaim(IDLE_BUFFER_BYTES_MAX + 1) {
+            SPARE_BUFFER.set(mem::take(&mut self.buffer));
+        }
     }
 
     /// Writes to the socket once, and returns the number of bytes that the socket accepted.
@@ -359,7 +379,7 @@ impl CoalescingStream {
         }
         let mut appended = 0;
         for slice in slices {
-            outgoing.buffer.extend_from_slice(slice);
+            outgoing.append(slice);
             appended += slice.len();
         }
         accounting::count_sent(appended);
@@ -506,4 +526,21 @@ fn shutdown_write(stream: &Stream) -> io::Result<()> {
 #[cfg(madsim)]
 fn shutdown_write(stream: &Stream) -> io::Result<()> {
     stream.shutdown_write()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_connection_passes_its_large_buffer_on() {
+        let (mut first, mut second) = (Outgoing::default(), Outgoing::default());
+        first.append(&[0; WRITE_BUFFER_BYTES_MAX]);
+        first.buffer.advance(WRITE_BUFFER_BYTES_MAX);
+        first.release_large_buffer();
+        assert!(!first.buffer.try_reclaim(1));
+        second.append(b"next");
+        assert_eq!(second.buffer, b"next"[..]);
+        assert!(second.buffer.capacity() >= WRITE_BUFFER_BYTES_MAX);
+    }
 }
