@@ -33,3 +33,4 @@ for members in "" "--members=3"; do
         --requests "${REQUESTS:-20000}" --seed "${SEED:-1}"
 done
 target/release/quorate-bench kubernetes --etcd "$etcd" --short
+target/release/quorate-bench scaling --etcd "$etcd" --scale 0.01

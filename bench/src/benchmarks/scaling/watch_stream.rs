@@ -1,5 +1,7 @@
 //! A connection with one watch stream, which can hold many watchers.
 
+use std::collections::BTreeSet;
+
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
@@ -69,8 +71,11 @@ impl WatchStream {
         check("events with prev_kv", found, with_prev_kv)
     }
 
+    /// Waits until `count` watchers are canceled. etcd can report a compacted watcher twice.
     pub(super) fn expect_canceled(&mut self, count: usize) -> Result<(), String> {
-        let weigh = |response: pb::WatchResponse| Ok(response.canceled.into());
+        let mut canceled = BTreeSet::new();
+        let weigh =
+            |it: pb::WatchResponse| Ok((it.canceled && canceled.insert(it.watch_id)).into());
         receive(&mut self.connection, count, weigh)
     }
 
