@@ -18,8 +18,8 @@ use super::backing_file::BackingFile;
 /// The default zstd level. Higher levels are slower and save almost no space.
 const LEVEL: i32 = 3;
 /// The shortest match that a [`Base`] encodes. zstd's default of 4 or 5 finds many accidental
-/// matches in hexadecimal and base64 text, which make compression several times slower and the
-/// result larger. Kubernetes objects grow by about 4%.
+/// matches in hexadecimal text, which make compression several times slower and the result larger.
+/// The benchmarks' generated Pods grow by about 4%.
 const MATCH_BYTES_MIN: u32 = 7;
 /// The zstd level for delta-encoding a value whose size is at most [`FAST_LEVEL_BYTES_MAX`]. Larger
 /// values use the default level, because zstd's match tables at this level are too small for them.

@@ -77,7 +77,7 @@ fn is_better(new: &Dictionary, old: Option<&Dictionary>, samples: &[Vec<u8>]) ->
 }
 
 /// Returns whether some samples help to compress the others. If not, as with hashes or encrypted
-/// text, no dictionary can. This check is about a hundred times cheaper than training.
+/// text, no dictionary can. Training is then skipped.
 fn have_common_content(samples: &[Vec<u8>]) -> bool {
     // Use samples that `is_better` does not compress.
     let others: Vec<_> = samples.iter().skip(1).step_by(8).cloned().collect();
