@@ -201,8 +201,8 @@ pub enum Output {
     /// Apply this change to the server's auth tokens. Apply it before sending any reply from the
     /// same batch of outputs, that is, from the same call to `Node::flush`.
     Token(TokenChange),
-    /// Apply this change to the server's auth tokens. If the same call to `Node::flush` also
-    /// returned replies, the caller must apply the change before it sends them.
+    /// Collect `HashKV` results for a corruption check, then report [`Input::HashesGathered`]. The
+    /// node starts no other check until then, so the driver must time out a silent peer.
     GatherHashes {
         /// A sequence number that matches the result to this request.
         number: u64,

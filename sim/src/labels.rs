@@ -30,6 +30,7 @@ const LABELS: &[(&str, &str, &str)] = &[
     ("transfer", "leadership transfer", "targeting"),
     ("lost-disk", "permanent disk loss", "on"),
     ("replace-member", "member replacement", "targeting"),
+    ("resize", "cluster resize", "starting with"),
     ("update-urls", "peer URL change", "on"),
 ];
 

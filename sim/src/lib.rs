@@ -57,6 +57,7 @@ pub mod history;
 mod initial_members;
 mod labels;
 pub mod load;
+mod machine;
 mod member_map;
 #[doc(hidden)]
 pub mod model;
@@ -87,6 +88,7 @@ pub mod shrink;
 #[doc(hidden)]
 pub mod trace;
 mod units;
+pub mod version;
 #[doc(hidden)]
 pub mod world;
 pub use self::compat::root::*;

@@ -204,7 +204,7 @@ impl Load {
                 groups.push(Group::sample(stream, work, 3));
             }
         }
-        // Some runs add a group that performs only one kind of operation.
+        // Some runs add one or two groups that each perform only one kind of operation.
         let single_kinds = [
             Work::Put,
             Work::Get { is_local: false },
@@ -218,7 +218,10 @@ impl Load {
             Work::Checkpoint,
             Work::Backup,
         ];
-        if stream.chance(400_000) {
+        for ppm in [400_000, 100_000] {
+            if !stream.chance(ppm) {
+                continue;
+            }
             let work = stream.pick(&single_kinds).clone();
             let group = Group::sample(stream, work, 3);
             groups.push(Group { keys, ..group });
@@ -259,15 +262,24 @@ impl Load {
     /// Scales the waits between operations (`think_ns`) so that all clients together, except
     /// watchers, perform about `per_second` operations per second.
     pub fn set_rate(&mut self, per_second: u64) {
-        let sends_requests = |group: &&mut Group| !matches!(group.work, Work::Watch(_));
         // The current rate, in operations per 1,000 seconds.
-        let current_rate = self.groups.iter_mut().filter(sends_requests).map(|group| {
-            let think_ns = group.think_ns.max(1);
-            1000 * SECOND * group.clients / think_ns
-        });
-        let current_rate = current_rate.sum::<u64>();
-        for group in self.groups.iter_mut().filter(sends_requests) {
+        let current_rate = self.operations_in(1000 * SECOND);
+        for group in self.groups.iter_mut().filter(|it| it.sends_requests()) {
             group.think_ns = group.think_ns * current_rate / (1000 * per_second.max(1));
+        }
+    }
+
+    /// Returns about how many operations the clients start in `duration_ns`.
+    pub(crate) fn operations_in(&self, duration_ns: u64) -> u64 {
+        let senders = self.groups.iter().filter(|it| it.sends_requests());
+        let operations = senders.map(|it| it.clients * duration_ns / it.think_ns.max(1));
+        operations.sum()
+    }
+
+    /// Multiplies the waits between operations by `factor`. Watchers keep their pace.
+    pub(crate) fn slow_down(&mut self, factor: u64) {
+        for group in self.groups.iter_mut().filter(|it| it.sends_requests()) {
+            group.think_ns *= factor;
         }
     }
 
@@ -299,6 +311,10 @@ impl Group {
     pub fn with_rate(mut self, per_second: u64) -> Self {
         self.think_ns = SECOND * self.clients.max(1) / per_second.max(1);
         self
+    }
+
+    fn sends_requests(&self) -> bool {
+        !matches!(self.work, Work::Watch(_))
     }
 
     fn sample(stream: &mut Stream, work: Work, clients_max: u64) -> Self {
@@ -335,8 +351,8 @@ impl Group {
     fn sample_watch(stream: &mut Stream, keys: u64) -> Self {
         let work = Work::Watch(WatchWork {
             start: None,
-            watches_max: stream.between(1, 3),
-            restless_ppm: *stream.pick(&[0, 20_000, 100_000]),
+            watches_max: *stream.pick(&[1, 2, 2, 3, 3, 8]),
+            restless_ppm: *stream.pick(&[0, 20_000, 100_000, 500_000]),
         });
         let group = Self::sample(stream, work, 4);
         Self {

@@ -221,6 +221,11 @@ pub const POINTS: &[Point] = &[
         "a member with active watches installed a snapshot",
     ),
     point(
+        "run.healthy",
+        "run with a healthy period",
+        "the cluster had a healthy period, in which timeliness is checked (counted once per run)",
+    ),
+    point(
         "run.snapshots",
         "run with snapshots under faults",
         "a snapshot was installed during fault injection (counted once per run)",
@@ -431,6 +436,96 @@ pub const POINTS: &[Point] = &[
         "cluster.excused",
         "liveness excused by damage",
         "liveness was not required because too many disks were corrupted",
+    ),
+    point(
+        "members.changed",
+        "membership changed",
+        "a member was added, promoted or removed",
+    ),
+    point(
+        "members.resized",
+        "cluster resized",
+        "a resize reached its number of voters",
+    ),
+    point(
+        "members.one",
+        "cluster shrank to one voter",
+        "the cluster shrank to one voter",
+    ),
+    point(
+        "members.even",
+        "even number of voters reached",
+        "a change left an even number of voters",
+    ),
+    point(
+        "members.seven",
+        "cluster grew to seven voters",
+        "the cluster grew to seven voters",
+    ),
+    point(
+        "members.learners",
+        "several learners at once",
+        "the cluster had more than one learner",
+    ),
+    point(
+        "members.concurrent",
+        "concurrent membership changes requested",
+        "a membership change was requested while another was pending",
+    ),
+    point(
+        "members.invalid",
+        "invalid membership change requested",
+        "an invalid membership change was requested",
+    ),
+    point(
+        "leader.removal-requested",
+        "leader asked to remove itself",
+        "a leader received a request for its own removal",
+    ),
+    point(
+        "leader.removed",
+        "leader committed its own removal",
+        "a leader committed its own removal, because it could not transfer leadership",
+    ),
+    point(
+        "removed.unaware",
+        "removed member ran unaware",
+        "a removed member kept running without knowing of its removal",
+    ),
+    point(
+        "removed.restarted",
+        "removed member restarted",
+        "a removed member was restarted from its disk",
+    ),
+    point(
+        "cluster.stranded",
+        "cluster stranded by a removal",
+        "a removed member exited while the others still needed its vote",
+    ),
+    point(
+        "checkpoint.started",
+        "checkpoint started",
+        "a member started a checkpoint",
+    ),
+    point(
+        "snapshot.received",
+        "snapshot received",
+        "a follower stored a snapshot, before installing it",
+    ),
+    point(
+        "wal.purged",
+        "log purged",
+        "a member deleted old WAL segments",
+    ),
+    point(
+        "lease.checkpointed",
+        "lease checkpointed",
+        "a lease's remaining TTL was recorded in the Raft log",
+    ),
+    point(
+        "event.reacted",
+        "fault triggered by an event",
+        "a fault was triggered by an event",
     ),
 ];
 

@@ -174,9 +174,9 @@ pub(crate) fn take_panic_message() -> String {
     PANIC.take().unwrap_or_default().text
 }
 
-/// Runs `seed` with random options generated from it. With `verbose`, prints the trace.
+/// Runs the random test case of `seed`. With `verbose`, prints the trace.
 pub fn run_seed(seed: u64, verbose: bool) -> SeedReport {
-    run_options(seed, Options::sample(seed), verbose)
+    run_at_most(Case::sample(seed), verbose, u64::MAX)
 }
 
 /// Runs one seed of `scenario`. With `verbose`, prints the trace.

@@ -61,7 +61,7 @@ pub(super) fn entry_in(entry: raftpb::Entry) -> Result<eraftpb::Entry, ConvertEr
 
 /// Converts a raft-rs entry to etcd's type. The payload is not copied, except for a conf change,
 /// whose encoding must be adjusted.
-pub(super) fn entry_out(entry: &eraftpb::Entry) -> raftpb::Entry {
+pub(crate) fn entry_out(entry: &eraftpb::Entry) -> raftpb::Entry {
     let number = entry.get_entry_type() as i32;
     raftpb::Entry {
         r#type: (number != 0).then_some(number),

@@ -10,11 +10,12 @@
 
 use std::collections::VecDeque;
 
+use prost::Message as _;
 use quorate_proto::raftpb;
 use raft::Ready;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::{Consensus, convert, send};
+use super::{Consensus, conf_change_payload, convert, is_conf_change, send};
 use crate::boundary::{Output, SnapshotRecord, Write};
 use crate::museum::failpoint;
 use crate::types::{Index, WriteNumber};
@@ -76,6 +77,22 @@ impl Consensus {
         let number = ready.number();
         self.raw.advance_append_async(ready);
         self.send_when_durable(number, dependent, out);
+    }
+
+    /// Writes the commit index if `committed` removes a member. Otherwise the commit index is only
+    /// written along with later entries. An idle member would then restart with its old
+    /// configuration, and the last voter of a cluster would wait forever for the removed one's vote.
+    pub(super) fn persist_removals(&mut self, committed: &[Entry], out: &mut Vec<Output>) {
+        let is_removal = |entry: &Entry| {
+            is_conf_change(entry)
+                && raftpb::ConfChange::decode(conf_change_payload(entry))
+                    .is_ok_and(|it| it.kind() == Ok(raftpb::ConfChangeType::ConfChangeRemoveNode))
+        };
+        if self.writes.unwritten_hard_state.is_some() && committed.iter().any(is_removal) {
+            let mut write = self.writes.begin();
+            write.hard_state = self.writes.unwritten_hard_state.take();
+            out.push(Output::Write(write));
+        }
     }
 
     /// Emits one WAL write with the snapshot, entries and hard state of `ready`. Emits nothing if

@@ -396,6 +396,7 @@ impl Consensus {
                 .collect(),
         };
         self.persist_ready(ready, out);
+        self.persist_removals(&outcome.committed, out);
         self.reseed();
         Some(outcome)
     }

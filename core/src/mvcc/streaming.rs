@@ -115,6 +115,7 @@ pub(super) struct Registry(RwLock<Vec<Weak<Rows>>>);
 pub(crate) struct Relocator {
     shared: Arc<Shared>,
     responses: Vec<OpenResponse>,
+    pub(crate) copy_bytes_max: usize,
 }
 
 #[derive(Debug)]
@@ -167,6 +168,7 @@ impl Relocator {
         Self {
             shared: Arc::clone(&view.shared),
             responses: Vec::new(),
+            copy_bytes_max: COPY_BYTES_MAX,
         }
     }
 
@@ -207,7 +209,7 @@ impl Relocator {
     pub(crate) fn step(&mut self) -> bool {
         let mut has_more = false;
         for response in &mut self.responses {
-            response.pass = response.step(&self.shared);
+            response.pass = response.step(&self.shared, self.copy_bytes_max);
             has_more |= response.pass.is_some();
         }
         has_more
@@ -260,7 +262,7 @@ impl OpenResponse {
     /// Runs one step of a scan over the response's unsent key-value pairs. Values in old checkpoint
     /// or WAL files are replaced with copies in current files or in memory, so that the old files
     /// can be freed. Returns the state for the next step, or `None` if no work is left.
-    fn step(&mut self, shared: &Shared) -> Option<Pass> {
+    fn step(&mut self, shared: &Shared, copy_bytes_max: usize) -> Option<Pass> {
         let mut pass = self.pass.take()?;
         let rows = self.rows.upgrade()?;
         let (projection, file_backed) = {
@@ -269,7 +271,7 @@ impl OpenResponse {
             let unsent = listing.rows.as_slice().iter().rev().enumerate();
             let next = unsent.skip(pass.visited).take(STEP_ROWS);
             if next.len() == 0 {
-                return self.end_pass(&pass);
+                return self.end_pass(&pass, copy_bytes_max);
             }
             let next = next.filter(|(_, row)| row.is_file_backed());
             let next: Vec<_> = next.map(|(at, row)| (at, row.clone())).collect();
@@ -290,8 +292,8 @@ impl OpenResponse {
         Some(pass)
     }
 
-    fn end_pass(&mut self, pass: &Pass) -> Option<Pass> {
-        self.holds_files = pass.compacted_bytes > COPY_BYTES_MAX;
+    fn end_pass(&mut self, pass: &Pass, copy_bytes_max: usize) -> Option<Pass> {
+        self.holds_files = pass.compacted_bytes > copy_bytes_max;
         if pass.compacted_bytes == 0 {
             self.checkpoints = 0;
             return None;

@@ -57,6 +57,7 @@ impl Node {
             if number.is_multiple_of(PREFETCHED_KEYS) && !is_replayed {
                 self.prefetch_keys(&entries[number..]);
             }
+            self.enter_apply(entry);
             self.backlog.begin_entry();
             match self.apply_or_skip(entry) {
                 Poll::Ready(Ok(())) => {}

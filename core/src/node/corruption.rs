@@ -68,12 +68,14 @@ impl CorruptionChecks {
         }
     }
 
-    /// Starts a corruption check if one is due and this member is the leader.
+    /// Starts a corruption check if one is due and this member is the leader. If both are due, the
+    /// one that has waited longer starts. Otherwise, a full check that takes longer than its
+    /// interval, for example because a peer times out, would starve the compaction check.
     pub(super) fn start_when_due(&mut self, cx: &mut Context) {
         if !matches!(self.stage, Stage::Idle) {
             return;
         }
-        if self.full_check_due <= cx.now {
+        if self.full_check_due <= cx.now.min(self.compaction_check_due) {
             self.full_check_due = cx.now.after(cx.config.corrupt_check_interval);
             if cx.consensus.is_leader() {
                 self.stage = Stage::FirstHash;

@@ -25,6 +25,7 @@
 mod announcer;
 mod applying;
 mod backlog;
+mod batching;
 mod check;
 mod checkpoints;
 mod context;
@@ -35,6 +36,7 @@ mod leases;
 mod lifecycle;
 mod measure;
 mod membership;
+mod phases;
 mod policies;
 mod proposals;
 mod queries;
@@ -51,9 +53,11 @@ use std::time::Duration;
 pub use quorate_proto::ETCD_VERSION;
 use quorate_proto::raftpb;
 
+pub use batching::ProposalBatcher;
 pub use force_new_cluster::ForcedNewCluster;
 pub use lifecycle::REMOVED;
 pub use measure::{Applied, Counts, LEASE_TTL_BOUNDS};
+pub use phases::{Phase, PhaseStart};
 pub use recover::Recovered;
 pub use status::Status;
 
@@ -100,6 +104,7 @@ pub struct Node {
     corruption_checks: CorruptionChecks,
     leadership: Leadership,
     leases: Leases,
+    observer: Option<fn(&Self, PhaseStart<'_>)>,
     queries: Queries,
     reconfiguration: Reconfiguration,
     snapshots: Snapshots,
@@ -137,6 +142,7 @@ impl Node {
             corruption_checks: CorruptionChecks::new(&cx),
             leadership: Leadership::new(now),
             leases: Leases::default(),
+            observer: None,
             queries: Queries::default(),
             reconfiguration: Reconfiguration::default(),
             snapshots: Snapshots::default(),
@@ -196,6 +202,7 @@ impl Node {
 
     /// Handles one input. Any resulting outputs are buffered until [`Node::flush`].
     pub fn handle(&mut self, now: Time, input: Input) {
+        self.enter_input(&input);
         let cx = &mut self.cx;
         cx.now = cx.now.max(now);
         if cx.lifecycle.is_stopped() {
@@ -243,7 +250,9 @@ impl Node {
             // Serve the ready reads before submitting proposals. A request to promote a learner
             // waits in the read queue, and serving it creates a proposal. Because reads go first,
             // that proposal is submitted in the same loop iteration.
+            self.enter(Phase::ReadIndex);
             self.release_reads();
+            self.enter(Phase::Raft);
             let cx = &mut self.cx;
             cx.proposals.submit(&mut cx.consensus);
             cx.reads
@@ -260,14 +269,16 @@ impl Node {
             }
             self.apply_committed(outcome.committed);
         }
+        self.cx.consensus.request_old_entries(&mut self.cx.out);
+        self.enter(Phase::Background);
         let cx = &mut self.cx;
-        cx.consensus.request_old_entries(&mut cx.out);
         self.queries.list_leases_without_leader(cx);
         self.leases.retry_renewals(cx);
         self.announcer.announce_store(cx);
         self.snapshots.track_outgoing(&cx.out);
         cx.lifecycle.exit_when_due(cx.now, &mut cx.out);
-        out.append(&mut cx.out);
+        self.enter(Phase::Idle);
+        out.append(&mut self.cx.out);
     }
 
     /// Returns the time by which the caller must send [`Input::Wake`] to this node. This deadline
@@ -348,12 +359,15 @@ impl Node {
             cx.metrics.counts.heartbeats_late += followers as u64;
         }
         let mut budget = cx.config.election_ticks;
-        while self.tick_due <= cx.now && budget > 0 {
+        while self.tick_due <= self.cx.now && budget > 0 {
             budget -= 1;
-            self.tick_due = self.tick_due.after(cx.config.tick);
-            cx.consensus.tick();
-            self.automation.on_tick(cx, &self.reconfiguration);
+            self.tick_due = self.tick_due.after(self.cx.config.tick);
+            self.enter(Phase::Raft);
+            self.cx.consensus.tick();
+            self.enter(Phase::Policy);
+            self.automation.on_tick(&mut self.cx, &self.reconfiguration);
         }
+        let cx = &mut self.cx;
         if self.tick_due <= cx.now {
             let stall = cx.now.since(self.tick_due);
             self.tick_due = cx.now.after(cx.config.tick);
@@ -365,18 +379,23 @@ impl Node {
     /// Runs the work that no input triggers directly, such as request timeouts, compaction and
     /// checkpoints. `flush` calls this each time before it advances the Raft state machine.
     fn run_background_work(&mut self) {
+        self.enter(Phase::Background);
         if self.leadership.update(&mut self.cx) {
             self.versions.on_new_leader(self.cx.now);
         }
         self.leases.demote_if_deposed(&mut self.cx);
         self.expire_requests();
+        self.enter(Phase::Compaction);
+        self.upkeep.run_compaction_step(&mut self.cx);
+        self.enter(Phase::Checkpoint);
         let cx = &mut self.cx;
-        self.upkeep.run_compaction_step(cx);
         let is_between_entries = !self.backlog.is_paused();
         if is_between_entries {
             self.checkpoints.start_when_due(cx);
             self.checkpoints.serve_backups(cx);
         }
+        self.enter(Phase::Background);
+        let cx = &mut self.cx;
         if !cx.lifecycle.is_removed() {
             Leadership::campaign_if_sole_voter(cx);
         }
@@ -385,14 +404,17 @@ impl Node {
             self.upkeep.raise_no_space_when_due(cx);
             self.corruption_checks.start_when_due(cx);
             if cx.consensus.is_leader() && is_between_entries {
-                Leases::propose_expirations(cx);
+                self.enter(Phase::LeaseTimer);
+                Leases::propose_expirations(&mut self.cx);
+                self.enter(Phase::Background);
                 let elected_at = self.leadership.elected_at();
-                self.versions.propose_when_due(cx, elected_at);
+                self.versions.propose_when_due(&mut self.cx, elected_at);
             }
         }
         if self.backlog.is_empty() {
             let is_checkpointing = self.checkpoints.is_writing();
-            self.snapshots.pass_to_raft(cx, is_checkpointing);
+            self.enter(Phase::Snapshot);
+            self.snapshots.pass_to_raft(&mut self.cx, is_checkpointing);
         }
     }
 
@@ -436,6 +458,7 @@ impl Node {
 
     /// Adopts the state of a received snapshot, after Raft has reset its log.
     fn restore_snapshot(&mut self) {
+        self.enter(Phase::Snapshot);
         let cx = &mut self.cx;
         let is_stale = self.snapshots.restore(cx);
         self.checkpoints.on_installed(cx, is_stale);

@@ -9,9 +9,13 @@
 //! peers are dead. All counters reset when leadership changes. The leader changes the membership
 //! only if each voter is either healthy, or has been silent long enough to count as dead.
 
+mod compaction;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
+
+pub use compaction::CompactionSchedule;
 
 use crate::member::quorum;
 use crate::types::{Index, MemberId};

@@ -68,6 +68,8 @@ pub(crate) struct Cluster {
     pub(crate) corrupt_check: bool,
     /// Whether the compaction hash check runs, once per second.
     pub(crate) compact_hash_check: bool,
+    /// If set, the (number, revision) of each hash request is stored here and gets no response.
+    pub(crate) delayed_hash_requests: Option<Vec<(u64, Option<Revision>)>>,
     /// The findings of all corruption checks so far.
     pub(crate) findings: Vec<Finding>,
 }
@@ -262,7 +264,10 @@ impl Cluster {
                 number,
                 revision,
                 peers,
-            } => self.collect_hashes(id, number, revision, &peers),
+            } => match &mut self.delayed_hash_requests {
+                Some(delayed) => delayed.push((number, revision)),
+                None => self.collect_hashes(id, number, revision, &peers),
+            },
             Output::Compared(findings) => self.findings.extend(findings),
             Output::StoreAdvanced | Output::Token(_) => {}
         }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::RequestError;
-use quorate_core::boundary::Request;
+use quorate_core::boundary::{GatheredHashes, Input, Request};
 use quorate_core::checkpoint::{self, DATABASE, Job};
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::mvcc::{Row, Store};
+use quorate_core::types::Revision;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
@@ -145,4 +146,26 @@ fn unreachable_member_raises_no_alarm() {
     );
     let leader = cluster.leader();
     assert!(cluster.status(leader).alarms.is_empty());
+}
+
+#[test]
+fn slow_full_checks_do_not_starve_the_compaction_check() {
+    let mut cluster = cluster_with_checks(true, true);
+    let leader = cluster.leader();
+    cluster.compact(leader, 4, true).unwrap();
+    cluster.delayed_hash_requests = Some(Vec::new());
+    let mut revisions = Vec::new();
+    for _ in 0..4 {
+        // Each check fails only after both kinds of check have become due again.
+        cluster.run_for(Duration::from_secs(2));
+        let requests = cluster.delayed_hash_requests.replace(Vec::new());
+        for (number, revision) in requests.unwrap() {
+            revisions.push(revision);
+            let (own, peers) = (None, Vec::new());
+            let gathered = GatheredHashes { number, own, peers };
+            cluster.handle(leader, Input::HashesGathered(gathered));
+        }
+    }
+    assert!(revisions.contains(&None), "{revisions:?}");
+    assert!(revisions.contains(&Some(Revision(4))), "{revisions:?}");
 }

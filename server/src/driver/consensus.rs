@@ -18,13 +18,12 @@ use std::time::Instant;
 
 use quorate_core::boundary::{Input, Output};
 use quorate_core::member::version::major_minor;
-use quorate_core::node::{Node, Status};
+use quorate_core::node::{Node, ProposalBatcher, Status};
 use quorate_core::policy::Decision;
 use quorate_core::replica;
 use quorate_core::types::Time;
 use tracing::{error, info, warn};
 
-use super::batching::ProposalBatcher;
 use super::checkpointer;
 use super::inline::InlinePolicy;
 use super::peers::PeerOutbox;
@@ -140,7 +139,7 @@ impl Consensus {
             clock,
             state,
             sinks,
-            batcher: ProposalBatcher::new(),
+            batcher: ProposalBatcher::default(),
             replies,
             wal_work: Vec::new(),
             outputs: Vec::new(),
@@ -150,13 +149,7 @@ impl Consensus {
     }
 
     fn batch_proposals(&mut self, now: Time, inputs: &mut Vec<Input>) {
-        // Proposal batching saves replication rounds, but a single-member cluster does not
-        // replicate, and the WAL's group commit already batches its disk writes. To disable
-        // batching in such a cluster, tell the batcher that no proposals are in flight.
-        let in_flight = match self.published.members.len() {
-            1 => 0,
-            _ => self.published.proposals_pending,
-        };
+        let in_flight = ProposalBatcher::in_flight(&self.published);
         self.batcher.hold_or_release(now, in_flight, inputs);
     }
 

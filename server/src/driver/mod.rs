@@ -1,7 +1,6 @@
 //! The threads that run the sans-IO Raft node and perform its I/O. The consensus thread owns the
 //! node, and hands work to the WAL, checkpoint, snapshot and compression threads.
 
-mod batching;
 pub(crate) mod checkpointer;
 pub(crate) mod compression;
 pub(crate) mod consensus;

@@ -1,18 +1,11 @@
 //! `RangeStream`: returns a range as a stream of chunks, all read at the same revision.
 //!
-//! Merging the chunks field by field gives the `Range` response. Every chunk holds key-value pairs,
-//! but only the last chunk has the header, `more` and `count`. The first chunk is small. For later
-//! chunks, the number of keys is doubled or halved to bring the chunk size close to the server's
-//! request size limit.
-//!
-//! Each chunk continues after the last key of the previous chunk. That requires a result that is
-//! sorted by key. A result in any other order is sent as one chunk.
+//! The core's [`RangeCursor`] splits the range. This module chooses the thread that reads each chunk.
 
 use std::sync::Arc;
 
 use futures_util::stream::{self, TryStreamExt as _};
-use quorate_core::error::RequestError;
-use quorate_core::mvcc::View;
+use quorate_core::mvcc::RangeCursor;
 use quorate_proto::etcdserverpb as pb;
 
 use super::caller::ReadPermit;
@@ -22,29 +15,6 @@ use super::{OrStatus as _, kv};
 use crate::spans::OperationSpan;
 use crate::state::ServerState;
 
-/// The number of keys in the first response message of a `RangeStream` call.
-const FIRST_CHUNK_KEYS: i64 = 10;
-
-/// The position of a `RangeStream` call within its range.
-#[derive(Debug)]
-struct RangeCursor {
-    /// The request for the part of the range that has not been sent yet. Once the first chunk has
-    /// been read, this request specifies that chunk's revision, so that all chunks come from the
-    /// same revision.
-    remaining: pb::RangeRequest,
-    /// The number of keys that the request's `limit` still allows, or `None` if there is no limit.
-    remaining_limit: Option<i64>,
-    chunk_keys: i64,
-    /// The target size of a chunk.
-    chunk_bytes: usize,
-    /// The response header and the total number of keys in the range. Both are recorded when the
-    /// first chunk is read, and sent with the last chunk.
-    header_and_count: Option<(pb::ResponseHeader, i64)>,
-    ended: bool,
-    /// The trace span, if the call is traced. It ends when the stream is dropped.
-    _span: Option<OperationSpan>,
-}
-
 /// Returns the stream of chunks for `range`, which must already be validated and authorized.
 pub(super) fn chunks(
     state: &Arc<ServerState>,
@@ -52,29 +22,28 @@ pub(super) fn chunks(
     permit: ReadPermit,
     span: Option<OperationSpan>,
 ) -> ResponseStream<LazyRangeResponse> {
-    let cursor = RangeCursor {
-        _span: span,
-        ..RangeCursor::new(range, state.limits.request_bytes_max)
-    };
-    let initial = (Arc::clone(state), cursor);
+    let cursor = RangeCursor::new(range, state.limits.request_bytes_max);
+    // The trace span ends when the stream is dropped.
+    let initial = (Arc::clone(state), cursor, span);
     Box::pin(stream::try_unfold(
         initial,
-        move |(state, mut cursor)| async move {
-            if cursor.ended {
+        move |(state, mut cursor, span)| async move {
+            if cursor.has_ended() {
                 return Ok(None);
             }
-            let (mut chunk, cursor) = if cursor.can_read_inline(&state) {
-                let chunk = cursor.next(&state.view).or_status()?;
-                (chunk, cursor)
-            } else {
-                let view = state.view.clone();
-                kv::run_blocking(move || Ok((cursor.next(&view)?, cursor))).await?
-            };
+            let ((header, rows), cursor) =
+                if cursor.is_next_within(state.limits.inline_range_keys_max) {
+                    (cursor.next_chunk(&state.view).or_status()?, cursor)
+                } else {
+                    let view = state.view.clone();
+                    kv::run_blocking(move || Ok((cursor.next_chunk(&view)?, cursor))).await?
+                };
+            let mut chunk = LazyRangeResponse { header, rows };
             permit.revalidate(&state)?;
             if chunk.header.is_some() {
                 state.fill(&mut chunk.header);
             }
-            Ok(Some((chunk, (state, cursor))))
+            Ok(Some((chunk, (state, cursor, span))))
         },
     ))
 }
@@ -91,149 +60,4 @@ pub(super) fn materialize(
             range_response: Some(response),
         })
     }))
-}
-
-impl RangeCursor {
-    fn new(range: pb::RangeRequest, chunk_bytes: usize) -> Self {
-        let is_resumable = range.sort_target() == pb::range_request::SortTarget::Key;
-        Self {
-            remaining_limit: (range.limit > 0).then_some(range.limit),
-            remaining: range,
-            chunk_keys: if is_resumable {
-                FIRST_CHUNK_KEYS
-            } else {
-                i64::MAX
-            },
-            chunk_bytes,
-            header_and_count: None,
-            ended: false,
-            _span: None,
-        }
-    }
-
-    /// Returns whether the next chunk is cheap enough to read on the IO thread. For a read at a
-    /// past revision, the first chunk is always too expensive, because reading it also counts all
-    /// keys in the range.
-    fn can_read_inline(&self, state: &ServerState) -> bool {
-        let is_counted = self.header_and_count.is_some() || self.remaining.revision <= 0;
-        is_counted && self.chunk_keys <= state.limits.inline_range_keys_max
-    }
-
-    fn next(&mut self, view: &View) -> Result<LazyRangeResponse, RequestError> {
-        let remaining_limit = self.remaining_limit.unwrap_or(i64::MAX);
-        self.remaining.limit = remaining_limit.min(self.chunk_keys);
-        // The total number of keys in the range is counted only once, when the first chunk is read.
-        let mut rows = if self.header_and_count.is_none() {
-            let rows = view.list(&self.remaining)?;
-            let header = rows.header();
-            if self.remaining.revision <= 0 {
-                self.remaining.revision = header.revision;
-            }
-            self.header_and_count = Some((header, rows.count));
-            rows
-        } else {
-            view.list_uncounted(&self.remaining)?
-        };
-        if let Some(remaining_limit) = &mut self.remaining_limit {
-            *remaining_limit -= rows.len() as i64;
-        }
-        self.ended = !rows.more || self.remaining_limit == Some(0);
-        if let (false, Some(last)) = (self.ended, rows.last_key()) {
-            self.remaining.key = [last, b"\0"].concat().into();
-            self.resize(rows.encoded_len());
-            (rows.more, rows.count) = (false, 0);
-            Ok(LazyRangeResponse { header: None, rows })
-        } else {
-            self.ended = true;
-            let (header, count) = self
-                .header_and_count
-                .take()
-                .expect("the first read stored the header");
-            rows.count = count;
-            Ok(LazyRangeResponse {
-                header: Some(header),
-                rows,
-            })
-        }
-    }
-
-    fn resize(&mut self, bytes: usize) {
-        if bytes < self.chunk_bytes / 2 {
-            self.chunk_keys *= 2;
-        } else if bytes > self.chunk_bytes * 2 {
-            self.chunk_keys = (self.chunk_keys / 2).max(1);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_core::mvcc::Store;
-    use quorate_core::types::LeaseId;
-
-    use super::*;
-
-    /// Streams the range and returns the keys of each chunk.
-    fn chunk_keys_of(view: &View, range: pb::RangeRequest) -> Vec<Vec<String>> {
-        let mut cursor = RangeCursor::new(range, 1 << 20);
-        let mut chunks = Vec::new();
-        while !cursor.ended {
-            let chunk = cursor.next(view).unwrap().materialize();
-            let keys = chunk.kvs.iter();
-            let keys = keys.map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
-            chunks.push(keys.collect());
-        }
-        chunks
-    }
-
-    /// Returns a store, its 25 keys in ascending order, and a range request for all of them. The
-    /// keys were written in descending order, so sorting by revision reverses them.
-    fn fixture() -> (Store, Vec<String>, pb::RangeRequest) {
-        let mut store = Store::new();
-        let keys: Vec<String> = (0..25).map(|number| format!("k{number:02}")).collect();
-        for key in keys.iter().rev() {
-            let mut txn = store.begin();
-            txn.put(key.as_bytes(), b"value", LeaseId(0));
-            txn.end();
-        }
-        let range = pb::RangeRequest {
-            key: "k".into(),
-            range_end: "l".into(),
-            ..pb::RangeRequest::default()
-        };
-        (store, keys, range)
-    }
-
-    #[test]
-    fn keys_only_stream_does_not_modify_the_store() {
-        let (store, keys, range) = fixture();
-        let keys_only = pb::RangeRequest {
-            keys_only: true,
-            ..range
-        };
-        for _ in 0..2 {
-            assert_eq!(
-                chunk_keys_of(&store.view(), keys_only.clone()).concat(),
-                keys
-            );
-        }
-        store.check();
-    }
-
-    #[test]
-    fn stream_with_sort_target_but_no_order_returns_each_key_once() {
-        let (store, keys, range) = fixture();
-        let by_key = chunk_keys_of(&store.view(), range.clone());
-        assert_eq!((by_key.len(), by_key.concat()), (2, keys.clone()));
-        let mut by_revision = pb::RangeRequest {
-            sort_target: pb::range_request::SortTarget::Mod.into(),
-            ..range
-        };
-        let newest_last: Vec<String> = keys.into_iter().rev().collect();
-        let sorted = chunk_keys_of(&store.view(), by_revision.clone());
-        assert_eq!(sorted.concat(), newest_last);
-        by_revision.limit = 12;
-        let sorted = chunk_keys_of(&store.view(), by_revision);
-        assert_eq!(sorted.concat(), newest_last[..12]);
-    }
 }

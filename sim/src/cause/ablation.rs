@@ -7,9 +7,10 @@
 //! unnecessary stays removed in later experiments, so if either of two faults suffices, one of them
 //! is still reported as needed.
 
+use crate::budget::Budget;
 use crate::options::{Case, Options};
 use crate::plan::{Fault, Trigger};
-use crate::shrink::{Failing, normalize, parallel_map, run_case, without_faults};
+use crate::shrink::{Failing, normalize, run_case, without_faults};
 
 /// The default number of seeds per experiment. An experiment changes the failing test case, for
 /// example by removing one fault, and reruns it with each seed to estimate the failure rate.
@@ -37,7 +38,7 @@ const EXPECTED_FAILURES_MIN: u64 = 3;
 pub struct Share {
     /// The number of runs that failed in the same way as the original run.
     pub failed: u64,
-    /// The total number of runs.
+    /// The total number of runs, which is 0 if the budget ran out before the experiment.
     pub of: u64,
 }
 
@@ -96,7 +97,10 @@ impl Share {
 
 impl std::fmt::Display for Share {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} of {}", self.failed, self.of)
+        match self.of {
+            0 => f.write_str("not run"),
+            of => write!(f, "{} of {of}", self.failed),
+        }
     }
 }
 
@@ -104,97 +108,142 @@ impl std::fmt::Display for Share {
 /// `jobs` threads, changing one fault at a time: the fault is removed, moved in time, or swapped
 /// with the next fault.
 pub fn needs(failing: &Failing, jobs: usize) -> Vec<Necessity> {
-    let options = &failing.case.options;
-    let plan = &options.plan;
-    if plan.is_empty() {
+    needs_within(failing, jobs, Budget::UNLIMITED)
+}
+
+/// Like [`needs`], but omits the faults that are not yet tested when `budget` runs out. Removing
+/// faults tells more than moving them, so those experiments run first.
+pub(super) fn needs_within(failing: &Failing, jobs: usize, budget: Budget<'_>) -> Vec<Necessity> {
+    if failing.case.options.plan.is_empty() {
         return Vec::new();
     }
-    let events_max = failing.events * RUN_LENGTH_FACTOR + 1_000;
-    let failure_rate = |options: &Options, seeds: u64| {
-        let failed = parallel_map(jobs, seeds, |seed| {
-            // The first rerun uses the seed of the failing run, and the others use seeds 0, 1, 2
-            // and so on.
-            let seed = seed.checked_sub(1).unwrap_or(failing.case.seed);
-            let case = Case {
-                seed,
-                options: options.clone(),
-                ..failing.case
-            };
-            run_case(&case, events_max).fails_like(&failing.failure)
-        });
-        let failed = failed.into_iter().filter(|failed| *failed).count();
-        Share {
-            failed: failed as u64,
-            of: seeds,
-        }
+    let experiments = Experiments {
+        failing,
+        jobs,
+        budget,
     };
-    let faults = plan.len() as u64;
-    let seeds_max = |events: u64, experiments: u64| {
-        let runs = events / events_max;
-        (runs / (experiments * faults)).clamp(4, SEEDS_MAX)
-    };
-    // The event budget must cover two experiments per fault: one measures the failure rate with the
-    // fault, and the other measures it without the fault.
-    let removal_seeds_max = seeds_max(EVENTS_MAX, 2);
-    let mut seeds = SEEDS.min(removal_seeds_max);
-    let mut with = failure_rate(options, seeds);
-    if with.failed < seeds / 4 {
-        seeds = removal_seeds_max;
-        with = failure_rate(options, seeds);
-    }
-    // Test each fault's timing with three more experiments: start the fault earlier, start it
-    // later, and swap it with the next fault.
-    let timing_seeds = seeds.min(seeds_max(TIMING_EVENTS_MAX, 3));
-    // The faults that proved unnecessary so far, as indexes into the fault schedule `plan`. Later
-    // experiments leave them out.
-    let mut unneeded: Vec<usize> = Vec::new();
     let mut needs = Vec::new();
-    for (index, fault) in plan.iter().enumerate() {
-        let experiment = |seeds: u64, left_out: Option<usize>, change: &dyn Fn(&mut [Fault])| {
-            let mut options = options.clone();
-            change(&mut options.plan);
-            let is_removed = |other| left_out == Some(other) || unneeded.contains(&other);
-            options.plan = without_faults(&options.plan, is_removed);
-            normalize(&mut options);
-            failure_rate(&options, seeds)
-        };
-        let without = experiment(seeds, Some(index), &|_| {});
-        let moved = |numerator: u64, denominator: u64| {
-            experiment(timing_seeds, None, &|plan| {
-                if let Trigger::At(at_ns) = &mut plan[index].from {
-                    *at_ns = *at_ns * numerator / denominator;
-                }
-            })
-        };
-        let swapped = next_fault(plan, index, &unneeded).map(|next| {
-            experiment(timing_seeds, None, &|plan| {
-                let from = plan[index].from.clone();
-                plan[index].from = std::mem::replace(&mut plan[next].from, from);
-            })
-        });
-        let is_needed = without.is_far_below(with);
-        let is_ordered =
-            swapped.is_some_and(|it| it.has_enough_runs(with) && it.is_far_below(with));
-        needs.push(Necessity {
-            fault: super::describe(fault),
-            kind: fault.kind.name(),
-            need: match (is_needed, is_ordered) {
-                (false, _) => Need::NotNeeded,
-                (true, false) => Need::Needed,
-                (true, true) => Need::InThisOrder,
-            },
-            with,
-            without,
-            sooner: moved(1, 2),
-            later: moved(3, 2),
-            swapped,
-        });
-        if !is_needed && without.failed > 0 {
-            unneeded.push(index);
-            with = without;
-        }
+    let mut removed = Vec::new();
+    if experiments.remove_each(&mut needs, &mut removed).is_some() {
+        experiments.move_each(&mut needs, &removed);
     }
     needs
+}
+
+/// Reruns variants of one failing case. Each method returns `None` once the budget is spent.
+struct Experiments<'a> {
+    failing: &'a Failing,
+    jobs: usize,
+    budget: Budget<'a>,
+}
+
+impl Experiments<'_> {
+    /// Appends one result per fault to `needs`. Adds the index of each unnecessary fault to
+    /// `removed`, which later experiments leave out.
+    fn remove_each(&self, needs: &mut Vec<Necessity>, removed: &mut Vec<usize>) -> Option<()> {
+        let options = &self.failing.case.options;
+        // Each fault needs one failure rate with the fault, and one without it.
+        let seeds_max = self.seeds_max(EVENTS_MAX, 2);
+        let mut with = self.failure_rate(options, SEEDS.min(seeds_max))?;
+        if with.failed < with.of / 4 && with.of < seeds_max {
+            with = self.failure_rate(options, seeds_max)?;
+        }
+        for (index, fault) in options.plan.iter().enumerate() {
+            let left_out = [&removed[..], &[index]].concat();
+            let without = self.run(with.of, &left_out, |_| {})?;
+            let is_needed = without.is_far_below(with);
+            needs.push(Necessity {
+                fault: super::describe(fault),
+                kind: fault.kind.name(),
+                need: if is_needed {
+                    Need::Needed
+                } else {
+                    Need::NotNeeded
+                },
+                with,
+                without,
+                sooner: Share::default(),
+                later: Share::default(),
+                swapped: None,
+            });
+            if !is_needed && without.failed > 0 {
+                removed.push(index);
+                with = without;
+            }
+        }
+        Some(())
+    }
+
+    /// Fills in three more experiments per fault: swapping it with the next fault, starting it
+    /// earlier, and starting it later.
+    fn move_each(&self, needs: &mut [Necessity], removed: &[usize]) -> Option<()> {
+        let plan = &self.failing.case.options.plan;
+        let seeds_max = self.seeds_max(TIMING_EVENTS_MAX, 3);
+        for (index, it) in needs.iter_mut().enumerate() {
+            // Leave out the same faults as the run that measured `it.with`.
+            let removed = &removed[..removed.partition_point(|other| *other < index)];
+            let seeds = it.with.of.min(seeds_max);
+            if let Some(next) = next_fault(plan, index, removed) {
+                let swapped = self.run(seeds, removed, |plan| {
+                    let from = plan[index].from.clone();
+                    plan[index].from = std::mem::replace(&mut plan[next].from, from);
+                })?;
+                let is_ordered = swapped.has_enough_runs(it.with) && swapped.is_far_below(it.with);
+                if is_ordered && it.need == Need::Needed {
+                    it.need = Need::InThisOrder;
+                }
+                it.swapped = Some(swapped);
+            }
+            let moved = |numerator: u64, denominator: u64| {
+                self.run(seeds, removed, |plan| {
+                    if let Trigger::At(at_ns) = &mut plan[index].from {
+                        *at_ns = *at_ns * numerator / denominator;
+                    }
+                })
+            };
+            it.sooner = moved(1, 2)?;
+            it.later = moved(3, 2)?;
+        }
+        Some(())
+    }
+
+    /// Returns how many seeds each experiment may use, if `per_fault` experiments for every fault
+    /// share at most `events` events.
+    fn seeds_max(&self, events: u64, per_fault: u64) -> u64 {
+        let runs = events.min(self.budget.remaining()) / self.events_per_run();
+        let faults = self.failing.case.options.plan.len() as u64;
+        (runs / (per_fault * faults)).clamp(4, SEEDS_MAX)
+    }
+
+    fn events_per_run(&self) -> u64 {
+        self.failing.events * RUN_LENGTH_FACTOR + 1_000
+    }
+
+    /// Measures the failure rate after applying `change` and removing the faults in `removed`.
+    fn run(&self, seeds: u64, removed: &[usize], change: impl Fn(&mut [Fault])) -> Option<Share> {
+        let mut options = self.failing.case.options.clone();
+        change(&mut options.plan);
+        options.plan = without_faults(&options.plan, |index| removed.contains(&index));
+        normalize(&mut options);
+        self.failure_rate(&options, seeds)
+    }
+
+    fn failure_rate(&self, options: &Options, seeds: u64) -> Option<Share> {
+        let Failing { case, failure, .. } = self.failing;
+        let failed = self.budget.map_all(self.jobs, seeds, |seed| {
+            // The first rerun uses the seed of the failing run, and the others use 0, 1, 2 and so on.
+            let case = Case {
+                seed: seed.checked_sub(1).unwrap_or(case.seed),
+                options: options.clone(),
+                ..*case
+            };
+            run_case(&case, self.events_per_run()).fails_like(failure)
+        })?;
+        Some(Share {
+            failed: failed.into_iter().filter(|failed| *failed).count() as u64,
+            of: seeds,
+        })
+    }
 }
 
 /// Returns the index of the first fault that starts after the fault `plan[index]`. Ignores the

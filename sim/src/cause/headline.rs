@@ -3,8 +3,7 @@
 
 use std::fmt;
 
-use super::{Cause, Need, Origin, fault_label};
-use crate::check::source_hints::source_paths;
+use super::{Attribution, Cause, Need, Origin, describe, fault_label};
 use crate::options::Options;
 use crate::record::{EventKind, Record};
 use crate::run::{ASSERTED, Failure, PANICKED};
@@ -18,6 +17,8 @@ const EVIDENCE_CHARS_MAX: usize = 220;
 /// message loss, that were enabled during the run (see [`background_faults`]). The analysis did not
 /// test whether the failure depends on each of these faults.
 const UNTESTED: &str = "Also enabled, and possibly needed";
+
+const NOT_ANALYZED: &str = "unknown, because this run was not analyzed";
 
 /// The five lines that start every failure report. `Display` prints them with their labels and
 /// without a final newline.
@@ -54,7 +55,7 @@ impl Headline {
             anomaly,
             evidence: one_line(&evidence),
             faults: not_analyzed(record),
-            hint: hint(failure),
+            hint: panic_location(failure).unwrap_or_else(|| NOT_ANALYZED.to_owned()),
             command: command.into(),
         }
     }
@@ -67,10 +68,16 @@ impl Headline {
         let needed = cause.faults.iter().filter(|it| it.need != Need::NotNeeded);
         let names: Vec<_> = needed.map(|it| it.fault.as_str()).collect();
         let is_ordered = cause.faults.iter().any(|it| it.need == Need::InThisOrder);
-        let background = background_faults(&minimized.case.options).join(", ");
+        let options = &minimized.case.options;
+        let untested = options.plan.iter().skip(cause.faults.len()).map(describe);
+        let background = background_faults(options).into_iter().map(str::to_owned);
+        let background = untested.chain(background).collect::<Vec<_>>().join(", ");
         let needed = list_faults(&names, is_ordered);
         self.faults = match (names.is_empty(), background.is_empty()) {
             (true, true) => "none".to_owned(),
+            (true, false) if cause.faults.len() < options.plan.len() => {
+                format!("not determined within the time limit. Possibly needed: {background}")
+            }
             (true, false) => format!("no scheduled fault. {UNTESTED}: {background}"),
             (false, true) => needed,
             (false, false) => format!("{needed}. {UNTESTED}: {background}"),
@@ -82,7 +89,19 @@ impl Headline {
     #[must_use]
     pub fn with_origin(mut self, origin: &Origin) -> Self {
         let (event, step_kind) = (origin.event, origin.occasion);
-        self.hint = format!("event {event}, {step_kind}; {}", hint(&origin.damage));
+        let location = panic_location(&origin.damage);
+        let location = location.as_deref().unwrap_or("the module is unknown");
+        self.hint = format!("event {event}, {step_kind}; {location}");
+        self
+    }
+
+    /// Sets the "Where to look" line to the phase and the modules that caused the failure.
+    #[must_use]
+    pub fn with_attribution(mut self, attribution: &Attribution) -> Self {
+        if attribution.modules.is_empty() {
+            return self.with_origin(&attribution.origin);
+        }
+        self.hint = attribution.to_string();
         self
     }
 
@@ -132,9 +151,9 @@ fn not_analyzed(record: &Record) -> String {
         }
     }
     match kinds.is_empty() {
-        true => "unknown, because this run was not analyzed".to_owned(),
+        true => NOT_ANALYZED.to_owned(),
         false => format!(
-            "unknown, because this run was not analyzed (injected before the failure: {})",
+            "{NOT_ANALYZED} (injected before the failure: {})",
             kinds.join(", ")
         ),
     }
@@ -167,22 +186,14 @@ fn background_faults(options: &Options) -> Vec<&'static str> {
     enabled.map(|(_, name)| name).collect()
 }
 
-/// Returns the source code location where the user should start debugging `failure`. For a property
-/// violation, the location is only a guess, because the bug may be anywhere.
-fn hint(failure: &Failure) -> String {
-    let paths = match &*failure.checker {
-        PANICKED | ASSERTED => {
-            return match failure.signature().trim_end_matches(':') {
-                "" => "source location unknown".to_owned(),
-                location => format!("{location} (location of the {})", failure.checker),
-            };
-        }
-        property => source_paths(property),
-    };
-    match paths {
-        [] => "source location unknown".to_owned(),
-        paths => format!("try {} (a hint based on the property)", paths.join(" or ")),
-    }
+/// Returns the source location of a panic or a failed assertion.
+fn panic_location(failure: &Failure) -> Option<String> {
+    let kind = [PANICKED, ASSERTED]
+        .into_iter()
+        .find(|it| *it == failure.checker)?;
+    let signature = failure.signature();
+    let location = Some(signature.trim_end_matches(':')).filter(|it| !it.is_empty())?;
+    Some(format!("{location} (location of the {kind})"))
 }
 
 #[cfg(test)]
@@ -203,7 +214,7 @@ mod tests {
         assert_eq!(text.lines().count(), 5, "{text}");
         assert!(text.lines().all(|it| it.chars().count() < 240), "{text}");
         assert!(text.contains("Faults needed: unknown, because"), "{text}");
-        assert!(text.contains("(a hint based on the property)"), "{text}");
+        assert!(text.contains("Where to look: unknown, because"), "{text}");
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub fn describe(fault: &Fault) -> String {
         Trigger::At(at_ns) => format!("at {}", seconds(*at_ns)),
         Trigger::When { predicate, .. } => format!("when {}", predicate.text),
     };
-    let (label, preposition) = label_and_preposition(fault.kind.name());
+    let (label, preposition) = label_and_preposition(fault.kind_name());
     match fault.kind.spec().targets_all {
         true => format!("{label} {from}"),
         false => format!("{label} {preposition} {target} {from}"),

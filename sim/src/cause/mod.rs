@@ -9,6 +9,9 @@
 //! | File | Provides |
 //! |---|---|
 //! | `origin.rs` | the step that first made a member's state invalid, and the check that shows it |
+//! | `damage.rs` | the part of a member's state that is invalid |
+//! | `phases.rs` | the phase of a node's step that made it invalid |
+//! | `attribution.rs` | the modules that can contain the bug |
 //! | `ablation.rs` | the faults that the failure needs, and whether their order matters |
 //! | `nearest.rs` | the failure probability over time, and the closest passing run |
 //! | `difference.rs` | the first event and member state in which a passing run differs |
@@ -18,22 +21,27 @@
 //! | `labels.rs` | human-readable descriptions of faults |
 
 mod ablation;
+mod attribution;
+mod damage;
 mod difference;
 mod groups;
 mod headline;
 mod labels;
 mod nearest;
 mod origin;
+mod phases;
 #[cfg(test)]
 mod tests;
 pub mod text;
 
+use crate::budget::Budget;
 use crate::decisions::{self, Edits, Log, Resample};
 use crate::options::Case;
 use crate::shrink::{Failing, Trial, run_case};
 
 pub use crate::labels::fault_label;
 pub use ablation::{Necessity, Need, Share, needs};
+pub use attribution::Attribution;
 pub use difference::{Difference, State, compare};
 pub use groups::{Group, group};
 pub use headline::Headline;
@@ -49,7 +57,7 @@ pub struct Cause {
     /// detected.
     pub origin: Origin,
     /// For each scheduled fault, whether the failure still occurs without it. The order is that of
-    /// the run's fault schedule.
+    /// the run's fault schedule. The last faults are missing if the budget ran out.
     pub faults: Vec<Necessity>,
     /// The estimated probability that the run will fail later, at evenly spaced events of the run.
     /// Each estimate comes from reruns that replay the run up to that event, and then make new
@@ -67,16 +75,31 @@ impl Cause {
         Self::with_faults(failing, needs(failing, jobs), jobs)
     }
 
+    /// Like [`Self::find`], but leaves out the results for which `budget` is too small. `origin`
+    /// must be the origin of `failing`.
+    pub fn find_within(failing: &Failing, origin: Origin, jobs: usize, budget: Budget<'_>) -> Self {
+        let faults = ablation::needs_within(failing, jobs, budget.share(70));
+        Self::with_origin(failing, origin, faults, jobs, budget)
+    }
+
     /// Like [`Self::find`], but takes the result of [`needs`] as `faults` instead of computing it.
-    /// That result says which faults the failure depends on, and computing it again would rerun the
-    /// simulation.
     pub(crate) fn with_faults(failing: &Failing, faults: Vec<Necessity>, jobs: usize) -> Self {
         let origin =
             Origin::find(&failing.case).expect("a failing case fails again when it is replayed");
-        let curve = nearest::curve(failing, jobs);
-        let nearest = nearest::by_single_choice(failing, origin.event)
-            .or_else(|| nearest::by_last_passing_branch(failing, &curve, jobs))
-            .or_else(|| nearest::by_removing_fault(failing, &faults));
+        Self::with_origin(failing, origin, faults, jobs, Budget::UNLIMITED)
+    }
+
+    fn with_origin(
+        failing: &Failing,
+        origin: Origin,
+        faults: Vec<Necessity>,
+        jobs: usize,
+        budget: Budget<'_>,
+    ) -> Self {
+        let curve = nearest::curve(failing, jobs, budget.share(50));
+        let nearest = nearest::by_single_choice(failing, origin.event, budget.share(50))
+            .or_else(|| nearest::by_last_passing_branch(failing, &curve, jobs, budget.share(80)))
+            .or_else(|| nearest::by_removing_fault(failing, &faults, budget));
         let difference = nearest.as_ref().and_then(|it| compare(failing, it));
         Self {
             origin,

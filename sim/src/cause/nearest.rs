@@ -11,11 +11,12 @@
 //! that starts latest, and minimizes the set of choices that this branch changes.
 
 use super::{Share, branch, event_budget};
+use crate::budget::Budget;
 use crate::decisions::{Decision, Edits, Resample, SOURCES};
 use crate::options::Case;
 use crate::random::Purpose;
 use crate::record::record;
-use crate::shrink::{Failing, parallel_map, without_faults};
+use crate::shrink::{Failing, without_faults};
 
 use super::ablation::{Necessity, Need};
 
@@ -62,7 +63,14 @@ pub struct Nearest {
 /// `origin_event` is the event at which the simulated state first became invalid. The search
 /// ignores choices after that event, because changing them could only hide the failure, not prevent
 /// it.
-pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<Nearest> {
+pub(super) fn by_single_choice(
+    failing: &Failing,
+    origin_event: u64,
+    budget: Budget<'_>,
+) -> Option<Nearest> {
+    if budget.is_spent() {
+        return None;
+    }
     let mut case = failing.case.clone();
     // Raise the message loss rate to at least one per million. At this rate, practically no message
     // is lost. But the simulator now makes a random drop-or-deliver choice for every message, and
@@ -92,7 +100,9 @@ pub(super) fn by_single_choice(failing: &Failing, origin_event: u64) -> Option<N
         let values = [0, u64::MAX].into_iter();
         values.map(move |value| (draw, value))
     });
-    let mut alterations = alterations.take(runs_max as usize);
+    let mut alterations = alterations
+        .take(runs_max as usize)
+        .take_while(|_| !budget.is_spent());
     alterations.find_map(|(draw, value)| {
         let decision = Decision {
             purpose: draw.purpose,
@@ -124,16 +134,17 @@ fn try_passing_branch(failing: &Failing, event: u64, salt: u64) -> Option<Edits>
 /// Estimates how the probability of the failure changes over the course of the run. Picks several
 /// evenly spaced events. For each event, replays the run up to that event and continues with new
 /// random choices. Repeats this several times per event, and counts how often the failure recurs.
-pub(super) fn curve(failing: &Failing, jobs: usize) -> Vec<Likelihood> {
-    let runs = EVENTS_MAX / event_budget(failing);
+pub(super) fn curve(failing: &Failing, jobs: usize, budget: Budget<'_>) -> Vec<Likelihood> {
+    let runs = EVENTS_MAX.min(budget.remaining()) / event_budget(failing);
     let point_count = CURVE_POINTS
         .min(failing.events)
         .min((runs / BRANCHES_PER_POINT).max(4));
     let event_of = |point: u64| failing.events * point / point_count;
-    let failed = parallel_map(jobs, point_count * BRANCHES_PER_POINT, |number| {
+    let failed = budget.map_all(jobs, point_count * BRANCHES_PER_POINT, |number| {
         let (point, salt) = (number / BRANCHES_PER_POINT, number % BRANCHES_PER_POINT);
         u64::from(try_passing_branch(failing, event_of(point), salt).is_none())
     });
+    let failed = failed.unwrap_or_default();
     let points = (0..).zip(failed.chunks(BRANCHES_PER_POINT as usize));
     let points = points.map(|(point, failed)| Likelihood {
         event: event_of(point),
@@ -154,6 +165,7 @@ pub(super) fn by_last_passing_branch(
     failing: &Failing,
     curve: &[Likelihood],
     jobs: usize,
+    budget: Budget<'_>,
 ) -> Option<Nearest> {
     let try_branch = |event, salt| try_passing_branch(failing, event, salt);
     let can_pass = |it: &Likelihood| it.share.failed < it.share.of;
@@ -166,16 +178,16 @@ pub(super) fn by_last_passing_branch(
     let mut failing_event = curve.get(last + 1).map_or(failing.events, |it| it.event);
     while passing_event + 1 < failing_event {
         let middle = passing_event + (failing_event - passing_event) / 2;
-        let passed = parallel_map(jobs, BRANCHES_PER_POINT, |salt| {
-            try_branch(middle, salt).is_some()
-        });
-        match passed.contains(&true) {
+        let passed = budget.find_first(jobs, BRANCHES_PER_POINT, |salt| try_branch(middle, salt));
+        match passed.is_some() {
             true => passing_event = middle,
             false => failing_event = middle,
         }
     }
-    let edits = (0..BRANCHES_PER_POINT).find_map(|salt| try_branch(passing_event, salt))?;
-    let edits = minimize_edits(failing, edits);
+    let (_, edits) = budget.find_first(jobs, BRANCHES_PER_POINT, |salt| {
+        try_branch(passing_event, salt)
+    })?;
+    let edits = minimize_edits(failing, edits, budget);
     Some(Nearest {
         case: failing.case.clone(),
         change: describe(&edits),
@@ -187,7 +199,7 @@ pub(super) fn by_last_passing_branch(
 /// Minimizes `edits` by delta debugging. Each edit overrides one random choice, and together the
 /// edits turn the failing run into a passing one. This function keeps removing groups of edits, as
 /// long as the run still passes without them.
-fn minimize_edits(failing: &Failing, edits: Edits) -> Edits {
+fn minimize_edits(failing: &Failing, edits: Edits, budget: Budget<'_>) -> Edits {
     let passes = |edits: &[(Decision, u64)]| {
         let edits = edits.iter().copied().collect();
         let (trial, _) = branch(&failing.case, &edits, None, event_budget(failing));
@@ -198,7 +210,7 @@ fn minimize_edits(failing: &Failing, edits: Edits) -> Edits {
     let (mut size, mut runs) = (kept.len().div_ceil(2), 0);
     while size > 0 && runs < runs_max {
         let mut start = 0;
-        while start < kept.len() && runs < runs_max {
+        while start < kept.len() && runs < runs_max && !budget.is_spent() {
             let end = (start + size).min(kept.len());
             let fewer = [&kept[..start], &kept[end..]].concat();
             runs += 1;
@@ -244,13 +256,18 @@ fn describe(edits: &Edits) -> String {
 /// Searches for a passing run by removing one fault at a time from the failing run. Only faults
 /// that the failure may depend on are tried, latest first. This search is the fallback if changing
 /// the run's random choices does not make it pass.
-pub(super) fn by_removing_fault(failing: &Failing, faults: &[Necessity]) -> Option<Nearest> {
+pub(super) fn by_removing_fault(
+    failing: &Failing,
+    faults: &[Necessity],
+    budget: Budget<'_>,
+) -> Option<Nearest> {
     let plan = &failing.case.options.plan;
-    let mut needed: Vec<_> = (0..plan.len())
+    let mut needed: Vec<_> = (0..faults.len())
         .filter(|index| faults[*index].need != Need::NotNeeded)
         .collect();
     needed.sort_by_key(|index| plan[*index].from.latest_ns());
-    needed.into_iter().rev().find_map(|index| {
+    let mut needed = needed.into_iter().rev().take_while(|_| !budget.is_spent());
+    needed.find_map(|index| {
         let mut case = failing.case.clone();
         case.options.plan = without_faults(plan, |other| other == index);
         let (trial, _) = branch(&case, &Edits::new(), None, event_budget(failing));

@@ -13,6 +13,7 @@
 
 use quorate_core::types::MemberId;
 
+use super::damage::Damage;
 use crate::options::Case;
 use crate::record::Record;
 use crate::run::{Failure, failure_of};
@@ -58,21 +59,7 @@ impl Origin {
     /// there is no such step, returns the point at which the failure was detected. Returns `None`
     /// if the run passes.
     pub fn find(case: &Case) -> Option<Self> {
-        let (mut steps, mut step_kind) = (0_u64, StepKind::Other);
-        let (failure, event) = run_while(case, |world| {
-            (steps, step_kind) = (steps + 1, world.next_step_kind());
-            true
-        });
-        let at_failure = Self {
-            event,
-            occasion: step_kind,
-            damage: failure?,
-            is_latent: false,
-        };
-        let latent = steps
-            .checked_sub(1)
-            .and_then(|step| find_latent_damage(case, step));
-        Some(latent.unwrap_or(at_failure))
+        locate(case).map(|it| it.origin)
     }
 
     /// Describes when and how the run first went wrong, using the member names in `record`.
@@ -94,10 +81,41 @@ impl Origin {
     }
 }
 
+/// An [`Origin`], and the details that are needed to replay its step.
+pub(super) struct Located {
+    pub(super) origin: Origin,
+    /// The one-based number of the step.
+    pub(super) step: u64,
+    /// The member that the step damaged, if the damage was latent.
+    pub(super) member: Option<MemberId>,
+}
+
+pub(super) fn locate(case: &Case) -> Option<Located> {
+    let (mut steps, mut step_kind) = (0_u64, StepKind::Other);
+    let (failure, event) = run_while(case, |world| {
+        (steps, step_kind) = (steps + 1, world.next_step_kind());
+        true
+    });
+    let at_failure = Located {
+        origin: Origin {
+            event,
+            occasion: step_kind,
+            damage: failure?,
+            is_latent: false,
+        },
+        step: steps,
+        member: None,
+    };
+    let latent = steps
+        .checked_sub(1)
+        .and_then(|step| find_latent_damage(case, step));
+    Some(latent.unwrap_or(at_failure))
+}
+
 /// Finds the simulation step at which a member's state first became invalid. Considers only the
 /// members whose state is still invalid after step number `step`. Returns `None` if there is no
 /// such member.
-fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
+fn find_latent_damage(case: &Case, step: u64) -> Option<Located> {
     let last = inspect(case, &[step]).pop();
     let mut earliest = last.filter(|it| !it.damaged.is_empty())?;
     let mut last_clean_step = 0;
@@ -121,11 +139,16 @@ fn find_latent_damage(case: &Case, step: u64) -> Option<Origin> {
             earliest = earlier;
         }
     }
-    Some(Origin {
-        event: earliest.event,
-        occasion: earliest.step_kind,
-        damage: earliest.damaged.swap_remove(0).1,
-        is_latent: true,
+    let (member, damage) = earliest.damaged.swap_remove(0);
+    Some(Located {
+        origin: Origin {
+            event: earliest.event,
+            occasion: earliest.step_kind,
+            damage,
+            is_latent: true,
+        },
+        step: earliest.step,
+        member: Some(member),
     })
 }
 
@@ -153,15 +176,15 @@ fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspection> {
 /// each paired with its failure.
 fn damaged_members(world: &mut World) -> Vec<(MemberId, Failure)> {
     let damaged = world.members().into_iter().filter_map(|member| {
-        let damage = failure_of(|| world.inspect(member).err())?;
-        Some((member, damage))
+        let damage = Damage::of_member(world, member)?;
+        Some((member, damage.failure))
     });
     damaged.collect()
 }
 
 /// Runs `case` while `should_continue` returns `true`. Returns the failure, if any, and the number
 /// of events.
-fn run_while(
+pub(super) fn run_while(
     case: &Case,
     should_continue: impl FnMut(&mut World) -> bool,
 ) -> (Option<Failure>, u64) {

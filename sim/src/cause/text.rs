@@ -72,9 +72,19 @@ pub fn explain(cause: &Cause, minimized: &Failing, faults_before: usize) -> Stri
     let (_, record) = record(|| run_case(&minimized.case, u64::MAX));
     let mut text = format!("{}.\n", cause.origin.sentence(&record));
     text += &format!(
-        "Scheduled faults: {faults_before} in the original run, {} needed.\n",
+        "Scheduled faults: {faults_before} in the original run, {} needed",
         cause.needed().len()
     );
+    text += &match minimized
+        .case
+        .options
+        .plan
+        .len()
+        .saturating_sub(cause.faults.len())
+    {
+        0 => ".\n".to_owned(),
+        untested => format!(", {untested} not tested within the time limit.\n"),
+    };
     text += &format!("{}\n", turning_point(cause, minimized));
     if let (Some(nearest), Some(difference)) = (&cause.nearest, &cause.difference) {
         text += &format!("\nClosest passing run: {}.\n", nearest.change);
@@ -123,6 +133,7 @@ fn turning_point(cause: &Cause, minimized: &Failing) -> String {
             Some(percent @ 80..) => format!(
                 "The failure hardly depends on the seed: with the same faults, {percent}% of other seeds fail too."
             ),
+            None => "The chance of failure was not measured within the time limit.".to_owned(),
             _ => "No single event makes the failure much more likely.".to_owned(),
         },
     }

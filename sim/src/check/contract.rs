@@ -124,7 +124,10 @@ pub fn check_error(
         (RequestError::LeaseNotFound, RequestCategory::Proposal { puts, revokes, .. }) => {
             puts || revokes
         }
-        (RequestError::LeaseExist, RequestCategory::Proposal { grants, .. }) => grants,
+        (
+            RequestError::LeaseExist | RequestError::LeaseTTLTooLarge,
+            RequestCategory::Proposal { grants, .. },
+        ) => grants,
         (RequestError::KeyNotFound, RequestCategory::Proposal { puts, .. }) => puts,
         (RequestError::NoSpace, RequestCategory::Proposal { puts, grants, .. }) => puts || grants,
         (RequestError::RequestTooManyRequests, _) => true,

@@ -118,6 +118,11 @@ impl Leases {
         self.rate_max = self.rate_max.max(rate);
     }
 
+    /// Returns the highest clock rate that any member has had, in parts per million.
+    pub(crate) fn rate_max(&self) -> u64 {
+        self.rate_max
+    }
+
     /// Records that a client has requested the revocation of `lease`.
     pub fn on_revoke_requested(&mut self, lease: i64) {
         self.revoke_requested.insert(lease);

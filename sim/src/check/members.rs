@@ -59,6 +59,11 @@ impl Members {
         changes.then_some(after)
     }
 
+    /// Returns the IDs of the members that have been removed, ascending.
+    pub(crate) fn removed(&self) -> impl Iterator<Item = MemberId> {
+        self.removed.iter().copied()
+    }
+
     /// Returns whether `holds` is true for a majority of the voters.
     pub fn have_quorum(&self, holds: impl Fn(MemberId) -> bool) -> bool {
         2 * self.voters.iter().filter(|voter| holds(**voter)).count() > self.voters.len()

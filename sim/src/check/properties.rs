@@ -194,7 +194,7 @@ const ALL: &[Property] = &[
     property(
         "state.content",
         "Data inconsistency",
-        "A member's keys and their history match the reference model, and HashKV is the same on all members.",
+        "A member's keys, history, leases, alarms and member attributes match the reference model, and HashKV is the same on all members.",
     ),
     property(
         "linearizable.write",
@@ -382,9 +382,74 @@ const ALL: &[Property] = &[
         "A request fails only with an error that is valid for its type and for the state of the cluster.",
     ),
     property(
+        "contract.retention",
+        "Wrong auto-compaction",
+        "Auto-compaction keeps the configured period or number of revisions, and not much more.",
+    ),
+    property(
         "contract.output",
         "Core output contract violation",
         "The core honors its contract with the server: WAL writes are consecutive, the snapshots that it sends are readable, and it never stops without cause.",
+    ),
+    property(
+        "timely.leader",
+        "Unstable leadership",
+        "In a healthy cluster, the leader does not step down and no member starts an election.",
+    ),
+    property(
+        "timely.apply",
+        "Replication lag",
+        "In a healthy cluster, every member applies a committed entry without waiting for a heartbeat or another write.",
+    ),
+    property(
+        "timely.request",
+        "Slow request",
+        "In a healthy cluster, a request completes without waiting for a heartbeat, a retry or another request.",
+    ),
+    property(
+        "timely.watch",
+        "Delayed watch event",
+        "A member offers a watch its events as soon as it has applied them.",
+    ),
+    property(
+        "timely.progress",
+        "Missed or mistimed progress notification",
+        "A synced watch receives current progress notifications on request, and periodically if it enabled them.",
+    ),
+    property(
+        "timely.lease",
+        "Mistimed lease expiry or checkpoint",
+        "In a healthy cluster, a lease is revoked as soon as it expires, and a long lease is checkpointed at the configured interval.",
+    ),
+    property(
+        "timely.checkpoint",
+        "Mistimed checkpoint",
+        "A member starts a checkpoint when its log is long enough or its oldest unsaved change is old enough, and not earlier without cause.",
+    ),
+    property(
+        "timely.purge",
+        "Mistimed WAL purge",
+        "A finished checkpoint releases the WAL entries that it covers, except those that follow a recently sent snapshot.",
+    ),
+    property(
+        "timely.hash-check",
+        "Mistimed corruption check",
+        "Once per configured interval, the leader compares all data, and the newest compaction of which it has an unverified hash.",
+    ),
+    property(
+        "timely.policy",
+        "Mistimed automatic action",
+        "The leader promotes a learner, removes a dead voter or leaves a slow disk no earlier and not much later than configured.",
+    ),
+    property(
+        "timely.lifecycle",
+        "Mistimed member startup or exit",
+        "A member of a healthy cluster publishes its name and client URLs promptly, and a removed member exits one second after it applies its removal.",
+    ),
+    property(
+        "token.changes",
+        "Wrong auth token change",
+        "A member issues and invalidates auth tokens exactly as its new entries require, also when a snapshot replaces those entries.",
     ),
 ];
 

@@ -31,6 +31,9 @@ pub struct Confirmations {
     heartbeat_acks: BTreeMap<(MemberId, MemberId), (u64, u64)>,
     /// The members that have sent a ReadIndex heartbeat.
     read_index_senders: BTreeSet<MemberId>,
+    /// For each member, the times at which it changed to another Raft configuration, as (time in
+    /// nanoseconds, applied index).
+    reconfigurations: BTreeMap<MemberId, Vec<(u64, u64)>>,
 }
 
 impl Confirmations {
@@ -40,6 +43,12 @@ impl Confirmations {
         if message.kind() == Ok(MessageType::MsgHeartbeat) && !message.context.is_empty() {
             self.read_index_senders.insert(MemberId(message.from));
         }
+    }
+
+    /// Records that `member` uses the configuration at index `applied` from `now_ns` on.
+    pub(crate) fn on_configuration(&mut self, member: MemberId, now_ns: u64, applied: u64) {
+        let changes = self.reconfigurations.entry(member).or_default();
+        changes.push((now_ns, applied));
     }
 
     /// Records the delivery of `message`, which was sent at `sent_ns`, if it is a heartbeat
@@ -81,9 +90,12 @@ impl Confirmations {
             let ack = self.heartbeat_acks.get(&(leader, member));
             member == leader || ack.is_some_and(|ack| *ack >= (term, arrived_ns))
         };
-        // The membership may have changed since the request arrived. Accept the confirmations if
-        // they form a quorum in any configuration that the cluster has had.
-        let is_confirmed = history.since(0).any(|it| it.have_quorum(confirms));
+        // The leader may have applied membership changes since the request arrived, so accept a
+        // quorum of the configuration that it had at that time, or of any later one.
+        let changes = self.reconfigurations.get(&leader).into_iter().flatten();
+        let at_arrival = changes.rev().find(|(at_ns, _)| *at_ns < arrived_ns);
+        let applied = at_arrival.map_or(0, |(_, applied)| *applied);
+        let is_confirmed = history.since(applied).any(|it| it.have_quorum(confirms));
         facts.expect("raft.confirmed", is_confirmed, || {
             let how = match self.read_index_senders.contains(&leader) {
                 true => "relied on outdated or too few heartbeat responses",
@@ -131,6 +143,8 @@ pub(crate) fn check_term(
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry};
+
     use super::*;
     use crate::check::fixtures::*;
 
@@ -141,6 +155,23 @@ mod tests {
         check_not_deposed(&mut facts, A, 6, 5).unwrap();
         let stale = check_not_deposed(&mut facts, A, 4, 5).unwrap_err();
         assert_eq!(stale.property, "raft.confirmed");
+    }
+
+    #[test]
+    fn detects_read_confirmed_only_by_an_outdated_configuration() {
+        let mut history = MembershipHistory::new(&[A]);
+        let add = ConfChange::new(
+            0,
+            ConfChangeType::ConfChangeAddNode,
+            B.0,
+            Default::default(),
+        );
+        history.push(&Entry::conf_change(1, 5, &add));
+        let mut confirmations = Confirmations::default();
+        confirmations.on_configuration(A, 100, 5);
+        let check = |arrived_ns| confirmations.check(&mut Facts::new(), &history, A, 1, arrived_ns);
+        check(90).unwrap();
+        assert_eq!(violated(check(110)), "raft.confirmed");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::cmp::Ordering;
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -65,6 +66,21 @@ impl WatchChecker {
     pub fn outstanding<'a>(&'a self, ledger: &'a Ledger) -> impl Iterator<Item = &'a Change> {
         let changes = ledger.model().changes_from(self.next.max(1));
         changes.iter().filter(|change| self.matches_filter(change))
+    }
+
+    /// Returns the first change within `revisions` that this watch must still receive.
+    pub(crate) fn first_undelivered<'a>(
+        &self,
+        ledger: &'a Ledger,
+        revisions: RangeInclusive<i64>,
+    ) -> Option<&'a Change> {
+        let changes = ledger
+            .model()
+            .changes_from(self.next.max(*revisions.start()));
+        let mut changes = changes
+            .iter()
+            .take_while(|it| it.kv.mod_revision <= *revisions.end());
+        changes.find(|change| self.matches_filter(change) && !is_compacted_away(ledger, change))
     }
 
     /// Checks a watch response and advances [`Self::next`].

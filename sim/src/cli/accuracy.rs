@@ -1,6 +1,7 @@
-//! Implements two commands that test the simulator's failure analysis by injecting known bugs:
+//! Implements three commands that test the simulator's failure analysis by injecting known bugs:
 //!
 //! - `museum --causes` measures how accurately the simulator finds the cause of a failure.
+//! - `museum --modules` measures how often a report names the module that contains the bug.
 //! - `museum --groups` measures how accurately it groups failures by cause.
 
 use std::path::Path;
@@ -8,9 +9,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use quorate_sim::budget;
+use quorate_sim::cause::Attribution;
 use quorate_sim::museum::{
-    BugTarget, Detection, Diagnosis, Grouping, SEARCH_SEED_STRIDE, parallel_for_each,
+    BugTarget, Detection, Diagnosis, Grouping, SEARCH_SEED_STRIDE, Verdict, parallel_for_each, site,
 };
+use quorate_sim::parallel::parallel_map;
 
 use super::case_source::CaseSource;
 use super::output::ProgressTimer;
@@ -18,6 +21,11 @@ use super::{artifacts, emit, exit_code};
 
 /// The approximate CPU time allowed for minimizing one failing run.
 const SHRINK_LIMIT: Duration = Duration::from_secs(60);
+/// The same limit for `museum --modules`. It is small, because the module must be right for a run of
+/// any length.
+const MODULES_SHRINK_LIMIT: Duration = Duration::from_millis(200);
+/// The percentage of the bugs for which `museum --modules` must name the right module.
+const RIGHT_PERCENT_MIN: usize = 80;
 /// The tolerance of the test for root-cause analysis. The analysis names the simulation event at
 /// which a failure originated. That result counts as correct if it is within this many events of
 /// the event at which the injected bug triggered.
@@ -78,7 +86,14 @@ fn write_reports(out: &Path, target: &BugTarget, detection: &Detection, diagnosi
     let (minimized, cause) = (&diagnosis.small, &diagnosis.cause);
     let written = target.with_bug(|| {
         let original = source.repro(detection.seed);
-        artifacts::write_analysis(&directory, minimized, cause, diagnosis.before.0, &original)
+        let attribution = Attribution::find(&minimized.case).expect("the minimized run fails");
+        artifacts::write_analysis(
+            &directory,
+            minimized,
+            (cause, &attribution),
+            diagnosis.before.0,
+            &original,
+        )
     });
     if let Err(error) = written {
         eprintln!("{}", artifacts::write_error(&directory, &error));
@@ -144,6 +159,44 @@ fn summarize(rows: &[Row<'_>]) -> bool {
          origin: within {DISTANCE_MAX} events of where the bug triggered for {near} bugs; {locating}"
     ));
     correct == all
+}
+
+/// Compares the modules that a report names with the file that contains each bug. Fails if any
+/// report is wrong, or if too few are right.
+pub(super) fn check_modules(targets: &[BugTarget], seeds_max: u64, jobs: usize) -> ExitCode {
+    emit(format_args!(
+        "bug  verdict  {:<36}  {:<21}  phase (evidence)",
+        "actual file", "named modules"
+    ));
+    let verdicts = parallel_map(jobs, targets.len() as u64, |index| {
+        let target = &targets[index as usize];
+        let (id, bug) = (target.exhibit.id, target.exhibit.bug);
+        let detection = target.find_failure(SEARCH_SEED_STRIDE, seeds_max);
+        let events_max = budget::events_in(MODULES_SHRINK_LIMIT);
+        let Some(both) = detection.and_then(|it| target.attribute(&it, events_max)) else {
+            emit(format_args!("{id}  no reproducible failure found"));
+            return Verdict::Unknown;
+        };
+        let worse = both.iter().max_by_key(|it| Verdict::of(it, bug));
+        let worse = worse.expect("there are two attributions");
+        let verdict = Verdict::of(worse, bug);
+        let modules: Vec<_> = worse.modules.iter().map(|it| it.name()).collect();
+        emit(format_args!(
+            "{id}  {:<7}  {:<36}  {:<21}  {} ({})",
+            format!("{verdict:?}").to_lowercase(),
+            site(bug),
+            modules.join(", "),
+            worse.phase.unwrap_or("unknown"),
+            worse.basis,
+        ));
+        verdict
+    });
+    let [right, unknown, wrong] = [Verdict::Right, Verdict::Unknown, Verdict::Wrong]
+        .map(|verdict| verdicts.iter().filter(|it| **it == verdict).count());
+    emit(format_args!(
+        "{right} right, {unknown} unknown, {wrong} wrong"
+    ));
+    exit_code(wrong == 0 && right * 100 >= verdicts.len() * RIGHT_PERCENT_MIN)
 }
 
 /// Tests the grouping of failures by cause. Injects each bug in `targets` to collect failing runs,

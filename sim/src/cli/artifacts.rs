@@ -7,17 +7,19 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use quorate_sim::cause::{Cause, Headline, Need, text};
+use quorate_sim::budget::Budget;
+use quorate_sim::cause::{Attribution, Cause, Headline, Need, text};
 use quorate_sim::page::{self, Findings, HtmlReport};
 use quorate_sim::record::record;
 use quorate_sim::run::Failure;
 use quorate_sim::scenario::{Scenario, write};
 use quorate_sim::shrink::{Failing, Shrinker, run_case};
+use quorate_sim::version;
 
 use super::case_source::CaseSource;
 use super::explain::explain;
 use super::failures::Failed;
-use super::interrupt;
+use super::limit::Limit;
 use super::output::{ProgressTimer, count, emit_field};
 
 /// The file name of a failure's HTML report.
@@ -46,17 +48,29 @@ pub(super) fn write_initial_report(
     out: &Path,
     failed: &Failed<'_>,
 ) -> (Headline, Result<PathBuf, String>) {
+    write_unminimized(out, failed, None)
+}
+
+/// Like [`write_initial_report`], but includes the attribution of the failure, if there is one.
+pub(super) fn write_unminimized(
+    out: &Path,
+    failed: &Failed<'_>,
+    attribution: Option<&Attribution>,
+) -> (Headline, Result<PathBuf, String>) {
     let (source, seed, failure) = (failed.source, failed.seed, &failed.failure);
     let (report, record) = record(|| source.run(seed, false));
     let command = source.repro(seed);
     let headline = Headline::new(failure, &record, &command);
+    let headline = attribution
+        .into_iter()
+        .fold(headline, Headline::with_attribution);
     let directory = directory(out, source, seed);
     let write = || {
         if report.failure.is_none() {
             return Err(io::Error::other("the seed passed when it was rerun"));
         }
         fs::create_dir_all(&directory)?;
-        let details = text::first_look(failure, &record);
+        let details = preamble(attribution) + &text::first_look(failure, &record);
         let schedule = explain(source, seed);
         let shrink = source.command(&format!("shrink {seed}"));
         let report = format!(
@@ -73,10 +87,25 @@ pub(super) fn write_initial_report(
             failure: Some(failure),
             findings: Findings::default(),
         };
-        page::write(&directory.join(HTML_REPORT), &html)
+        page::write_with_headline(&directory.join(HTML_REPORT), &html, &headline)
     };
     let written = write().map_err(|error| write_error(&directory, &error));
     (headline, written.map(|()| directory))
+}
+
+/// Returns the lines of a text report that directly follow its summary.
+fn preamble(attribution: Option<&Attribution>) -> String {
+    let diagnosis = attribution.map(|it| format!("Diagnosis: {}\n", it.reason));
+    let diagnosis = diagnosis.unwrap_or_default();
+    format!("Simulator: {}\n{diagnosis}", version::current())
+}
+
+/// Prints the evidence for the "Where to look" line, if there is any, and the simulator's version.
+pub(super) fn print_provenance(attribution: Option<&Attribution>) {
+    if let Some(attribution) = attribution {
+        emit_field("Diagnosis:", &attribution.reason);
+    }
+    emit_field("Simulator:", version::current());
 }
 
 /// Returns the error message for when the reports cannot be written into `directory`.
@@ -115,20 +144,18 @@ pub(super) fn headline_of(minimized: &Failing, file: &Path) -> Headline {
     Headline::new(&minimized.failure, &record, command)
 }
 
-/// Reruns `seed`, and returns a failing run for the shrinker to minimize. Returns `None` if the
-/// seed passes.
-///
-/// The returned run uses only settings that a scenario file can express, so its settings and seed
-/// can differ from the original. Also returns `None` if the failure does not recur with those
-/// settings.
-pub(super) fn reproduce(source: &CaseSource, seed: u64) -> Option<Failing> {
-    let failure = source.run(seed, false).failure?;
-    Failing::find(source.case(seed), &failure)
+/// Attributes the failure of a minimized run, and analyzes its cause as far as `limit` allows.
+pub(super) fn analyze(minimized: &Failing, jobs: usize, limit: Limit) -> (Cause, Attribution) {
+    let attribution = Attribution::find(&minimized.case);
+    let attribution = attribution.expect("a failing case fails again when it is replayed");
+    let origin = attribution.origin.clone();
+    // Leave some of the limit for recording the run and writing its reports.
+    let find = |budget: Budget<'_>| Cause::find_within(minimized, origin, jobs, budget);
+    (limit.share(80).apply(find), attribution)
 }
 
-/// Shrinks `failing` until `events_max` events have been simulated or the user presses Ctrl-C.
-/// Prints progress on stderr.
-pub(super) fn shrink(failing: Failing, jobs: usize, events_max: u64) -> Failing {
+/// Shrinks `failing` until `limit` is reached or the user presses Ctrl-C. Prints progress on stderr.
+pub(super) fn shrink(failing: Failing, jobs: usize, limit: Limit) -> Failing {
     let (first, current) = (failing.events, AtomicU64::new(failing.events));
     let progress = Mutex::new(ProgressTimer::start());
     let show_progress = || {
@@ -143,10 +170,10 @@ pub(super) fn shrink(failing: Failing, jobs: usize, events_max: u64) -> Failing 
     let mut shrinker = Shrinker {
         run: &run_case,
         jobs,
-        events_max,
+        events_max: limit.events(),
         is_stopped: &|| {
             show_progress();
-            interrupt::is_requested()
+            limit.is_stopped()
         },
         tell: &mut |failing| current.store(failing.events, Ordering::Relaxed),
     };
@@ -163,10 +190,11 @@ pub(super) fn name(failing: &Failing) -> String {
 /// Returns the text of a scenario file that reproduces `failing`.
 pub(super) fn to_scenario(name: &str, failing: &Failing) -> String {
     let description = format!(
-        "{}: a minimized run that violates {}. {}",
+        "{}: a minimized run that violates {}. {} Found with simulator {}.",
         failing.failure.anomaly(),
         failing.failure.checker,
         text::rule(&failing.failure),
+        version::current(),
     );
     write(name, &description, &failing.case)
 }
@@ -221,7 +249,7 @@ pub(super) fn write_minimized(directory: &Path, minimized: &Failing) -> io::Resu
 pub(super) fn write_analysis(
     directory: &Path,
     minimized: &Failing,
-    cause: &Cause,
+    (cause, attribution): (&Cause, &Attribution),
     faults_before: usize,
     original: &str,
 ) -> io::Result<(PathBuf, Headline)> {
@@ -237,9 +265,10 @@ pub(super) fn write_analysis(
     let failure = failure
         .ok_or_else(|| io::Error::other("the minimized scenario passed when it was rerun"))?;
     let analysis = text::explain(cause, minimized, faults_before);
-    let details = text::first_look(failure, &record);
+    let details = preamble(Some(attribution)) + &text::first_look(failure, &record);
     let command = source.repro(seed);
     let headline = Headline::new(failure, &record, &command).with_cause(cause, minimized);
+    let headline = headline.with_attribution(attribution);
     let report = format!(
         "{headline}\n\n{details}\n{analysis}\nMinimized scenario ({}):\n\n{scenario}\n\
          The original run, before it was minimized:\n{original}\n\nTo reproduce:\n{command}\n",

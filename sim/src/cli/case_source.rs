@@ -60,7 +60,7 @@ impl CaseSource {
             absent: Vec::new(),
         };
         match self {
-            Self::Random => with_options(Options::sample(seed)),
+            Self::Random => with_options(Case::sample(seed).options),
             Self::Standard => with_options(Options::sample_standard(seed)),
             Self::Scenario(scenario) => scenario.concrete(seed),
         }
@@ -70,7 +70,8 @@ impl CaseSource {
     pub(crate) fn case(&self, seed: u64) -> Case {
         match self {
             Self::Scenario(scenario) => scenario.case(seed),
-            _ => Case::new(seed, self.resolve(seed).options),
+            Self::Random => Case::sample(seed),
+            Self::Standard => Case::new(seed, Options::sample_standard(seed)),
         }
     }
 
@@ -112,7 +113,8 @@ impl CaseSource {
 pub(crate) fn cargo_run(arguments: &str) -> String {
     let features = cfg!(feature = "museum").then_some(" --features museum");
     let (features, bug) = (features.unwrap_or_default(), bug_argument());
-    format!("cargo run --release -p quorate-sim{features} -- {arguments}{bug}")
+    let build = quorate_sim::version::current();
+    format!("cargo run --release -p quorate-sim{features} -- {arguments}{bug} --found-with {build}")
 }
 
 /// Returns the `--inject-bug` argument for the currently injected bug, with a leading space. Empty

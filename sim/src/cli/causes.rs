@@ -1,62 +1,86 @@
 //! Groups the failed runs of a batch of seeds by root cause, and shrinks one run from each group to
 //! a minimal test case.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_sim::budget;
-use quorate_sim::cause::{Cause, Group, Headline, Origin, group, text};
-use quorate_sim::shrink::{Failing, parallel_map};
+use quorate_sim::cause::{Attribution, Cause, Headline, Origin, group, text};
+use quorate_sim::shrink::Failing;
+use quorate_sim::version;
 use serde_json::{Value, json};
 
 use super::arguments::cores;
 use super::failures::{Failed, Finding, by_property};
+use super::limit::{self, Limit};
 use super::{artifacts, emit, interrupt};
 
-/// The approximate CPU time allowed for minimizing a run from one group of failures. The limit
-/// keeps a single group from using up all of `--shrink-limit`.
+/// The time allowed for minimizing one run, however large `--shrink-limit` is.
 const SHRINK_LIMIT_PER_GROUP: Duration = Duration::from_secs(60);
-/// The number of failures to process between progress lines while grouping.
-const PROGRESS_BATCH: usize = 50;
+/// The percentage of `--shrink-limit` that grouping may use.
+const GROUPING_PERCENT: u32 = 25;
+/// The percentage of the remaining limit that a group may use if other groups follow it. The groups
+/// are analyzed from largest to smallest.
+const GROUP_PERCENT: u32 = 60;
+/// The percentage of a group's limit that minimizing may use.
+const SHRINK_PERCENT: u32 = 65;
+const LIMIT_REACHED: &str = "--shrink-limit was reached";
 
-/// The cause analysis for a group of similar failures. Only the group's first failure is analyzed.
+/// Failures with the same origin.
+struct Group {
+    /// Indexes into the list of all failures. Only the first failure is minimized.
+    failures: Vec<usize>,
+    /// The attribution of the first failure, before it was minimized.
+    attribution: Attribution,
+    /// The analysis, or the reason why the group was not analyzed.
+    analysis: Result<Analysis, String>,
+}
+
+/// The cause analysis of a minimized run.
 struct Analysis {
     headline: Headline,
     events_before: u64,
     smallest: Failing,
     cause: Cause,
+    attribution: Attribution,
     /// The scenario file of the minimized run.
     file: PathBuf,
 }
 
-/// The analysis of a group of failures, or the reason why the group was not analyzed.
-type AnalysisResult = Result<Analysis, String>;
-
-/// Groups the failures by cause, and writes a report for the first seed of each group. Once
-/// `events_max` events have been simulated in total, the remaining groups are not analyzed.
-fn analyze(failures: &[Failed<'_>], out: &Path, events_max: u64) -> Vec<(Group, AnalysisResult)> {
-    let end = budget::spent().saturating_add(events_max);
-    let analysis = group(origins(failures)).into_iter().map(|group| {
-        let remaining = end.saturating_sub(budget::spent());
-        let budget = remaining.min(budget::events_in(SHRINK_LIMIT_PER_GROUP));
-        let analysis = analyze_failure(&failures[group.failures[0]], out, budget);
-        (group, analysis)
+/// Groups the failures by cause, and writes a report for the first seed of each group. Failures that
+/// cannot be replayed within `time` belong to no group.
+fn analyze(failures: &[Failed<'_>], out: &Path, time: Duration) -> Vec<Group> {
+    let limit = Limit::new(time);
+    let attributions = attribute(failures, limit.share(GROUPING_PERCENT));
+    let groups = group(
+        attributions
+            .iter()
+            .map(|(number, it)| (*number, it.origin.clone())),
+    );
+    let last = groups.len().saturating_sub(1);
+    let groups = groups.into_iter().enumerate().map(|(position, group)| {
+        let limit = limit.share(if position < last { GROUP_PERCENT } else { 100 });
+        let first = group.failures[0];
+        Group {
+            analysis: analyze_failure(&failures[first], out, limit),
+            attribution: attributions[&first].clone(),
+            failures: group.failures,
+        }
     });
-    analysis.collect()
+    let groups = groups.collect();
+    limit::report_timeout("--shrink-limit");
+    groups
 }
 
 /// Groups the failures by cause, analyzes each group, and returns one printable [`Finding`] per
 /// group.
-pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, events_max: u64) -> Vec<Finding<'a>> {
-    let mut ungrouped: BTreeSet<_> = (0..failed.len()).collect();
+pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, time: Duration) -> Vec<Finding<'a>> {
+    let mut ungrouped: BTreeMap<_, _> = failed.iter().enumerate().collect();
     let mut findings = Vec::new();
-    for (group, analysis) in analyze(failed, out, events_max) {
-        for number in &group.failures {
-            ungrouped.remove(number);
-        }
-        let seeds: Vec<_> = group.failures.iter().map(|it| &failed[*it]).collect();
-        findings.push(match analysis {
+    for group in analyze(failed, out, time) {
+        let seeds = group.failures.iter().filter_map(|it| ungrouped.remove(it));
+        let seeds: Vec<_> = seeds.collect();
+        findings.push(match group.analysis {
             Ok(it) => Finding {
                 minimized: artifacts::describe_minimized(
                     &seeds[0].source.describe(seeds[0].seed),
@@ -64,49 +88,43 @@ pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, events_max: u64) ->
                     &it.smallest,
                 ),
                 headline: it.headline,
+                attribution: Some(it.attribution),
                 rule: text::rule(&it.smallest.failure),
                 directory: Ok(it.file.parent().unwrap_or(out).to_owned()),
                 seeds,
             },
-            Err(reason) => Finding::unanalyzed(seeds, out, &reason),
+            Err(reason) => Finding::unanalyzed(seeds, Some(group.attribution), out, &reason),
         });
     }
     let reason = match interrupt::is_requested() {
         true => "interrupted",
-        false => "the seed passed when it was rerun",
+        false => "the seed passed when it was rerun, or --shrink-limit was reached",
     };
-    let rest = ungrouped.into_iter().map(|it| &failed[it]);
-    findings.extend(by_property(rest, out, reason));
+    findings.extend(by_property(ungrouped.into_values(), out, reason));
     findings
 }
 
 /// Analyzes the failures and prints one JSON object per cause.
-pub(super) fn print_json(failures: &[Failed<'_>], out: &Path, events_max: u64) {
-    for (group, analysis) in analyze(failures, out, events_max) {
-        emit(to_json(&group, &analysis, failures));
+pub(super) fn print_json(failures: &[Failed<'_>], out: &Path, time: Duration) {
+    for group in analyze(failures, out, time) {
+        emit(to_json(&group, failures));
     }
 }
 
-/// Replays each failure to find its origin, which is the first event that left the cluster in an
-/// incorrect state. Returns pairs of an index into `failures` and the origin. Stops early on
-/// Ctrl-C.
-fn origins(failures: &[Failed<'_>]) -> Vec<(usize, Origin)> {
-    let mut origins = Vec::new();
-    let total = failures.len();
-    for batch in failures.chunks(PROGRESS_BATCH) {
-        if interrupt::is_requested() {
-            break;
-        }
-        if total > PROGRESS_BATCH {
-            let done = origins.len();
-            eprintln!("grouping failures by cause: {done} of {total} done");
-        }
-        origins.extend(parallel_map(cores(), batch.len() as u64, |number| {
-            let failed = &batch[number as usize];
-            Origin::find(&failed.source.case(failed.seed))
-        }));
+/// Replays the failures in order until `limit` is reached, to find where each first went wrong.
+/// The keys of the result are indexes into `failures`.
+fn attribute(failures: &[Failed<'_>], limit: Limit) -> BTreeMap<usize, Attribution> {
+    if failures.len() > 1 {
+        let count = failures.len();
+        eprintln!("grouping {count} failures by cause (Ctrl-C to stop early)");
     }
-    let numbered = origins.into_iter().enumerate();
+    let found = limit.apply(|budget| {
+        budget.map(cores(), failures.len() as u64, |number| {
+            let failed = &failures[number as usize];
+            Attribution::find(&failed.source.case(failed.seed))
+        })
+    });
+    let numbered = found.into_iter().enumerate();
     numbered
         .filter_map(|(number, it)| Some((number, it?)))
         .collect()
@@ -114,20 +132,28 @@ fn origins(failures: &[Failed<'_>]) -> Vec<(usize, Origin)> {
 
 /// Minimizes a failing run and analyzes the cause of the failure. Writes a scenario file, a
 /// regression test, a text report and an HTML report to `out`.
-fn analyze_failure(failed: &Failed<'_>, out: &Path, events_max: u64) -> AnalysisResult {
+fn analyze_failure(failed: &Failed<'_>, out: &Path, limit: Limit) -> Result<Analysis, String> {
     let (source, seed) = (failed.source, failed.seed);
     if interrupt::is_requested() {
         return Err("interrupted".to_owned());
     }
-    if events_max == 0 {
-        return Err("--shrink-limit was reached".to_owned());
+    if limit.apply(|budget| budget.is_spent()) {
+        return Err(LIMIT_REACHED.to_owned());
     }
     let name = source.describe(seed);
     eprintln!("minimizing {name} (Ctrl-C to stop early)");
-    let failing = artifacts::reproduce(source, seed)
-        .ok_or("the failure does not recur when the run is written as a scenario")?;
+    let shrink_limit = limit.share(SHRINK_PERCENT);
+    let shrink_limit = shrink_limit.min(Limit::new(SHRINK_LIMIT_PER_GROUP));
+    let failing = shrink_limit.apply(|budget| {
+        Failing::find_within(source.case(seed), &failed.failure, budget).ok_or_else(|| match budget
+            .is_spent()
+        {
+            true => LIMIT_REACHED,
+            false => "the failure does not recur when the run is written as a scenario",
+        })
+    })?;
     let events_before = failing.events;
-    let smallest = artifacts::shrink(failing, cores(), events_max);
+    let smallest = artifacts::shrink(failing, cores(), shrink_limit);
     let directory = artifacts::directory(out, source, seed);
     let write_error = |error| artifacts::write_error(&directory, &error);
     if interrupt::is_requested() {
@@ -137,10 +163,11 @@ fn analyze_failure(failed: &Failed<'_>, out: &Path, events_max: u64) -> Analysis
             file.display()
         ));
     }
-    let cause = Cause::find(&smallest, cores());
+    let (cause, attribution) = artifacts::analyze(&smallest, cores(), limit);
     let faults = source.resolve(seed).options.plan.len();
+    let results = (&cause, &attribution);
     let written =
-        artifacts::write_analysis(&directory, &smallest, &cause, faults, &source.repro(seed));
+        artifacts::write_analysis(&directory, &smallest, results, faults, &source.repro(seed));
     let (file, headline) = written.map_err(write_error)?;
     Ok(Analysis {
         file,
@@ -148,34 +175,50 @@ fn analyze_failure(failed: &Failed<'_>, out: &Path, events_max: u64) -> Analysis
         events_before,
         smallest,
         cause,
+        attribution,
     })
 }
 
-fn to_json(group: &Group, result: &AnalysisResult, failures: &[Failed<'_>]) -> Value {
+fn to_json(group: &Group, failures: &[Failed<'_>]) -> Value {
     let seeds = group.failures.iter().map(|number| {
         let Failed { source, seed, .. } = &failures[*number];
         json!({"scenario": source.scenario().map(|it| &it.name), "seed": seed})
     });
-    let seeds: Vec<_> = seeds.collect();
-    let analysis = match result {
-        Ok(analysis) => analysis,
-        Err(reason) => {
-            let origin = origin_to_json(&group.origin);
-            return json!({"unexplained": reason, "origin": origin, "failures": seeds});
-        }
+    let (mut line, attribution) = match &group.analysis {
+        Ok(analysis) => (analysis_to_json(analysis), &analysis.attribution),
+        Err(reason) => (json!({"unexplained": reason}), &group.attribution),
     };
+    line["failures"] = seeds.collect();
+    line["origin"] = origin_to_json(&attribution.origin);
+    line["diagnosis"] = attribution_to_json(attribution);
+    line["simulator"] = version::current().into();
+    line["timed_out"] = limit::has_timed_out().into();
+    line
+}
+
+fn analysis_to_json(analysis: &Analysis) -> Value {
     let (smallest, cause) = (&analysis.smallest, &analysis.cause);
     json!({
         "cause": smallest.failure.checker,
         "way": smallest.failure.signature(),
-        "origin": origin_to_json(&cause.origin),
         "needs": cause.needed(),
+        "untested_faults": smallest.case.options.plan.len() - cause.faults.len(),
         "first_difference": cause.difference.as_ref().map(|it| it.sentence()),
-        "failures": seeds,
         "events": smallest.events,
         "smallest": analysis.file.display().to_string(),
         "repro": analysis.headline.command,
         "headline": analysis.headline.to_string(),
+    })
+}
+
+fn attribution_to_json(attribution: &Attribution) -> Value {
+    let modules = attribution.modules.iter();
+    json!({
+        "phase": attribution.phase,
+        "modules": modules.clone().map(|it| it.name()).collect::<Vec<_>>(),
+        "paths": modules.flat_map(|it| it.paths()).collect::<Vec<_>>(),
+        "basis": attribution.basis,
+        "reason": attribution.reason,
     })
 }
 

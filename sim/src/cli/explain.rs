@@ -38,6 +38,16 @@ pub(crate) fn explain(source: &CaseSource, seed: u64) -> String {
     for (name, line) in settings(options) {
         text += &format!("  {name:<9} {line}\n");
     }
+    let policies = source.case(seed).policies;
+    for (action, after) in [
+        ("promote learners", policies.promote_learners_after),
+        ("replace dead voters", policies.replace_members_after),
+        ("leave a slow disk", policies.leave_slow_disk_after),
+    ] {
+        if !after.is_zero() {
+            text += &format!("  policy    {action} after {after:?}\n");
+        }
+    }
     for group in &options.load.groups {
         text += &format!("  workload  {}\n", describe_group(group));
     }
@@ -195,9 +205,14 @@ fn fault_line(fault: &Fault, plan: &[Fault]) -> String {
         Target::Follower => "a follower".to_owned(),
     };
     let from = describe_trigger(&fault.from, "at");
-    let label = fault_label(fault.kind.name());
+    let label = fault_label(fault.kind_name());
     let mut line = format!("{:<22} {from}: {label}", fault.name);
     line.extend(fault_details(&fault.kind).map(|details| format!(" ({details})")));
+    line.extend(
+        fault
+            .resizes_to()
+            .map(|it| format!(" to {}", count(it, "voter"))),
+    );
     if !fault.kind.is_momentary() {
         line += &format!(" {}", describe_trigger(&fault.until, "for"));
     }

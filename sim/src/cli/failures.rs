@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_sim::cause::{Headline, text};
+use quorate_sim::cause::{Attribution, Headline, text};
 use quorate_sim::run::Failure;
 
 use super::case_source::CaseSource;
@@ -27,6 +27,8 @@ pub(super) struct Failed<'a> {
 /// same property.
 pub(super) struct Finding<'a> {
     pub(super) headline: Headline,
+    /// The evidence for the headline's "Where to look" line, if the run was replayed.
+    pub(super) attribution: Option<Attribution>,
     /// The violated property as a sentence.
     pub(super) rule: &'static str,
     /// The text of the report's "Minimized:" line. It says how much the failing run was shrunk, or
@@ -41,11 +43,17 @@ impl<'a> Finding<'a> {
     /// Creates a `Finding` for `seeds`, a group of failing runs that share one report. Writes the
     /// report files for the first run as it is, without first reducing it to a minimal failing
     /// case. `reason` tells the user why that step was skipped.
-    pub(super) fn unanalyzed(seeds: Vec<&'a Failed<'a>>, out: &Path, reason: &str) -> Self {
+    pub(super) fn unanalyzed(
+        seeds: Vec<&'a Failed<'a>>,
+        attribution: Option<Attribution>,
+        out: &Path,
+        reason: &str,
+    ) -> Self {
         let first = seeds[0];
-        let (headline, directory) = artifacts::write_initial_report(out, first);
+        let (headline, directory) = artifacts::write_unminimized(out, first, attribution.as_ref());
         Self {
             headline,
+            attribution,
             rule: text::rule(&first.failure),
             minimized: format!("no ({reason})"),
             directory,
@@ -56,6 +64,7 @@ impl<'a> Finding<'a> {
     fn print(&self, is_verbose: bool) {
         emit(format_args!("{}\n", self.headline));
         emit_field("Property:", self.rule);
+        artifacts::print_provenance(self.attribution.as_ref());
         emit_field("Failing seeds:", self.list_seeds(is_verbose));
         emit_field("Minimized:", &self.minimized);
         match &self.directory {
@@ -102,7 +111,7 @@ pub(super) fn by_property<'a>(
         }
     }
     groups.sort_by_key(|group| std::cmp::Reverse(group.len()));
-    let finding = |seeds| Finding::unanalyzed(seeds, out, reason);
+    let finding = |seeds| Finding::unanalyzed(seeds, None, out, reason);
     groups.into_iter().map(finding).collect()
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_sim::cause::Headline;
 use quorate_sim::plan::KINDS;
-use quorate_sim::points;
+use quorate_sim::{points, version};
 use serde_json::json;
 
 use super::batch::FinishedRun;
@@ -40,6 +40,9 @@ pub(crate) fn seed_line(
         "points": reached_points(&report.counts),
         "repro": command,
     });
+    if failure.is_some() {
+        line["simulator"] = version::current().into();
+    }
     if let Some(headline) = headline {
         line["headline"] = headline.to_string().into();
     }
@@ -53,6 +56,7 @@ pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
     let line = json!({
         "scenario": source.scenario().map(|scenario| &scenario.name),
         "summary": true,
+        "simulator": version::current(),
         "verdict": if summary.passed() { "pass" } else { "fail" },
         "seeds": summary.seeds,
         "failed": summary.failures,

@@ -23,6 +23,7 @@ mod history;
 mod interrupt;
 mod json;
 mod judge;
+mod limit;
 mod list;
 #[cfg(feature = "museum")]
 mod museum;
@@ -62,6 +63,9 @@ struct Arguments {
     command: Option<Command>,
     #[command(flatten)]
     run: run::Run,
+    /// The simulator build that found the failure; a warning is printed if this build differs.
+    #[arg(long, global = true, value_name = "VERSION")]
+    found_with: Option<String>,
     /// Inject a known bug, such as B07, to see how the simulator catches it.
     #[cfg(feature = "museum")]
     #[arg(long = "museum", visible_alias = "inject-bug", global = true, value_name = "BUG", value_parser = quorate_sim::museum::parse)]
@@ -127,6 +131,13 @@ pub(crate) fn main() -> ExitCode {
     #[cfg(feature = "museum")]
     if let Some(number) = arguments.mutant {
         quorate_core::museum::plant_mutant(number);
+    }
+    if let Some(warning) = arguments
+        .found_with
+        .as_deref()
+        .and_then(quorate_sim::version::mismatch)
+    {
+        eprintln!("{warning}");
     }
     catch_panics();
     let result = match arguments.command {

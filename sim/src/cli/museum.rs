@@ -28,6 +28,9 @@ pub(super) struct Museum {
     /// cause.
     #[arg(long, conflicts_with_all = ["trails", "json"])]
     causes: bool,
+    /// Check which module the report names for one failure per bug, before and after minimizing.
+    #[arg(long, conflicts_with_all = ["trails", "json", "causes", "groups"])]
+    modules: bool,
     /// With --causes: directory for each bug's scenario, regression test and reports.
     #[arg(long, value_name = "DIR", requires = "causes")]
     out: Option<PathBuf>,
@@ -52,6 +55,9 @@ impl Museum {
         let selected = CATALOG.iter().filter(|it| is_selected(it.bug));
         let targets: Vec<_> = selected.map(BugTarget::new).collect::<Result<_, _>>()?;
         let jobs = self.jobs.map_or_else(cores, |jobs| jobs as usize);
+        if self.modules {
+            return Ok(accuracy::check_modules(&targets, self.seeds, jobs));
+        }
         if self.causes {
             let out = self.out.as_deref();
             return Ok(accuracy::check_causes(&targets, self.seeds, jobs, out));

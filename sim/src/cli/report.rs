@@ -218,6 +218,7 @@ impl<'a> Report<'a> {
             count(total.counts.get(name).copied().unwrap_or_default(), noun)
         };
         row("Ran:", self.describe_sources());
+        row("Simulator:", quorate_sim::version::current().to_owned());
         let simulated = total.simulated_ns as f64 / 1e9;
         let time = number(simulated.round() as u64);
         let all_events = count(total.events, "event");

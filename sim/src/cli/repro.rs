@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use quorate_sim::cause::{Headline, text};
+use quorate_sim::cause::{Attribution, Headline, text};
 use quorate_sim::record::record;
 
 use super::arguments::SeedArguments;
@@ -48,9 +48,14 @@ fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode {
     // run went without it and the failing seed is now run again.
     let (_, record) = record(|| source.run(seed, false));
     let headline = Headline::new(failure, &record, source.repro(seed));
+    let attribution = Attribution::find(&source.case(seed));
+    let headline = attribution
+        .iter()
+        .fold(headline, Headline::with_attribution);
     let gap = if quiet { "" } else { "\n" };
     emit(format_args!("{gap}{headline}\n"));
     emit_field("Property:", text::rule(failure));
+    super::artifacts::print_provenance(attribution.as_ref());
     let evidence = record.simplify(&failure.message);
     if evidence != headline.evidence {
         emit_field("Full evidence:", evidence);

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorate_sim::budget;
 use quorate_sim::cause::Headline;
 
 use super::arguments::parse_duration;
@@ -36,10 +35,10 @@ pub(super) struct Run {
     /// Report failures as they are, without minimizing them or analyzing their causes.
     #[arg(long)]
     no_shrink: bool,
-    /// Budget for minimizing failures, in approximate CPU time.
+    /// Time limit for all work after the search: grouping, minimizing and analyzing failures.
     ///
-    /// The budget is converted to a number of simulated events, so the result is the same on every
-    /// machine. Press Ctrl-C to stop early and keep the results so far.
+    /// The limit is converted to a number of simulated events, so the result is the same on every
+    /// machine that is fast enough. Press Ctrl-C to stop early and keep the results so far.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "90s")]
     shrink_limit: Duration,
     #[command(flatten)]
@@ -82,8 +81,8 @@ impl Run {
             for (name, reason) in &skipped {
                 emit(json::skipped_line(name, reason));
             }
-            if let Some(events_max) = self.shrink_budget() {
-                causes::print_json(&failed, &out, events_max);
+            if let Some(time) = self.shrink_budget() {
+                causes::print_json(&failed, &out, time);
             }
         } else if failed.is_empty() {
             report.print_summary(elapsed, &skipped);
@@ -94,7 +93,7 @@ impl Run {
             print_last_line(report.rerun_command());
         } else {
             let findings = match self.shrink_budget() {
-                Some(events_max) => causes::find(&failed, &out, events_max),
+                Some(time) => causes::find(&failed, &out, time),
                 None => failures::by_property(failed.iter(), &out, "--no-shrink was given"),
             };
             failures::print(&findings, self.verbose);
@@ -107,10 +106,9 @@ impl Run {
         Ok(exit_code(report.passed()))
     }
 
-    /// Returns the budget for minimizing (shrinking) a failing run, as a number of simulated
-    /// events. Returns `None` if `--no-shrink` is set.
-    fn shrink_budget(&self) -> Option<u64> {
-        (!self.no_shrink).then(|| budget::events_in(self.shrink_limit))
+    /// Returns the time limit for analyzing failures, or `None` if `--no-shrink` is set.
+    fn shrink_budget(&self) -> Option<Duration> {
+        (!self.no_shrink).then_some(self.shrink_limit)
     }
 
     /// Runs the batch. Returns its totals and its failures, ordered by scenario and then by seed.

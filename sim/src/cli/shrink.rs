@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorate_sim::budget;
-use quorate_sim::cause::{Cause, text};
+use quorate_sim::cause::text;
+use quorate_sim::shrink::Failing;
 
 use super::arguments::{SeedArguments, cores, parse_duration};
+use super::limit::{self, Limit};
 use super::output::emit_field;
 use super::{CommandResult, artifacts, emit, interrupt};
 
@@ -26,10 +27,10 @@ pub(super) struct Shrink {
     /// Number of parallel runs [default: one per CPU].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=256))]
     jobs: Option<u64>,
-    /// Budget for minimizing, in approximate CPU time.
+    /// Time limit for minimizing and analyzing the failure.
     ///
-    /// The budget is converted to a number of simulated events, so the result is the same on every
-    /// machine. Press Ctrl-C to stop early and keep the smallest run so far.
+    /// The limit is converted to a number of simulated events, so the result is the same on every
+    /// machine that is fast enough. Press Ctrl-C to stop early and keep the smallest run so far.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "60s")]
     time_limit: Duration,
 }
@@ -38,14 +39,19 @@ impl Shrink {
     pub(super) fn run(&self) -> CommandResult {
         let (source, seed) = self.run.resolve()?;
         let name = source.describe(seed);
-        let failing = artifacts::reproduce(&source, seed).ok_or(format!(
+        let limit = Limit::new(self.time_limit);
+        let shrink_limit = limit.share(if self.output.is_some() { 95 } else { 60 });
+        let failing = source.run(seed, false).failure.and_then(|failure| {
+            shrink_limit.apply(|budget| Failing::find_within(source.case(seed), &failure, budget))
+        });
+        let failing = failing.ok_or(format!(
             "nothing to minimize: {name} passes, or its failure does not recur when the run is \
              written as a scenario"
         ))?;
         let jobs = self.jobs.map_or_else(cores, |jobs| jobs as usize);
         let (start, before) = (Instant::now(), failing.events);
         let faults_before = failing.case.options.plan.len();
-        let smallest = artifacts::shrink(failing, jobs, budget::events_in(self.time_limit));
+        let smallest = artifacts::shrink(failing, jobs, shrink_limit);
         eprintln!("minimized in {:.1} s", start.elapsed().as_secs_f64());
         let directory = artifacts::directory(&artifacts::root(&self.out), &source, seed);
         let unanalyzed = |file: PathBuf| {
@@ -60,22 +66,29 @@ impl Shrink {
             artifacts::write_minimized(&directory, &smallest).map(unanalyzed)
         } else {
             let start = Instant::now();
-            let cause = Cause::find(&smallest, jobs);
+            let (cause, attribution) = artifacts::analyze(&smallest, jobs, limit);
             eprintln!("analyzed in {:.1} s", start.elapsed().as_secs_f64());
             let original = source.repro(seed);
-            let saved =
-                artifacts::write_analysis(&directory, &smallest, &cause, faults_before, &original);
-            saved.map(|(file, headline)| (file, headline, Some(cause)))
+            let saved = artifacts::write_analysis(
+                &directory,
+                &smallest,
+                (&cause, &attribution),
+                faults_before,
+                &original,
+            );
+            saved.map(|(file, headline)| (file, headline, Some((cause, attribution))))
         };
         let path = self.output.as_ref().unwrap_or(&directory).display();
         let (file, headline, cause) =
             written.map_err(|error| format!("cannot write {path}: {error}"))?;
         let minimized = artifacts::describe_minimized(&name, before, &smallest);
+        limit::report_timeout("--time-limit");
         emit(format_args!("{headline}\n"));
         emit_field("Property:", text::rule(&smallest.failure));
+        artifacts::print_provenance(cause.as_ref().map(|(_, attribution)| attribution));
         emit_field("Minimized:", minimized);
         emit_field("Scenario:", file.display());
-        if let Some(cause) = cause {
+        if let Some((cause, _)) = cause {
             artifacts::print_paths(&directory);
             let analysis = text::explain(&cause, &smallest, faults_before);
             emit(format_args!("\n{}", analysis.trim_end()));

@@ -7,7 +7,7 @@ use std::panic::resume_unwind;
 use std::time::{Duration, Instant};
 
 use super::case::Case;
-use super::report::{Report, command};
+use super::report::{Report, command, warn_of_other_build};
 use super::shrink::{FailingRun, Shrinker};
 use super::trial::{self, EventLimitExceeded};
 use super::{Cluster, Options, environment};
@@ -70,6 +70,7 @@ pub fn check_seeds(name: &str, seeds: impl IntoIterator<Item = u64>, test: impl 
     catch_panics();
     let test = Test { name, run: &test };
     if let Some(case) = environment::case(name) {
+        warn_of_other_build();
         return test.check_case(case);
     }
     let run = |seeds: &mut dyn Iterator<Item = u64>| {

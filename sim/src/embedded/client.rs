@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::boundary::{Request, Response};
 use quorate_core::error::RequestError;
-use quorate_core::types::{LeaseId, Time};
+use quorate_core::types::LeaseId;
 use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -350,30 +350,29 @@ impl Watch {
     /// or to `false` if no member is running.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         let mut state = self.state.borrow_mut();
-        let now = Time(state.now_ns);
         let is_alive = |&(member, incarnation, _): &(usize, u64, StreamId)| {
-            state.members[member].is_up() && state.members[member].incarnation() == incarnation
+            state.members[member].is_up() && state.members[member].incarnation == incarnation
         };
         if !self.connection.as_ref().is_some_and(is_alive) {
             let Some(member) = state.members.iter().position(|member| member.is_up()) else {
                 return Poll::Ready(false);
             };
-            let incarnation = state.members[member].incarnation();
+            let incarnation = state.members[member].incarnation;
+            let now = state.members[member].clock.read(state.now_ns);
             let process = state.members[member].process_mut();
-            let stream = process.watch_hub.open(now);
+            let stream = process.hub.open(now);
             let create = pb::WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
             };
             let view = process.node.view();
-            process.watch_hub.handle(now, stream, create, &view);
+            process.hub.handle(now, stream, create, &view);
             self.connection = Some((member, incarnation, stream));
         }
         let (member, _, stream) = self.connection.expect("the watch is connected");
         let process = state.members[member].process_mut();
-        let Some(response) = process.watch_hub.next(stream, &process.node.view()) else {
+        let Some(response) = process.hub.next(stream, &process.node.view()) else {
             process.watchers.push(context.waker().clone());
-            let now_ns = state.now_ns;
-            state.schedule_step(member, now_ns + 1_000_000);
+            state.drive(member, |it, now_ns| it.schedule_step(now_ns + 1_000_000));
             return Poll::Pending;
         };
         state.record_watch_response(self.number, &response);

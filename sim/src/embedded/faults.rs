@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::{Cluster, Event, State, trial};
 use crate::cause::fault_label;
+use crate::machine::Exit;
 use crate::record::{EventKind, EventLocation};
 
 /// Mean duration of a fault that targets a member.
@@ -184,7 +185,7 @@ impl State {
             let member = &self.members[index];
             member.is_up() && !member.is_paused && !self.isolated.contains(&index)
         };
-        let present = (0..self.members.len()).filter(|it| !self.members[*it].is_retired);
+        let present = (0..self.members.len()).filter(|it| !self.members[*it].is_lost);
         let unhealthy = present.clone().filter(|it| !is_healthy(*it)).count();
         is_healthy(fault.target) && (unhealthy + 1) * 2 < present.count()
     }
@@ -204,8 +205,8 @@ impl State {
         let begins = EventKind::FaultBegins(number as usize, kind.name());
         self.record_event(self.location_of(fault), || begins);
         match kind {
-            Kind::Crash => self.end_process(target, false),
-            Kind::PowerLoss => self.end_process(target, true),
+            Kind::Crash => self.end_process(target, Exit::Crash),
+            Kind::PowerLoss => self.end_process(target, Exit::PowerLoss),
             Kind::Pause => self.pause(target),
             Kind::Partition => _ = self.isolated.insert(target),
             Kind::TaskPause => self.tasks[target].is_stalled.set(true),

@@ -10,6 +10,7 @@ use quorate_core::types::MemberId;
 use super::client::{Client, Error};
 use super::member::Member;
 use super::{ClientRequest, Cluster, Outcome, State};
+use crate::machine::Exit;
 
 impl Cluster {
     /// Adds a powered-off machine for a new member, and returns its index. Call
@@ -23,8 +24,8 @@ impl Cluster {
     /// or will be removed.
     pub fn retire(&mut self, member: usize) {
         let mut state = self.state.borrow_mut();
-        state.end_process(member, true);
-        state.members[member].is_retired = true;
+        state.end_process(member, Exit::PowerLoss);
+        state.members[member].is_lost = true;
     }
 
     /// Returns whether the member's process is running.
@@ -34,7 +35,8 @@ impl Cluster {
 
     /// Returns the total number of snapshots that members have installed.
     pub fn snapshots_installed(&self) -> u64 {
-        self.state.borrow().snapshots_installed
+        let state = self.state.borrow();
+        state.members.iter().map(|member| member.snapshots).sum()
     }
 
     /// Returns a human-readable summary of a member's Raft status, or `None` if there is no such
@@ -75,7 +77,9 @@ impl State {
         let peer_urls = vec![format!("http://10.0.0.{}:2380", index + 1)];
         let seconds = (self.now_ns / 1_000_000_000) as i64;
         let id = member_id(&peer_urls, "", Some(seconds));
-        self.members.push(Member::new(self.seed, index, id));
+        let mut member = Member::embedded(self.seed, index, id, &self.options);
+        member.joins = true;
+        self.members.push(member);
         self.record_new_machine(index);
         index
     }

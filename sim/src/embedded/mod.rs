@@ -105,7 +105,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::boundary::{Request, Response};
-use quorate_core::checkpoint::{Job, MemberRecord};
+use quorate_core::checkpoint::MemberRecord;
 use quorate_core::error::RequestError;
 use quorate_core::member::{cluster_id, member_id};
 use quorate_core::types::{ClusterId, MemberId};
@@ -116,6 +116,7 @@ use self::member::Member;
 use self::recording::RecordingState;
 use self::snapshots::SnapshotTransfer;
 use self::tasks::{TaskStatus, Tasks};
+use crate::machine::{Exit, Task};
 use crate::queue::EventQueue;
 use crate::random::{Purpose, Stream, mix};
 
@@ -132,7 +133,7 @@ pub struct Options {
     pub heartbeat: Duration,
     /// Minimum and maximum one-way latency of a peer message, client request or response.
     pub delay: (Duration, Duration),
-    /// Latency of a WAL fsync.
+    /// Typical latency of a WAL fsync.
     pub sync: Duration,
     /// How long a client waits for a response. Members use the same value as their request timeout.
     pub call_timeout: Duration,
@@ -175,7 +176,6 @@ struct State {
     calls: BTreeMap<u64, CallSlot>,
     call_count: u64,
     client_count: u64,
-    snapshots_installed: u64,
     network: Stream,
     faults: Stream,
     /// Mean interval between random faults, or `None` while fault injection is off.
@@ -231,9 +231,9 @@ enum Event {
     Deliver(Route, Bytes),
     /// A snapshot arrives at the member that it was sent to.
     Snapshot(Box<SnapshotTransfer>),
-    /// An event inside a member's process: (member index, incarnation, event). The incarnation
+    /// A task of a member's process: (member index, incarnation, task). The incarnation
     /// tells this process apart from the member's earlier and later processes.
-    Process(usize, u64, ProcessEvent),
+    Task(usize, u64, Task),
     /// A client request reaches a member: (member index, call ID, request). The call ID identifies
     /// the call's entry in `State::calls`.
     Call(usize, u64, ClientRequest),
@@ -248,17 +248,6 @@ enum Event {
 
 /// Identifies a Raft message in transit: (sender index, receiver index, unique message number).
 type Route = (usize, usize, u64);
-
-/// An event inside a member's process. It is deferred while the process is paused.
-#[derive(Debug)]
-enum ProcessEvent {
-    /// The member's Raft and store state machine (`Node`) processes its queued inputs.
-    NodeStep,
-    /// The member appends a batch to its WAL, or completes the batch's fsync.
-    Wal,
-    /// The member finishes writing a checkpoint.
-    Checkpoint(Box<Job>),
-}
 
 impl Cluster {
     /// Creates a cluster. Its members start as soon as the simulation runs.
@@ -276,20 +265,20 @@ impl Cluster {
         let initial_members: Vec<_> = (1..=options.members).map(initial_member).collect();
         let ids: Vec<MemberId> = initial_members.iter().map(|member| member.id).collect();
         let members = ids.iter().enumerate();
-        let members = members.map(|(index, &id)| Member::new(seed, index, id));
+        let members = members.map(|(index, &id)| Member::embedded(seed, index, id, &options));
+        let members = members.collect();
         let mut state = State {
             seed,
             now_ns: 0,
             queue: EventQueue::default(),
             sequence: 0,
             cluster: cluster_id(&ids),
-            members: members.collect(),
+            members,
             initial_members,
             cut_links: BTreeSet::new(),
             calls: BTreeMap::new(),
             call_count: 0,
             client_count: 0,
-            snapshots_installed: 0,
             network: Stream::new(seed, Purpose::Network, 0),
             faults: Stream::new(seed, Purpose::Faults, 0),
             fault_interval: None,
@@ -398,12 +387,12 @@ impl Cluster {
 
     /// Kills a member's process. Unsynced writes survive in the page cache.
     pub fn crash(&mut self, member: usize) {
-        self.state.borrow_mut().end_process(member, false);
+        self.state.borrow_mut().end_process(member, Exit::Crash);
     }
 
     /// Cuts a member's power. Some or all of its unsynced writes may be lost.
     pub fn lose_power(&mut self, member: usize) {
-        self.state.borrow_mut().end_process(member, true);
+        self.state.borrow_mut().end_process(member, Exit::PowerLoss);
     }
 
     /// Restarts a member that is down.
@@ -485,9 +474,7 @@ impl State {
             Event::Boot(member) => self.boot(member),
             Event::Deliver(route, bytes) => self.deliver(route, bytes),
             Event::Snapshot(transfer) => self.on_snapshot(*transfer),
-            Event::Process(member, incarnation, event) => {
-                self.on_process(member, incarnation, event)
-            }
+            Event::Task(member, incarnation, task) => self.run_task(member, incarnation, task),
             Event::Call(member, slot, request) => self.on_request_arrival(member, slot, request),
             Event::Complete { slot, result } => self.complete_call(slot, result),
             Event::Fault => self.inject_next_fault(),

@@ -9,7 +9,7 @@ use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 
-use super::report::{Report, command, standalone_failure};
+use super::report::{Report, command, standalone_failure, warn_of_other_build};
 use super::{CallResult, ClientRequest, Cluster, Error, Outcome, State, environment, trial};
 use crate::record::history::MemberState;
 use crate::record::summary::{self, KeyRange};
@@ -54,6 +54,7 @@ impl RecordingState {
     pub(super) fn new(seed: u64) -> Self {
         let is_standalone = !trial::is_active() && environment::wants_report(seed);
         if is_standalone {
+            warn_of_other_build();
             catch_panics();
             start_panic_capture(false);
             record::begin();

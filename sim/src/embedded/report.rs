@@ -1,6 +1,7 @@
 //! Failure reports for tests that run a simulated cluster: a terminal summary, a longer
 //! `report.txt` and an HTML report.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io, thread};
 
@@ -9,9 +10,15 @@ use super::environment::CASE;
 use super::shrink::FailingRun;
 use crate::cause::Headline;
 use crate::page::{self, FaultRole, Findings, HtmlReport};
+use crate::record::affected::Effect;
 use crate::record::{EventIndex, EventKind, EventLocation, Record};
 use crate::run::Failure;
+use crate::version;
 
+/// The environment variable with which a reproduce command names the simulator's build.
+const FOUND_WITH: &str = "QUORATE_FOUND_WITH";
+/// The maximum number of operations that are listed as affected by faults.
+const AFFECTED_MAX: usize = 12;
 /// The terminal summary lists this many of the run's last client operations and faults.
 const TERMINAL_EVENTS: usize = 16;
 /// `report.txt` lists this many of the run's last events. Unlike the terminal summary, it includes
@@ -68,7 +75,7 @@ impl Report<'_> {
             &HtmlReport {
                 title: &format!("{name}, seed {}", self.minimized.case.seed),
                 command: &command,
-                schedule: &self.parameters_and_faults(),
+                schedule: &(self.parameters_and_faults() + &affected_operations(self.record)),
                 record: self.record,
                 failure: Some(&self.minimized.failure),
                 findings,
@@ -121,7 +128,9 @@ impl Report<'_> {
             let seed = minimized.case.seed;
             text += &format!("The minimized run uses seed {seed} and fails after {after}.\n");
         }
+        text += &format!("Simulator: {}\n", version::current());
         text += &self.parameters_and_faults();
+        text += &affected_operations(self.record);
         let recent = last_events(self.record, TERMINAL_EVENTS, |event_index| {
             let event = &self.record.events[event_index];
             match event.what {
@@ -160,6 +169,43 @@ impl Report<'_> {
     }
 }
 
+/// Lists the operations that faults affected, in order. If there are too many, keeps the most
+/// suspicious ones.
+fn affected_operations(record: &Record) -> String {
+    let mut affected = record.affected_operations();
+    if affected.is_empty() {
+        return String::new();
+    }
+    let omitted = affected.len().saturating_sub(AFFECTED_MAX);
+    affected.sort_by_key(|(_, effect)| *effect);
+    affected.truncate(AFFECTED_MAX);
+    affected.sort_unstable();
+    let mut text = "\nOperations that the faults affected:\n".to_owned();
+    for (index, effect) in affected {
+        let operation = &record.operations[index];
+        let answer = operation.answer.as_deref().unwrap_or("no response yet");
+        let outcome = match effect {
+            Effect::CommittedUnacknowledged(index) => {
+                format!("outcome unknown to the client, but COMMITTED at index {index}")
+            }
+            Effect::Unacknowledged => "outcome unknown to the client; not committed".to_owned(),
+            Effect::InFlight => format!("{answer}; in flight when a fault began"),
+            Effect::NotDelivered => answer.to_owned(),
+        };
+        text += &format!(
+            "  {:>10}  {:<10} {} on {} → {outcome}\n",
+            seconds(record.events[operation.began].at_ns),
+            record.location_name(operation.by),
+            operation.text,
+            record.name(operation.member),
+        );
+    }
+    if omitted > 0 {
+        text += &format!("  and {omitted} more\n");
+    }
+    text
+}
+
 /// Formats the last `count` events that `is_shown` accepts, one per line.
 fn last_events(record: &Record, count: usize, is_shown: impl Fn(EventIndex) -> bool) -> String {
     let shown = (0..record.events.len()).rev().filter(|it| is_shown(*it));
@@ -187,6 +233,7 @@ pub(super) fn command(name: Option<&str>, case: &Case) -> String {
     let package = env::var("CARGO_PKG_NAME").ok();
     let is_test = binary.parent().is_some_and(|it| it.ends_with("deps"));
     let mut words = vec![format!("{CASE}={}", shell_quote(&case))];
+    words.push(format!("{FOUND_WITH}={}", version::current()));
     match package.filter(|_| is_test) {
         Some(package) => {
             words.push(format!("cargo test -p {}", shell_quote(&package)));
@@ -202,6 +249,15 @@ pub(super) fn command(name: Option<&str>, case: &Case) -> String {
         }
     }
     words.join(" ")
+}
+
+/// Prints a warning if the reproduce command that started this test came from another build.
+pub(super) fn warn_of_other_build() {
+    let found_with = env::var(FOUND_WITH).ok();
+    if let Some(warning) = found_with.as_deref().and_then(version::mismatch) {
+        // The test harness would hide `eprintln!` if the test now passes.
+        let _ = writeln!(io::stderr(), "{warning}");
+    }
 }
 
 /// Quotes a word for a POSIX shell, if necessary.

@@ -193,13 +193,22 @@ fn sort(request: &pb::RangeRequest, kvs: &mut [KeyValue]) {
 }
 
 fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
-    let operand = compare.target_union.as_ref();
-    let ordering = match operand.expect("a comparison has an operand") {
-        TargetUnion::Version(version) => kv.version.cmp(version),
-        TargetUnion::CreateRevision(revision) => kv.create_revision.cmp(revision),
-        TargetUnion::ModRevision(revision) => kv.mod_revision.cmp(revision),
-        TargetUnion::Value(value) => kv.value.cmp(value),
-        TargetUnion::Lease(lease) => kv.lease.cmp(lease),
+    // An operand that is missing or belongs to another target counts as zero.
+    let mut other = KeyValue::default();
+    match compare.target_union.clone() {
+        Some(TargetUnion::Version(version)) => other.version = version,
+        Some(TargetUnion::CreateRevision(revision)) => other.create_revision = revision,
+        Some(TargetUnion::ModRevision(revision)) => other.mod_revision = revision,
+        Some(TargetUnion::Value(value)) => other.value = value,
+        Some(TargetUnion::Lease(lease)) => other.lease = lease,
+        None => {}
+    }
+    let ordering = match compare.target() {
+        CompareTarget::Version => kv.version.cmp(&other.version),
+        CompareTarget::Create => kv.create_revision.cmp(&other.create_revision),
+        CompareTarget::Mod => kv.mod_revision.cmp(&other.mod_revision),
+        CompareTarget::Value => kv.value.cmp(&other.value),
+        CompareTarget::Lease => kv.lease.cmp(&other.lease),
     };
     match compare.result() {
         CompareResult::Equal => ordering == Ordering::Equal,

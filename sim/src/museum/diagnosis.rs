@@ -8,7 +8,7 @@ use quorate_core::museum::{BugInfo, inject, with_trigger_limit};
 
 use super::required_faults::match_requirements;
 use super::{BugTarget, Detection, written};
-use crate::cause::{Cause, needs};
+use crate::cause::{Attribution, Cause, needs};
 use crate::shrink::{Failing, Shrinker, run_case};
 
 /// The cause analysis of a failure that an injected bug produced. It also records when the bug
@@ -41,6 +41,18 @@ impl BugTarget {
         self.with_bug(|| self.diagnose_injected(detection, events_max))
     }
 
+    /// Attributes a failing run twice: as it is, and after shrinking it with a budget of
+    /// `events_max` simulated events. Returns `None` if the failure cannot be reproduced.
+    pub fn attribute(&self, detection: &Detection, events_max: u64) -> Option<[Attribution; 2]> {
+        self.with_bug(|| {
+            let case = self.case(detection.seed);
+            let original = Attribution::find(&case)?;
+            let failing = Failing::find(case, &self.run(detection.seed).failure?)?;
+            let minimized = Attribution::find(&shrink(failing, events_max).case)?;
+            Some([original, minimized])
+        })
+    }
+
     /// Calls `run` with the bug injected on the current thread.
     pub fn with_bug<T>(&self, run: impl FnOnce() -> T) -> T {
         inject(Some(self.exhibit.bug));
@@ -54,14 +66,7 @@ impl BugTarget {
         let failing = Failing::find(self.case(detection.seed), &report.failure?)?;
         let before = (failing.case.options.plan.len(), failing.events);
         let start = Instant::now();
-        let mut shrinker = Shrinker {
-            run: &run_case,
-            jobs: 1,
-            events_max,
-            is_stopped: &|| false,
-            tell: &mut |_| {},
-        };
-        let small = shrinker.shrink(failing);
+        let small = shrink(failing, events_max);
         let shrink_time = start.elapsed();
         let start = Instant::now();
         let faults = needs(&small, 1);
@@ -77,6 +82,18 @@ impl BugTarget {
             took: [shrink_time, fault_analysis_time, start.elapsed()],
         })
     }
+}
+
+/// Shrinks on the current thread only, because the bug is not injected on other threads.
+fn shrink(failing: Failing, events_max: u64) -> Failing {
+    let mut shrinker = Shrinker {
+        run: &run_case,
+        jobs: 1,
+        events_max,
+        is_stopped: &|| false,
+        tell: &mut |_| {},
+    };
+    shrinker.shrink(failing)
 }
 
 /// Returns the number of the simulation event at which the injected bug caused the failure.

@@ -9,6 +9,7 @@ mod diagnosis;
 mod grouping;
 mod required_faults;
 mod search;
+mod sites;
 mod written;
 
 use quorate_core::museum::{self, Bug};
@@ -18,6 +19,7 @@ pub use crate::parallel::parallel_for_each;
 pub use diagnosis::Diagnosis;
 pub use grouping::Grouping;
 pub use search::{BugTarget, Detection, SEARCH_SEED_STRIDE, Search, SearchResult};
+pub use sites::{Verdict, site};
 
 /// Parses a bug name, or a bug ID such as `B07`.
 pub fn parse(name: &str) -> Result<Bug, String> {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate_core::museum::{Bug, BugInfo};
 
-use crate::options::{Case, Options};
+use crate::options::Case;
 use crate::parallel::parallel_for_each;
 use crate::run::{SeedReport, run_at_most};
 use crate::scenario::{self, Scenario, ScenarioError};
@@ -112,7 +112,7 @@ impl BugTarget {
     pub fn case(&self, seed: u64) -> Case {
         match &self.scenario {
             Some(scenario) => scenario.case(seed),
-            None => Case::new(seed, Options::sample(seed)),
+            None => Case::sample(seed),
         }
     }
 

@@ -229,6 +229,11 @@ impl Network {
         }
     }
 
+    /// Sets the typical one-way latency of all later messages.
+    pub(crate) fn set_delay(&mut self, delay_ns: u64) {
+        self.options.delay_ns = delay_ns;
+    }
+
     /// Sends a message and returns the deliveries to schedule. There is normally one delivery.
     /// There is none if the message is dropped or held back by a partition, and there are two if it
     /// is duplicated.

@@ -4,6 +4,7 @@
 //! To add a kind, add a variant to [`Kind`], an entry to this table, and its effect on the cluster
 //! in `world/faults`.
 
+use super::extensions::VOTERS_MAX;
 use super::{Alteration, Direction, Kind, MILLISECOND, RotTarget, SECOND, Shape};
 use crate::random::Stream;
 use crate::units::{Number, Unit};
@@ -12,13 +13,11 @@ use crate::units::{Number, Unit};
 /// that the cluster detects the corruption.
 pub const ALTERED: &str = "altered-data";
 
-/// The name of the quorum loss fault, which tests disaster recovery on copies of the disks. Random
-/// runs never inject this fault; a scenario file must request it.
+/// The name of the quorum loss fault, which tests disaster recovery on copies of the disks.
 pub const LOST_QUORUM: &str = "lost-quorum";
 
 /// Returns whether `name`, the name of a fault or a property, belongs to the test that recovers a
-/// cluster after it has lost its quorum. Random runs never include that test; a scenario file must
-/// request it.
+/// cluster after it has lost its quorum. Few random runs include that test.
 pub fn is_recovery_test(name: &str) -> bool {
     name == LOST_QUORUM || name.starts_with("recover.")
 }
@@ -201,7 +200,7 @@ macro_rules! numbered {
 /// including the target.
 const SIZE: Parameter = Parameter {
     key: "size",
-    unit: Unit::Count(1, 4),
+    unit: Unit::Count(1, VOTERS_MAX as i64 - 1),
     default: Number::Fixed(1),
     get: |kind| match kind {
         Kind::Partition(Shape::Split(size), _) | Kind::Flap(Shape::Split(size), ..) => {
@@ -367,6 +366,19 @@ pub(crate) const KIND_SPECS: &[KindSpec] = &[
         ..plain!("update-urls", UpdateUrls, Instant, Normal, true)
     },
 ];
+
+/// The specification of a resize, which shares its [`Kind`] with a replacement and is therefore not
+/// in [`KIND_SPECS`].
+pub(crate) const RESIZE: KindSpec = KindSpec {
+    parameters: &[Parameter {
+        key: "voters",
+        unit: Unit::Count(1, VOTERS_MAX as i64),
+        default: Number::Between(1, VOTERS_MAX as i64),
+        get: |_| None,
+    }],
+    changes_members: true,
+    ..plain!("resize", ReplaceMember, Instant, Never, false)
+};
 
 /// The names of the fault kinds that can be chosen at random for a run. The names are spelled as in
 /// scenario files.

@@ -5,6 +5,7 @@
 //! random number stream for those choices. Removing one fault therefore does not change the choices
 //! of the others, so faults can be removed to minimize a failing run.
 
+pub(crate) mod extensions;
 pub(crate) mod kinds;
 
 use std::fmt;
@@ -31,7 +32,7 @@ pub struct Fault {
     /// The trigger that starts the fault.
     pub from: Trigger,
     /// The trigger that ends the fault. Its times are relative to the start of the fault.
-    /// Instantaneous faults ignore this field.
+    /// Instantaneous faults ignore this field, except as described at [`Self::resizes_to`].
     pub until: Trigger,
 }
 
@@ -428,8 +429,9 @@ impl fmt::Display for Trigger {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (kind, from, until) = (&self.kind, &self.from, &self.until);
-        write!(f, "{:<20} {}", self.name, fault_label(kind.name()))?;
-        if let Some(parameters) = parameters(kind) {
+        write!(f, "{:<20} {}", self.name, fault_label(self.kind_name()))?;
+        let voters = self.resizes_to().map(|it| format!("to {it} voters"));
+        if let Some(parameters) = voters.or_else(|| parameters(kind)) {
             write!(f, " ({parameters})")?;
         }
         match self.target {

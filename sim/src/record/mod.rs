@@ -14,6 +14,7 @@
 //! ([`Entry::id`]). The entry's index and term then identify the Raft messages and WAL writes that
 //! carry it, and the events at which it is committed and applied.
 
+pub(crate) mod affected;
 mod capture;
 mod describe;
 pub mod history;

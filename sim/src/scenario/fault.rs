@@ -4,8 +4,10 @@ use super::sampler::Choice;
 use super::source::Parsed;
 use super::table::{Table, Value};
 use super::when::{self, Names};
-use crate::plan::kinds::{ExtraKeys, FaultDuration, KIND_SPECS, KindSpec};
+use crate::plan::extensions::VOTERS_MAX;
+use crate::plan::kinds::{ExtraKeys, FaultDuration, KIND_SPECS, KindSpec, RESIZE};
 use crate::plan::{Alteration, Direction, Predicate, RotTarget, Target};
+use crate::points::POINTS;
 use crate::units::{Number, Unit};
 
 const MILLISECOND: i64 = 1_000_000;
@@ -44,6 +46,12 @@ pub(super) enum ShapeSpec {
 pub(super) enum Start {
     At(Number),
     When(Predicate, Option<Number>),
+    /// The fault starts right after one of `points` is reached for the `occurrence`th time.
+    After {
+        points: Choice<&'static str>,
+        occurrence: Number,
+        at_most: Option<Number>,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -69,7 +77,8 @@ pub(super) struct FaultContext<'a> {
 impl FaultSpec {
     pub(super) fn read(mut table: Table<'_>, context: &FaultContext<'_>) -> Parsed<Self> {
         let kind = table.require("do", "the kind of fault")?;
-        let kind_specs: Vec<_> = KIND_SPECS.iter().map(|it| (it.name, it)).collect();
+        let kind_specs = KIND_SPECS.iter().chain([&RESIZE]);
+        let kind_specs: Vec<_> = kind_specs.map(|it| (it.name, it)).collect();
         let kind_spec = kind.one_of(&kind_specs)?;
         let id = match table.take("id") {
             Some(value) => read_id(value, &context.names)?,
@@ -115,7 +124,7 @@ impl FaultSpec {
         };
         let repeat = table.number("repeat", Unit::Count(1, 1000))?;
         let every = table.number("every", Unit::Duration(MILLISECOND))?;
-        if every.is_some() && (repeat.is_none() || matches!(from, Start::When(..))) {
+        if every.is_some() && (repeat.is_none() || !matches!(from, Start::At(_))) {
             return Err(table.error(
                 "`every` requires `repeat`, and a `from` that is a time rather than a condition",
             ));
@@ -219,7 +228,7 @@ fn read_partition_keys(
         if !shape.as_ref().is_some_and(is_split) {
             return Err(value.error("`size` requires `shape = \"split\"`"));
         }
-        let size = value.number(Unit::Count(1, 4))?;
+        let size = value.number(Unit::Count(1, VOTERS_MAX as i64 - 1))?;
         if size.max() as u64 >= members {
             return Err(value.error(format!(
                 "`size` is too large: {} must be less than the smallest cluster size, which is {members}",
@@ -272,6 +281,26 @@ fn read_when(value: Value<'_>, names: &Names<'_>) -> Parsed<(Predicate, Option<N
     Ok((predicate, at_most))
 }
 
+/// Parses a start trigger of the form `{ after = "..", occurrence = .., at_most = ".." }`. Returns
+/// `None` if `value` has another form.
+fn read_after(value: Value<'_>) -> Parsed<Option<Start>> {
+    let Ok(mut table) = value.table("the trigger".to_owned()) else {
+        return Ok(None);
+    };
+    let names: Vec<_> = POINTS.iter().map(|it| (it.name, it.name)).collect();
+    let Some(points) = table.one_of("after", &names)? else {
+        return Ok(None);
+    };
+    let occurrence = table.number("occurrence", Unit::Count(1, 1_000_000))?;
+    let at_most = table.number("at_most", Unit::Duration(0))?;
+    table.finish()?;
+    Ok(Some(Start::After {
+        points,
+        occurrence: occurrence.unwrap_or(Number::Fixed(1)),
+        at_most,
+    }))
+}
+
 fn is_when(value: Value<'_>) -> bool {
     let table = value.table(String::new());
     table.is_ok_and(|mut table| table.take("one_of").is_none())
@@ -280,6 +309,9 @@ fn is_when(value: Value<'_>) -> bool {
 fn read_from(table: &mut Table<'_>, context: &FaultContext<'_>) -> Parsed<Start> {
     let expected = "a time such as \"5s\", or { when = \"leader.last > 20\" }";
     let value = table.require("from", expected)?;
+    if let Some(after) = read_after(value)? {
+        return Ok(after);
+    }
     if is_when(value) {
         let (predicate, at_most) = read_when(value, &context.names)?;
         return Ok(Start::When(predicate, at_most));

@@ -5,7 +5,8 @@ use super::fault::{FaultSpec, ShapeSpec, Start, Until};
 use super::sampler::{Choice, Sampler};
 use super::source::Parsed;
 use super::table::Table;
-use crate::plan::kinds::ScenarioValues;
+use crate::plan::extensions::{AfterEvent, FOREVER_NS};
+use crate::plan::kinds::{RESIZE, ScenarioValues};
 use crate::plan::{
     Alteration, Comparison, Direction, Fault, Field, KINDS, Predicate, Relation, RotTarget, Shape,
     Subject, Swarm, Target, Term, Trigger,
@@ -14,10 +15,6 @@ use crate::units::{Number, Unit};
 
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;
-/// A timeout that is longer than any run, and therefore means "no limit". A fault in a scenario
-/// file can wait for a `when` condition before the fault starts or ends. This value is the timeout
-/// of that wait if the file does not set `at_most`.
-pub(super) const FOREVER_NS: i64 = 30 * 24 * 3600 * SECOND;
 
 /// The `[swarm]` table of a scenario file. The table configures randomly generated faults, which
 /// are injected in addition to the faults in the file's `[[fault]]` tables.
@@ -111,7 +108,7 @@ impl FaultSpec {
                 _ => format!("{name}.{round}"),
             };
             let previous = (round > 0).then(|| plan.len() + added.len() - 1);
-            let from = self.from(sampler, &name, plan_indexes, previous, shift_ns)?;
+            let from = self.from(sampler, &name, plan_indexes, previous, (round, shift_ns))?;
             // The `until` condition can refer to this fault itself, but `plan_indexes` lists only
             // the earlier faults. So append `own_index`, the position that the fault being built
             // will have in the fault schedule (`plan`).
@@ -123,19 +120,24 @@ impl FaultSpec {
                 Target::NotSameAs(fault) => Target::NotSameAs(plan_indexes[fault]?),
                 target => target,
             };
-            added.push(Fault {
-                name: match round {
-                    0 => self.id.clone(),
-                    _ => format!("{}.{}", self.id, round + 1),
+            let id = match round {
+                0 => self.id.clone(),
+                _ => format!("{}.{}", self.id, round + 1),
+            };
+            let values = SampledFault {
+                spec: self,
+                sampler,
+                name: &name,
+            };
+            added.push(match self.kind_name() == RESIZE.name {
+                true => Fault::resize(id, values.number("voters") as u64, target, from),
+                false => Fault {
+                    name: id,
+                    kind: (self.kind_spec.from_scenario)(&values),
+                    target,
+                    from,
+                    until,
                 },
-                kind: (self.kind_spec.from_scenario)(&SampledFault {
-                    spec: self,
-                    sampler,
-                    name: &name,
-                }),
-                target,
-                from,
-                until,
             });
             shift_ns += sampler.number(&format!("{name}.every"), &self.every);
         }
@@ -149,7 +151,7 @@ impl FaultSpec {
         name: &str,
         plan_indexes: &[Option<usize>],
         previous: Option<usize>,
-        shift_ns: i64,
+        (round, shift_ns): (i64, i64),
     ) -> Option<Trigger> {
         let name = format!("{name}.from");
         Some(match &self.from {
@@ -159,6 +161,18 @@ impl FaultSpec {
             Start::At(at) => {
                 let first = sampler.number(&format!("fault.{}.from", self.id), at);
                 Trigger::At((first + shift_ns) as u64)
+            }
+            // Each repetition waits for the next occurrence.
+            Start::After {
+                points,
+                occurrence,
+                at_most,
+            } => {
+                let first = format!("fault.{}.from", self.id);
+                let point = sampler.choice(&format!("{first}.after"), points);
+                let occurrence = sampler.number(&format!("{first}.occurrence"), occurrence);
+                let after = AfterEvent::new(point, (occurrence + round) as u64);
+                after.trigger(limit(sampler, &name, at_most))
             }
             Start::When(predicate, at_most) => {
                 let mut predicate = remap_faults(predicate, plan_indexes)?;
@@ -245,7 +259,7 @@ impl ScenarioValues for SampledFault<'_> {
 
 fn limit(sampler: Sampler, name: &str, at_most: &Option<Number>) -> u64 {
     let at_most = at_most.as_ref();
-    at_most.map_or(FOREVER_NS, |at_most| sampler.number(name, at_most)) as u64
+    at_most.map_or(FOREVER_NS, |at_most| sampler.number(name, at_most) as u64)
 }
 
 fn has_ended(fault: usize) -> Comparison {

@@ -20,6 +20,7 @@ use super::table::Table;
 use crate::load::Load;
 use crate::network::NetworkOptions;
 use crate::options::{ClockOptions, ComparisonOptions, DiskOptions, Options, StorageOptions};
+use crate::plan::extensions::VOTERS_MAX;
 use crate::units::{Number, Unit};
 
 const MILLISECOND: u64 = 1_000_000;
@@ -52,7 +53,7 @@ const NUMBERS: &[(&str, &[(&str, Unit)])] = &[
     (
         "cluster",
         &[
-            ("members", Unit::Count(1, 5)),
+            ("members", Unit::Count(1, VOTERS_MAX as i64)),
             ("tick", Unit::Duration(1_000_000)),
             ("election_ticks", Unit::Count(2, 50)),
             ("request_timeout", Unit::Duration(1_000_000)),

@@ -158,7 +158,7 @@ fn wrong_types_and_units_are_rejected() {
         x.toml:6:8: found 1, expected true or false
          6 | hold = 1
            |        ^
-        x.toml:6:11: found 9, expected a whole number from 1 to 5
+        x.toml:6:11: found 9, expected a whole number from 1 to 7
          6 | members = 9
            |           ^
         x.toml:6:11: found an array of length 3, expected a range [min, max]; for a list of choices, use { one_of = [..] }
@@ -393,6 +393,31 @@ restart_after = "100ms"
     assert_eq!(
         (predicate.comparisons.len(), *at_most_ns),
         (2, 4_000_000_000)
+    );
+}
+
+#[test]
+fn resizes_and_event_triggers_survive_normalization() {
+    let text = format!(
+        "{VALID}[[fault]]\ndo = \"resize\"\nvoters = 6\nrepeat = 2\n\
+         from = {{ after = \"lease.expired\", occurrence = 3 }}\n\
+         [[fault]]\ndo = \"replace-member\"\nfrom = \"1s\"\n"
+    );
+    let mut options = parse(&text).options(0);
+    crate::shrink::normalize(&mut options);
+    let decode = |fault: &crate::plan::Fault| {
+        let after = crate::plan::extensions::AfterEvent::of(&fault.from);
+        let after = after.map(|it| (it.point.name, it.occurrence));
+        (fault.kind_name(), fault.resizes_to(), after)
+    };
+    let expected = [
+        ("resize", Some(6), Some(("lease.expired", 3))),
+        ("resize", Some(6), Some(("lease.expired", 4))),
+        ("replace-member", None, None),
+    ];
+    assert_eq!(
+        options.plan.iter().map(decode).collect::<Vec<_>>(),
+        expected
     );
 }
 

@@ -9,11 +9,11 @@
 
 use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, ShapeSpec};
 use super::load::{TARGETS, extra_field, extra_keys};
-use super::plan::FOREVER_NS;
 use super::{FORMAT, settings, when};
 use crate::decisions::RandomSources;
 use crate::load::{Group, WatchStart, Work};
 use crate::options::{Case, Options};
+use crate::plan::extensions::{AfterEvent, FOREVER_NS};
 use crate::plan::kinds::FaultDuration;
 use crate::plan::{Direction, Fault, Kind, Shape, Target, Trigger};
 use crate::units::Unit;
@@ -114,8 +114,8 @@ fn watch_start(start: WatchStart) -> String {
 /// `crash-1`, `crash-2` and so on if there are several faults of that kind.
 fn ids(plan: &[Fault]) -> Vec<String> {
     let id = |(number, fault): (usize, &Fault)| {
-        let kind = fault.kind.name();
-        let count = |faults: &[Fault]| faults.iter().filter(|it| it.kind.name() == kind).count();
+        let kind = fault.kind_name();
+        let count = |faults: &[Fault]| faults.iter().filter(|it| it.kind_name() == kind).count();
         match count(plan) {
             1 => kind.to_owned(),
             _ => format!("{kind}-{}", count(&plan[..=number])),
@@ -125,13 +125,16 @@ fn ids(plan: &[Fault]) -> Vec<String> {
 }
 
 fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> String {
-    let kind_spec = fault.kind.spec();
+    let kind_spec = fault.spec();
     let kind = kind_spec.name;
     let mut text = format!("\n[[fault]]\nid = \"{}\"\ndo = \"{kind}\"\n", ids[number]);
     for parameter in kind_spec.parameters {
         if let Some(number) = (parameter.get)(&fault.kind) {
             text += &format!("{} = {}\n", parameter.key, parameter.unit.format(number));
         }
+    }
+    if let Some(voters) = fault.resizes_to() {
+        text += &format!("voters = {voters}\n");
     }
     let node = match &fault.target {
         Target::Any => None,
@@ -190,17 +193,24 @@ fn format_trigger(trigger: &Trigger, ids: &[String]) -> String {
             predicate,
             at_most_ns,
         } => {
-            let when = when::write(predicate, ids);
+            let condition = match AfterEvent::of(trigger) {
+                None => format!("when = \"{}\"", when::write(predicate, ids)),
+                Some(AfterEvent {
+                    point,
+                    occurrence: 1,
+                }) => format!("after = \"{}\"", point.name),
+                Some(AfterEvent { point, occurrence }) => {
+                    format!("after = \"{}\", occurrence = {occurrence}", point.name)
+                }
+            };
             let limit = match *at_most_ns {
-                FOREVER => String::new(),
+                FOREVER_NS => String::new(),
                 at_most_ns => format!(", at_most = {}", duration(at_most_ns)),
             };
-            format!("{{ when = \"{when}\"{limit} }}")
+            format!("{{ {condition}{limit} }}")
         }
     }
 }
-
-const FOREVER: u64 = FOREVER_NS as u64;
 
 #[cfg(test)]
 mod tests {
@@ -219,7 +229,7 @@ mod tests {
     #[test]
     fn random_runs_round_trip_through_a_scenario() {
         for seed in 0..300 {
-            let mut case = Case::new(seed, Options::sample(seed));
+            let mut case = Case::sample(seed);
             if seed % 2 == 1 {
                 case.chance = case.chance.without("disks").without("checks");
             }

@@ -22,11 +22,8 @@ pub use crate::compat::shrink::*;
 mod tests;
 
 use std::cmp::Ordering::{Equal, Greater, Less};
-use std::collections::BTreeMap;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use crate::budget;
+use crate::budget::Budget;
 use crate::decisions::RandomSources;
 use crate::options::Case;
 use crate::run::{Failure, run_at_most};
@@ -91,8 +88,8 @@ pub struct Shrinker<'a> {
     /// The number of parallel runs. With 1, all runs use the calling thread.
     pub jobs: usize,
     /// The total number of events that the shrinker is allowed to simulate. At this limit, the
-    /// shrinker returns the smallest failing case found so far. [`budget::events_in`] converts CPU
-    /// time to a number of events.
+    /// shrinker returns the smallest failing case found so far. [`crate::budget::events_in`]
+    /// converts CPU time to a number of events.
     pub events_max: u64,
     /// Returns whether to stop early and keep the best case so far, such as after Ctrl-C.
     pub is_stopped: &'a (dyn Fn() -> bool + Sync),
@@ -133,14 +130,21 @@ impl Failing {
     fn matching(case: Case, trial: Trial, failure: &Failure) -> Option<Self> {
         Self::new(case, trial).filter(|it| it.failure.is_equivalent(failure))
     }
+
     /// Normalizes the settings of `case` so that it can be written as a scenario file (see
     /// [`normalize`]), and then reproduces `failure` with the normalized case.
     ///
     /// Normalizing can shift the run's timing, so other seeds are tried if the original seed no
     /// longer reproduces the failure. Returns `None` if no seed reproduces it.
-    pub fn find(mut case: Case, failure: &Failure) -> Option<Self> {
+    pub fn find(case: Case, failure: &Failure) -> Option<Self> {
+        Self::find_within(case, failure, Budget::UNLIMITED)
+    }
+
+    /// Like [`Self::find`], but tries other seeds only until `budget` is spent.
+    pub fn find_within(mut case: Case, failure: &Failure, budget: Budget<'_>) -> Option<Self> {
         normalize(&mut case.options);
-        let mut seeds = [case.seed].into_iter().chain(0..REPRODUCTION_SEEDS);
+        let others = (0..REPRODUCTION_SEEDS).take_while(|_| !budget.is_spent());
+        let mut seeds = [case.seed].into_iter().chain(others);
         seeds.find_map(|seed| {
             let case = case.with_seed(seed);
             let trial = run_case(&case, u64::MAX);
@@ -169,7 +173,7 @@ impl Shrinker<'_> {
     pub fn shrink(&mut self, found: Failing) -> Failing {
         let search = Search {
             events_min: found.events,
-            budget_end: budget::spent().saturating_add(self.events_max),
+            budget: Budget::new(self.events_max, self.is_stopped),
             shrinker: self,
         };
         search.run(found)
@@ -181,9 +185,7 @@ struct Search<'s, 'a> {
     shrinker: &'s mut Shrinker<'a>,
     /// The event count of the shortest failing run that the search has accepted so far.
     events_min: u64,
-    /// The search must stop when the number of simulated events ([`budget::spent`]) reaches this
-    /// value.
-    budget_end: u64,
+    budget: Budget<'a>,
 }
 
 impl Search<'_, '_> {
@@ -204,7 +206,7 @@ impl Search<'_, '_> {
                 best = self.apply_pass(best, *pass, seeds_max);
             }
             let is_stuck = best.events == events && text_bytes(&best.case) == bytes;
-            if self.should_stop() || is_stuck && seeds_max >= SEEDS_MAX {
+            if self.budget.is_spent() || is_stuck && seeds_max >= SEEDS_MAX {
                 break;
             }
             if is_stuck {
@@ -212,10 +214,6 @@ impl Search<'_, '_> {
             }
         }
         self.try_other_seeds(best, SEEDS_MAX)
-    }
-
-    fn should_stop(&self) -> bool {
-        budget::spent() >= self.budget_end || (self.shrinker.is_stopped)()
     }
 
     /// Tries to reproduce the failure without any faults, even if that takes a longer run.
@@ -229,12 +227,16 @@ impl Search<'_, '_> {
         };
         let events_max = found.events * FAULT_FREE_EVENTS_FACTOR + 1_000;
         let seeds = (EVENTS_PER_SEARCH / events_max).clamp(SEEDS_MIN, SAMPLE_SEEDS);
+        // Leave most of a small budget for the other passes.
         let failing_runs = |case: &Case| {
-            let failing_runs = parallel_map(self.shrinker.jobs, seeds, |seed| {
-                let case = case.with_seed(seed);
-                let trial = (self.shrinker.run)(&case, events_max);
-                Failing::matching(case, trial, &found.failure)
-            });
+            let failing_runs = self
+                .budget
+                .share(10)
+                .map(self.shrinker.jobs, seeds, |seed| {
+                    let case = case.with_seed(seed);
+                    let trial = (self.shrinker.run)(&case, events_max);
+                    Failing::matching(case, trial, &found.failure)
+                });
             failing_runs.into_iter().flatten().collect::<Vec<_>>()
         };
         let fault_free = failing_runs(&fault_free);
@@ -254,7 +256,7 @@ impl Search<'_, '_> {
     /// simpler variants of `best`. The first variant that reproduces the failure becomes the new
     /// `best`. This repeats until no variant reproduces the failure.
     fn apply_pass(&mut self, mut best: Failing, pass: passes::Pass, seeds_max: u64) -> Failing {
-        if self.should_stop() {
+        if self.budget.is_spent() {
             return best;
         }
         let seeds = match seeds_max {
@@ -291,10 +293,14 @@ impl Search<'_, '_> {
     /// are needed.
     fn seeds_per_candidate(&self, best: &Failing) -> u64 {
         let seeds = (EVENTS_PER_CASE / best.events.max(1)).clamp(SEEDS_MIN, SAMPLE_SEEDS);
-        let failed = parallel_map(self.shrinker.jobs, seeds, |seed| {
-            let trial = (self.shrinker.run)(&best.case.with_seed(seed), best.events * 2);
-            trial.fails_like(&best.failure)
-        });
+        let failed = self
+            .budget
+            .share(10)
+            .map(self.shrinker.jobs, seeds, |seed| {
+                let trial = (self.shrinker.run)(&best.case.with_seed(seed), best.events * 2);
+                trial.fails_like(&best.failure)
+            });
+        let seeds = failed.len() as u64;
         let failed = failed.into_iter().filter(|failed| *failed).count() as u64;
         let seeds_max = EVENTS_PER_CASE / self.events_min.max(1);
         (3 * seeds / (failed + 1)).clamp(SEEDS_MIN, seeds_max.clamp(SEEDS_MIN, SEEDS_MAX))
@@ -336,69 +342,15 @@ impl Search<'_, '_> {
         let events_max: Vec<_> = candidates.iter().map(events_max).collect();
         let others = (0..seeds).filter(|seed| *seed != best.case.seed);
         let seeds: Vec<_> = [best.case.seed].into_iter().chain(others).collect();
-        let found = self.find_first(candidates.len() * seeds.len(), |number| {
+        let runs = (candidates.len() * seeds.len()) as u64;
+        let found = self.budget.find_first(self.shrinker.jobs, runs, |number| {
+            let number = number as usize;
             let index = number / seeds.len();
             let (candidate, events_max) = (&candidates[index], events_max[index]);
             let case = candidate.with_seed(seeds[number % seeds.len()]);
             let trial = (self.shrinker.run)(&case, events_max + 1);
             Failing::matching(case, trial, &best.failure).filter(|it| it.events <= events_max)
         });
-        found.map(|(number, failing)| (number / seeds.len(), failing))
-    }
-
-    /// Calls `find` in parallel for the numbers in `0..end`. Returns the lowest number for which
-    /// `find` returns `Some`, together with the returned value. Once a call has succeeded, no call
-    /// for a higher number is started. Gives up when the shrinker has reached its limit on
-    /// simulated events.
-    fn find_first<T: Send>(
-        &self,
-        end: usize,
-        find: impl Fn(usize) -> Option<T> + Sync,
-    ) -> Option<(usize, T)> {
-        let remaining = self.budget_end.saturating_sub(budget::spent());
-        let (next, first) = (AtomicUsize::new(0), AtomicUsize::new(end));
-        let spent = AtomicU64::new(0);
-        let tried = Mutex::new(BTreeMap::new());
-        let work = || loop {
-            // `spent` counts the simulated events of the `find` calls that have finished. It is
-            // read before `number` is claimed, so all those calls had lower numbers. If they have
-            // used up the budget, a sequential search would not reach `number` either.
-            let should_stop =
-                spent.load(Ordering::Acquire) >= remaining || (self.shrinker.is_stopped)();
-            let number = next.fetch_add(1, Ordering::Relaxed);
-            if should_stop || number >= first.load(Ordering::Relaxed) {
-                break;
-            }
-            let (found, cost) = budget::measure(|| find(number));
-            spent.fetch_add(cost, Ordering::Release);
-            if found.is_some() {
-                first.fetch_min(number, Ordering::Relaxed);
-            }
-            let mut tried = tried.lock().expect("no worker panicked");
-            tried.insert(number, (found, cost));
-        };
-        if self.shrinker.jobs <= 1 {
-            work();
-        } else {
-            std::thread::scope(|scope| {
-                for _ in 0..self.shrinker.jobs {
-                    scope.spawn(work);
-                }
-            });
-        }
-        // Replay the results in the order of a sequential search: charge each `find` call's
-        // simulated events to the budget, and stop at the first success. This makes the outcome
-        // independent of the number of threads.
-        let tried = tried.into_inner().expect("no worker panicked");
-        for (number, (found, cost)) in tried {
-            if budget::spent() >= self.budget_end {
-                break;
-            }
-            budget::add(cost);
-            if let Some(it) = found {
-                return Some((number, it));
-            }
-        }
-        None
+        found.map(|(number, failing)| (number as usize / seeds.len(), failing))
     }
 }

@@ -1,11 +1,16 @@
 //! The passes of the shrinker, which minimizes a failing test case. Each pass proposes simpler
 //! variants of the case, starting with the variant that simplifies the most.
 
+use std::time::Duration;
+
+use quorate_core::policy::Policies;
+
 use super::knobs::Knob;
 use super::{Failing, speedups};
 use crate::decisions::{RandomSources, SOURCES};
 use crate::load::{Group, SessionWork, Target as ClientTarget, Work};
 use crate::options::{Case, Options};
+use crate::plan::extensions::AfterEvent;
 use crate::plan::{Direction, Fault, Kind, Shape, Subject, Target, Trigger};
 use crate::scenario::plain;
 
@@ -22,6 +27,7 @@ pub(super) type Pass = fn(&Failing) -> Vec<Case>;
 pub(super) const PASSES: &[Pass] = &[
     fewer_faults,
     default_settings,
+    fewer_policies,
     fewer_groups,
     speedups::fill_storage_sooner,
     speedups::extend_workload,
@@ -65,7 +71,9 @@ pub fn normalize(options: &mut Options) {
         if fault.kind.spec().targets_all {
             fault.target = Target::Any;
         }
-        if !fault.kind.spec().duration.is_configurable() {
+        if fault.resizes_to().is_some() {
+            // `until` holds the size.
+        } else if !fault.kind.spec().duration.is_configurable() {
             fault.until = Trigger::At(0);
         } else if fault.until == Trigger::At(0) {
             fault.until = Trigger::At(1);
@@ -176,12 +184,12 @@ fn fewer_faults(failing: &Failing) -> Vec<Case> {
 /// - For each kind of fault in the failing case, a variant that keeps only the faults of that kind.
 pub(super) fn aggressive_candidates(failing: &Failing) -> Vec<Case> {
     let plan = &failing.case.options.plan;
-    let mut kinds: Vec<_> = plan.iter().map(|fault| fault.kind.name()).collect();
+    let mut kinds: Vec<_> = plan.iter().map(|fault| fault.kind_name()).collect();
     kinds.sort_unstable();
     kinds.dedup();
     let only = kinds.into_iter().filter_map(|kind| {
         candidate(failing, |options| {
-            options.plan = without_faults(&options.plan, |index| plan[index].kind.name() != kind);
+            options.plan = without_faults(&options.plan, |index| plan[index].kind_name() != kind);
         })
     });
     let none = candidate(failing, |options| options.plan.clear());
@@ -258,6 +266,20 @@ fn default_settings(failing: &Failing) -> Vec<Case> {
         })
     });
     chunks.collect()
+}
+
+fn fewer_policies(failing: &Failing) -> Vec<Case> {
+    let disablers: [fn(&mut Policies); 3] = [
+        |it| it.promote_learners_after = Duration::ZERO,
+        |it| it.replace_members_after = Duration::ZERO,
+        |it| it.leave_slow_disk_after = Duration::ZERO,
+    ];
+    let cases = disablers.map(|disable| {
+        let mut case = failing.case.clone();
+        disable(&mut case.policies);
+        case
+    });
+    cases.into_iter().filter(|it| *it != failing.case).collect()
 }
 
 fn fewer_random_sources(failing: &Failing) -> Vec<Case> {
@@ -352,6 +374,12 @@ fn simpler_faults(failing: &Failing) -> Vec<Case> {
         for kind in milder_faults(&fault.kind) {
             simpler.extend(candidate(failing, |options| {
                 options.plan[index].kind = kind;
+            }));
+        }
+        if let Some(after) = AfterEvent::of(&fault.from).filter(|it| it.occurrence > 1) {
+            let first = AfterEvent::new(after.point.name, 1).trigger(fault.from.latest_ns());
+            simpler.extend(candidate(failing, |options| {
+                options.plan[index].from = first
             }));
         }
         if fault.target != Target::Any {

@@ -1,6 +1,7 @@
 //! Tests the shrinker against fake runs whose result depends only on their options.
 
 use super::*;
+use crate::budget;
 use crate::load::{Group, Work};
 use crate::options::Options;
 use crate::plan::{Fault, Kind, Target, Trigger};

@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-use quorate_core::checkpoint::SharedJob;
-use quorate_core::types::{MemberId, Revision};
-use quorate_core::wal::SegmentRequest;
+use quorate_core::types::MemberId;
 
 use super::hash_queries::HashQueryStep;
 use super::machine::Machines;
-use super::snapshots::SnapshotTransfer;
+use super::slow_reads::SlowRead;
+use super::snapshots::{Download, SnapshotTransfer};
+use crate::machine::Task;
 use crate::network::Delivery;
 
 /// An event in the simulator's queue.
@@ -41,9 +41,8 @@ pub(crate) enum Event {
     FaultEnds(usize),
     /// Notifies each member of the peer links that have gone up or down.
     PollLinks,
-    /// The simulated operator takes the next step in replacing a member. The field is an index into
-    /// the operator's list of replacements.
-    Replace(usize),
+    /// The simulated operator takes the next step in changing the membership.
+    Reconfigure,
     /// The simulated operator checks for NOSPACE alarms.
     OperatorStep,
     /// Runs the next step of a query in which a member collects the `HashKV` values of its peers.
@@ -52,6 +51,8 @@ pub(crate) enum Event {
     /// was scheduled. If the member's process has exited since then, the number is outdated and the
     /// event is dropped.
     Repair(MemberId, u64),
+    /// The offline tools and `--force-new-cluster` run on a copy of a member's disk.
+    Drill,
     /// The workload and the faults stop, and the cluster must start to recover.
     Heal,
     /// Checks whether the cluster has recovered from the faults.
@@ -61,30 +62,18 @@ pub(crate) enum Event {
 /// An event inside a member's process. It is deferred while the process is paused.
 #[derive(Debug)]
 pub(crate) enum ProcessEvent {
-    /// The node processes its inbox.
-    NodeStep,
-    /// The WAL writer takes its next step.
-    Wal(WalStage),
-    /// The next WAL segment is preallocated.
-    PreallocateSegment(SegmentRequest),
-    /// The pending checkpoint is written.
-    Checkpoint,
+    /// One of the server's threads does a piece of work.
+    Task(Task),
     /// The watcher with this index reads from its watch stream.
     ReadWatchStream(usize),
     /// Runs the next step of a query in which a member collects the `HashKV` values of its peers.
     HashQuery(Box<HashQueryStep>),
-    /// A client finishes downloading a backup. The `Revision` field holds the member's compact
-    /// revision at the time when the download started.
-    Backup(SharedJob, Revision),
-}
-
-/// A step of the simulated WAL writer.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum WalStage {
-    /// Writes all queued work as one batch.
-    Append,
-    /// Syncs the batch and reports its completion.
-    Finish,
+    /// A client finishes downloading a backup.
+    Backup(Box<Download>),
+    /// A slow client reads the next part of a range response.
+    ReadRange(Box<SlowRead>),
+    /// The member checks whether an auto-compaction is due.
+    AutoCompact,
 }
 
 /// The kind of a simulation step. Each kind corresponds to a different part of the code under test.
@@ -134,15 +123,18 @@ impl Event {
             Self::Boot(..) => StepKind::Start,
             Self::Snapshot(_) => StepKind::Snapshot,
             Self::Process(member, _, event) => match event {
-                ProcessEvent::NodeStep => StepKind::Turn,
-                ProcessEvent::Wal(WalStage::Append) => StepKind::Append,
-                ProcessEvent::Wal(WalStage::Finish) if machines[member].disk.fails_next_sync() => {
+                ProcessEvent::Task(Task::NodeStep) => StepKind::Turn,
+                ProcessEvent::Task(Task::AppendWal) => StepKind::Append,
+                ProcessEvent::Task(Task::FinishWal) if machines[member].disk.fails_next_sync() => {
                     StepKind::FailedSync
                 }
-                ProcessEvent::Wal(WalStage::Finish) => StepKind::Sync,
-                ProcessEvent::Checkpoint | ProcessEvent::Backup(..) => StepKind::Image,
+                ProcessEvent::Task(Task::FinishWal) => StepKind::Sync,
+                ProcessEvent::Task(Task::Checkpoint) | ProcessEvent::Backup(_) => StepKind::Image,
                 ProcessEvent::ReadWatchStream(_) => StepKind::Pull,
-                ProcessEvent::PreallocateSegment(_) | ProcessEvent::HashQuery(_) => StepKind::Other,
+                ProcessEvent::Task(Task::PreallocateSegment(_) | Task::PurgeSegment)
+                | ProcessEvent::HashQuery(_)
+                | ProcessEvent::ReadRange(_)
+                | ProcessEvent::AutoCompact => StepKind::Other,
             },
             _ => StepKind::Other,
         }

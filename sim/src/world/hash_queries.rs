@@ -18,8 +18,8 @@ use quorate_core::types::{MemberId, Revision};
 
 use super::World;
 use super::event::{Event, ProcessEvent};
-use super::lifecycle::StartupState;
 use crate::check::{Violation, show};
+use crate::machine::StartupState;
 use crate::random::{Purpose, Stream};
 
 /// The typical simulated time that a member takes to hash its key-value data, in nanoseconds.

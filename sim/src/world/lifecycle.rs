@@ -1,36 +1,17 @@
 //! The lifecycle of a member's process: startup, recovery, crashes, power loss and pauses.
 
-use std::collections::BTreeMap;
-
-use quorate_core::boundary::RequestIds;
-use quorate_core::node::{LogContents, Node, Recovered};
-use quorate_core::replica::{self, OpenError, Opened, Replica};
+use quorate_core::node::LogContents;
 use quorate_core::types::MemberId;
-use quorate_core::wal::Metadata;
-use quorate_core::watch::{Hub, HubConfig};
 
+use super::World;
 use super::event::Event;
-use super::links::PeerLinks;
-use super::machine::{Process, SizeBeforeStep};
-use super::{World, compression};
+use super::machine::ProcessState;
 use crate::check::durability::RecoveredLog;
 use crate::check::{Violation, show};
-use crate::disk::SimDisk;
 use crate::initial_members::name;
-use crate::random::{Purpose, Stream};
+use crate::machine::{Exit, StartupState};
 use crate::record::{EventKind, EventLocation};
 use crate::trace::line;
-
-/// The state that a member has loaded from its data directory. The member's Raft state machine is
-/// started from this state.
-pub(crate) struct StartupState {
-    pub(super) recovered: Recovered,
-    replica: Replica<SimDisk>,
-    /// The recovered WAL contents, or `None` if the data directory was empty.
-    wal_contents: Option<LogContents>,
-    /// Whether recovery truncated a torn WAL tail.
-    was_torn: bool,
-}
 
 impl World {
     /// Opens the member's data directory and starts its process. Does nothing if the process has
@@ -44,7 +25,8 @@ impl World {
         if has_begun || machine.incarnation != incarnation || machine.is_off || machine.is_lost {
             return Ok(());
         }
-        let opened = self.open_data_directory(member);
+        let config = self.setup.node_config(member, machine, 0);
+        let opened = self.machines[&member].open(config, &self.setup.initial_members);
         if self.machines[&member].disk.is_powered_off() {
             return self.lose_power(member);
         }
@@ -96,111 +78,31 @@ impl World {
         startup: StartupState,
     ) -> Result<(), Violation> {
         self.start_process(member, startup);
-        self.wake(member);
+        self.checks
+            .start_timers(self.now_ns, &self.machines[&member], self.setup.policies);
         self.checks.on_start(&self.machines[&member])
     }
 
-    /// Recovers the member's state from its WAL and checkpoint, as the server does at startup. If
-    /// the data directory is empty, creates a new WAL instead.
-    fn open_data_directory(&self, member: MemberId) -> Result<StartupState, OpenError> {
-        let machine = &self.machines[&member];
-        let disk = machine.disk.clone();
-        let (found, is_begun) = match replica::open(disk, self.setup.wal_options())? {
-            Opened::Empty(vacant) => {
-                let metadata = Metadata {
-                    member,
-                    cluster: self.setup.cluster,
-                };
-                return Ok(StartupState {
-                    recovered: self.setup.initial_state(machine),
-                    replica: vacant.begin(metadata)?,
-                    wal_contents: None,
-                    was_torn: false,
-                });
-            }
-            Opened::Begun(found) => (found, true),
-            Opened::Ready(found) => (found, false),
-        };
-        let (log, was_torn) = (found.log.clone(), found.repair.is_some());
-        let (recovered, replica) = if is_begun {
-            (self.setup.initial_state(machine), found.replica)
-        } else {
-            found.recover(self.setup.lease_config())?
-        };
-        Ok(StartupState {
-            recovered,
-            replica,
-            wal_contents: Some(log),
-            was_torn,
-        })
-    }
-
     fn start_process(&mut self, member: MemberId, startup: StartupState) {
-        let now_ns = self.now_ns;
         if self.setup.options.clocks.forget {
             self.count("wall clock began anew");
-            self.machines[&member].clock.reset_wall(now_ns);
+            self.machines[&member].clock.reset_wall(self.now_ns);
         }
-        let (setup, machine) = (&self.setup, &mut self.machines[&member]);
-        let (number, incarnation) = (machine.number, machine.incarnation);
-        let entropy =
-            Stream::new(setup.seed, Purpose::RequestIds, number << 32 | incarnation).next_u64();
-        let unix_ms = machine.clock.unix_ms(now_ns);
-        let recovered = &startup.recovered;
-        let ids_begin_ms = recovered.request_ids_begin_ms(member, unix_ms, entropy);
-        let recovered_entries = startup.wal_contents.as_ref().map_or(0..0, |log| {
-            let first = log.snapshot_index.0 + 1;
-            first..first + log.entries.len() as u64
+        self.drive(member, |it, now_ns| {
+            it.start(now_ns, startup, ProcessState::default())
         });
-        let config = setup.node_config(member, machine, ids_begin_ms);
-        let now = machine.clock.read(now_ns);
-        let hub_config = HubConfig {
-            response_bytes_max: setup.options.load.watch_response_bytes_max,
-            progress_interval: config.tick * 20,
-            seed: config.seed,
-        };
-        let mut node = Node::new(config, startup.recovered, now);
-        node.set_policies(setup.policies);
-        if let Some(rows) = setup.rows_per_flush(member) {
+        let node = &mut self.machines.process_mut(member).node;
+        node.set_policies(self.setup.policies);
+        if let Some(rows) = self.setup.rows_per_flush(member) {
             node.set_rows_per_flush(rows);
         }
-        let (compressor, offloader) =
-            compression::workers(setup.seed, &node.view(), &machine.disk, setup.wal_options());
-        machine.process = Some(Process {
-            member,
-            compressor,
-            offloader,
-            node,
-            replica: startup.replica,
-            hub: Hub::new(hub_config),
-            inbox: Vec::new(),
-            outputs: Vec::new(),
-            next_step_ns: None,
-            queued_steps_ns: Vec::new(),
-            wal_work: Vec::new(),
-            wal_is_busy: false,
-            wal_copies_requested: 0,
-            is_preallocating: false,
-            checkpoint: None,
-            ids: RequestIds::new(member, ids_begin_ms, 1, 2),
-            recovered_entries,
-            pending: BTreeMap::new(),
-            promotions: Vec::new(),
-            has_stepped: false,
-            links: PeerLinks::default(),
-            streams: BTreeMap::new(),
-            last_read_revision: 0,
-            applied_before: 0,
-            was_leader: false,
-            size_before_step: SizeBeforeStep::default(),
-            was_corrupted: false,
-        });
+        self.start_auto_compaction(member);
     }
 
     /// Kills the process, like `kill -9`. Unsynced writes stay in the page cache.
     pub(super) fn crash(&mut self, member: MemberId) {
         self.recorder.member_event("crashes", member, 0);
-        self.end_process(member, SimDisk::crash);
+        self.end_process(member, Exit::Crash);
     }
 
     /// Cuts the power of the member's machine, and schedules a restart. If the run has a crash
@@ -221,7 +123,7 @@ impl World {
     pub(super) fn power_off(&mut self, member: MemberId) {
         self.count("power lost");
         self.recorder.member_event("loses power", member, 0);
-        self.end_process(member, SimDisk::lose_power);
+        self.end_process(member, Exit::PowerLoss);
     }
 
     /// Stops a member that has detected disk corruption, while running or at startup. The member
@@ -232,7 +134,7 @@ impl World {
         });
         let event = || EventKind::Happens("refuses its disk", 0);
         self.recorder.event(EventLocation::Member(member), event);
-        self.end_process(member, SimDisk::crash);
+        self.end_process(member, Exit::Crash);
         let restart_ns = self.setup.options.restart_ns;
         let machine = &mut self.machines[&member];
         let after_ns = machine.restart_stream.with_tail(4 * restart_ns);
@@ -267,22 +169,16 @@ impl World {
         machine.disk.set_capacity(None);
         if machine.restart_stream.chance(500_000) {
             self.count("started again on a page cache that its disk does not have");
-            self.end_process(member, SimDisk::crash);
+            self.end_process(member, Exit::Crash);
         } else {
-            self.end_process(member, SimDisk::lose_power);
+            self.end_process(member, Exit::PowerLoss);
         }
         self.boot_later(member);
         Ok(())
     }
 
-    fn end_process(&mut self, member: MemberId, reopen_disk: impl FnOnce(&SimDisk) -> SimDisk) {
-        let machine = &mut self.machines[&member];
-        let process = machine.process.take();
-        machine.incarnation += 1;
-        machine.startup = None;
-        machine.is_paused = false;
-        machine.deferred.clear();
-        machine.disk = reopen_disk(&machine.disk);
+    fn end_process(&mut self, member: MemberId, exit: Exit) {
+        let process = self.machines[&member].end_process(exit);
         self.checks.on_exit(member);
         self.recorder.exit(member);
         let streams = process.map(|it| it.streams).unwrap_or_default();
@@ -294,7 +190,7 @@ impl World {
     /// Stops a member's process during startup, before its Raft state machine is running. Schedules
     /// a restart after a random delay.
     pub(super) fn abort_startup(&mut self, member: MemberId) {
-        self.end_process(member, SimDisk::crash);
+        self.end_process(member, Exit::Crash);
         self.boot_later(member);
     }
 
@@ -314,9 +210,7 @@ impl World {
 
     /// Resumes a paused process and schedules all events that became due during the pause.
     pub(super) fn resume(&mut self, member: MemberId) {
-        let machine = &mut self.machines[&member];
-        machine.is_paused = false;
-        for event in std::mem::take(&mut machine.deferred) {
+        for event in self.machines[&member].resume() {
             self.schedule_in_process(self.now_ns, member, event);
         }
     }

@@ -12,22 +12,28 @@
 //! or the queue; the event handlers (the `impl World` blocks) pass data between components and
 //! schedule the next events.
 
+mod auto_compaction;
+mod batching;
 mod checks;
-mod compression;
+mod drills;
 mod event;
 mod faults;
 mod hash_queries;
 mod healing;
+mod inspection;
 mod lifecycle;
 mod links;
 mod machine;
 mod node_step;
+mod observation;
 mod operator;
 mod recorder;
 mod requests;
 mod setup;
+mod slow_reads;
 mod snapshots;
 mod storage;
+mod watch_admission;
 mod watches;
 mod workload;
 
@@ -38,6 +44,7 @@ use quorate_core::types::MemberId;
 
 use crate::check::{Facts, Violation};
 use crate::initial_members::initial_members;
+use crate::machine::Task;
 use crate::network::{Delivery, Network};
 use crate::options::Options;
 use crate::queue::EventQueue;
@@ -102,9 +109,9 @@ impl World {
         // so moving this line would renumber them.
         let lease_checkpoints = Stream::new(seed, Purpose::Options, 2).chance(500_000);
         let members = initial_members(options.members);
-        let machine = |number| Machine::new(seed, number, &options);
+        let machine = |(id, number)| (id, Machine::with_options(id, seed, number, &options));
         let ids = members.iter().map(|member| member.id);
-        let machines = ids.zip((1..).map(machine)).collect();
+        let machines = ids.zip(1..).map(machine).collect();
         let workload = Workload::new(seed, &options.load);
         let setup = Setup::new(seed, options, members, lease_checkpoints);
         let mut world = Self {
@@ -243,6 +250,7 @@ impl World {
         if self.setup.strict_reconfig_check {
             self.schedule(0, Event::PollLinks);
         }
+        self.schedule_drill();
         self.schedule(self.setup.options.safety_ns, Event::Heal);
     }
 
@@ -259,10 +267,14 @@ impl World {
             let detail = format!("the run did not finish within {EVENTS_MAX} events");
             return Err(Violation::new("converge.live", detail));
         }
-        match self.faults.member_with_bit_rot(&self.machines) {
+        self.observe_event(&event);
+        let source = event.member();
+        let continues = match self.faults.member_with_bit_rot(&self.machines) {
             Some(member) => self.handle_with_bit_rot(member, event),
             None => self.handle(event),
-        }
+        }?;
+        self.after_step(source);
+        Ok(continues)
     }
 
     fn handle(&mut self, event: Event) -> Result<bool, Violation> {
@@ -285,10 +297,11 @@ impl World {
             Event::FaultSteps(fault) => self.step_fault(fault),
             Event::FaultEnds(fault) => self.end_fault(fault),
             Event::PollLinks => self.poll_links(),
-            Event::Replace(number) => self.advance_replacement(number)?,
+            Event::Reconfigure => self.reconfigure()?,
             Event::OperatorStep => self.run_operator()?,
             Event::HashQuery(step) => self.advance_hash_query(*step)?,
             Event::Repair(member, incarnation) => self.repair(member, incarnation),
+            Event::Drill => self.run_drill()?,
             Event::Heal => self.heal()?,
             Event::CheckConvergence => return self.poll_healing(),
         }
@@ -301,27 +314,48 @@ impl World {
         incarnation: u64,
         event: ProcessEvent,
     ) -> Result<(), Violation> {
-        let machine = &mut self.machines[&member];
-        if machine.incarnation != incarnation || machine.process.is_none() {
+        let Some(event) = self.machines[&member].admit(incarnation, event) else {
             return Ok(());
-        }
-        if machine.is_paused {
-            machine.deferred.push(event);
-            return Ok(());
-        }
+        };
         match event {
-            ProcessEvent::NodeStep => self.step_node(member),
-            ProcessEvent::Wal(stage) => self.run_wal_stage(member, stage),
-            ProcessEvent::PreallocateSegment(request) => self.preallocate_segment(member, &request),
-            ProcessEvent::Checkpoint => self.write_checkpoint(member),
+            ProcessEvent::Task(task) => self.run_task(member, task),
             ProcessEvent::ReadWatchStream(watcher) => self.read_watch_stream(member, watcher),
             ProcessEvent::HashQuery(step) => self.advance_hash_query(*step),
-            ProcessEvent::Backup(job, compacted) => self.end_backup(member, &job, compacted),
+            ProcessEvent::Backup(download) => self.end_backup(member, &download),
+            ProcessEvent::ReadRange(read) => self.continue_slow_read(member, read),
+            ProcessEvent::AutoCompact => self.auto_compact(member),
         }
+    }
+
+    fn run_task(&mut self, member: MemberId, task: Task) -> Result<(), Violation> {
+        match task {
+            Task::NodeStep => self.step_node(member),
+            Task::AppendWal => self.append_wal_batch(member),
+            Task::FinishWal => self.finish_wal_batch(member),
+            Task::PreallocateSegment(request) => self.preallocate_segment(member, &request),
+            Task::PurgeSegment => self.purge_segment(member),
+            Task::Checkpoint => self.write_checkpoint(member),
+        }
+    }
+
+    /// Calls `work` with the member's machine and the current time, and queues the tasks that the
+    /// machine schedules.
+    fn drive<T>(&mut self, member: MemberId, work: impl FnOnce(&mut Machine, u64) -> T) -> T {
+        let machine = &mut self.machines[&member];
+        let stalls = machine.stalls;
+        let result = work(machine, self.now_ns);
+        for _ in stalls..machine.stalls {
+            self.checks.coverage.count("disk stalled");
+        }
+        while let Some((at_ns, task)) = self.machines[&member].next_scheduled() {
+            self.schedule_in_process(at_ns, member, ProcessEvent::Task(task));
+        }
+        result
     }
 
     /// Schedules `event` at `at_ns`, or immediately if that time has passed.
     fn schedule(&mut self, at_ns: u64, event: Event) {
+        self.observe_scheduled(at_ns.max(self.now_ns), &event);
         self.queue.push(at_ns.max(self.now_ns), event);
     }
 

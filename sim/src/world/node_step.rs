@@ -1,24 +1,20 @@
-//! The simulated main loop of a member. It passes inputs to the member's node (its sans-IO state
-//! machine) and executes the node's outputs.
-//!
-//! A *node step* mirrors one iteration of the server's consensus thread. The step passes all queued
-//! inputs to the node, calls the node's `flush` once, and executes the outputs in order.
+//! Runs the steps of a member's node, checks their results, and carries its messages over the
+//! network.
 
 use quorate_core::boundary::{Input, Output};
 use quorate_core::policy::Step;
-use quorate_core::replica::Work;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
-use super::event::{Event, ProcessEvent};
+use super::World;
+use super::event::Event;
 use super::links::{LINK_POLL_NS, link_changes};
 use super::machine::Promotion;
-use super::{World, compression};
 use crate::check::purging::CheckpointIndexes;
 use crate::check::{Violation, show};
 use crate::initial_members::name;
+use crate::machine::Effect;
 use crate::network::Delivery;
-use crate::random::mix;
 use crate::trace::line;
 
 /// The probability that the simulator notifies the sender when a Raft message cannot be delivered,
@@ -29,71 +25,58 @@ impl World {
     /// Adds `input` to the member's inbox, and schedules the simulation step in which the member's
     /// Raft node processes the inbox. The input is dropped if the member is not running.
     pub(super) fn push_input(&mut self, member: MemberId, input: Input) {
-        let step_ns = self.setup.options.storage.turn_ns;
-        let machine = &mut self.machines[&member];
-        let Some(process) = machine.process.as_mut() else {
-            return;
-        };
-        process.inbox.push(input);
-        let latency_ns = machine.timing.between(1_000, step_ns);
-        self.schedule_step(member, self.now_ns + latency_ns);
+        if self.machines.is_running(member) {
+            let step_ns = self.setup.options.storage.turn_ns;
+            let timeliness = &mut self.checks.timeliness;
+            timeliness.on_input(self.now_ns, step_ns, member, &input);
+        }
+        self.drive(member, |it, now_ns| it.push_input(now_ns, input));
     }
 
     /// If the member is running, schedules its Raft state machine to run one microsecond from now.
     pub(super) fn wake(&mut self, member: MemberId) {
-        if self.machines.is_running(member) {
-            self.schedule_step(member, self.now_ns + 1_000);
-        }
-    }
-
-    /// Ensures that the simulator runs the member's Raft node again no later than `at_ns`.
-    fn schedule_step(&mut self, member: MemberId, at_ns: u64) {
-        let process = self.machines.process_mut(member);
-        if process.next_step_ns.is_none_or(|planned| at_ns < planned) {
-            process.next_step_ns = Some(at_ns);
-            // The member's timers request a step after every step, often for the same deadline. Do
-            // not queue a second event for a time that already has one.
-            if !process.queued_steps_ns.contains(&at_ns) {
-                process.queued_steps_ns.push(at_ns);
-                self.schedule_in_process(at_ns, member, ProcessEvent::NodeStep);
-            }
-        }
+        self.drive(member, |it, now_ns| it.wake(now_ns));
     }
 
     pub(super) fn step_node(&mut self, member: MemberId) -> Result<(), Violation> {
         let now_ns = self.now_ns;
         let now = self.machines[&member].clock.read(now_ns);
-        let process = self.machines.process_mut(member);
+        let machine = &mut self.machines[&member];
         if self.setup.has_quota() {
-            process.save_size_before_step();
+            machine.process_mut().save_size_before_step();
         }
-        process.queued_steps_ns.retain(|queued| *queued > now_ns);
-        if process.next_step_ns.take_if(|at| *at <= now_ns).is_none() {
-            return Ok(()); // This event is stale: a step that was scheduled for an earlier time has replaced it.
-        }
-        let (mut outputs, promotions) = process.step(now);
+        let stepped = machine.step(now_ns, |it, node, input, now| {
+            it.on_input(member, node, input, now)
+        });
+        let Some(mut outputs) = stepped else {
+            return Ok(());
+        };
+        let process = machine.process_mut();
+        let promotions = process.take_decided_promotions();
         let decisions: Vec<_> = process.node.take_decisions().collect();
-        compression::step(self.setup.seed, mix(now_ns ^ member.0), process);
         if self.setup.has_quota() {
             process.track_shrinking(&outputs);
         }
-        for decision in decisions {
+        for decision in &decisions {
             self.trace_policy_decision(member, decision.step);
         }
         self.observe_step(member, &outputs, &promotions)?;
-        let mut advanced = false;
+        let at = (now_ns, self.mishandled_messages());
+        self.checks
+            .check_step_timing(at, &self.machines, member, &outputs, &decisions)?;
         for output in outputs.drain(..) {
-            advanced |= matches!(output, Output::StoreAdvanced);
             self.execute_output(member, output)?;
             if !self.machines.is_running(member) {
                 return Ok(());
             }
         }
-        self.machines.process_mut(member).outputs = outputs;
-        self.serve_watches(member, advanced);
-        self.schedule_deadline_step(member);
+        let ready = self.drive(member, |it, now_ns| it.finish_step(now_ns, outputs));
+        self.serve_watches(member, &ready);
+        self.check_held_proposals(member, now)?;
         self.poll_triggers();
         let machine = &self.machines[&member];
+        self.checks
+            .check_watch_streams(now_ns, machine.process(), &self.workload.watchers)?;
         self.checks.check_pending_timeouts(machine.process(), now)?;
         self.checks.audit(machine, &mut self.recorder)
     }
@@ -145,55 +128,55 @@ impl World {
     }
 
     fn execute_output(&mut self, member: MemberId, output: Output) -> Result<(), Violation> {
-        match output {
-            Output::Send { to, message } => self.send(member, to, &message)?,
-            Output::SendSnapshot { to, message } => self.send_snapshot(member, to, message)?,
-            Output::Discard(install) => {
-                self.count("snapshot discarded");
-                self.queue_wal_work(member, Work::Discard(install));
-            }
-            Output::Write(write) => {
-                self.recorder.write(member, &write);
-                self.queue_wal_work(member, Work::Append(write));
-            }
-            Output::ReadEntries {
-                first,
-                last,
-                bytes_max,
-            } => {
-                self.count("old entries read");
-                let read = Work::Read {
-                    first,
-                    last,
-                    bytes_max,
-                };
-                self.queue_wal_work(member, read);
-            }
-            Output::Checkpoint(job) => {
-                let (index, applied) = (job.index().0, self.checks.raft.position(member).applied);
-                CheckpointIndexes::check_requested(&mut self.checks.facts, member, index, applied)?;
-                self.schedule_checkpoint(member, job);
-            }
-            Output::Reply { ticket, result } => self.on_reply(member, ticket, result)?,
-            Output::GatherHashes {
+        self.observe_output(member, &output)?;
+        let Some(effect) = self.drive(member, |it, now_ns| it.execute(now_ns, output)) else {
+            return Ok(());
+        };
+        match effect {
+            Effect::Send(to, message) => self.send(member, to, &message)?,
+            Effect::SendSnapshot(to, message) => self.send_snapshot(member, to, message)?,
+            Effect::Reply(ticket, result) => self.on_reply(member, ticket, result)?,
+            Effect::GatherHashes {
                 number,
                 revision,
                 peers,
             } => self.gather_hashes(member, number, revision, peers)?,
-            Output::Compared(findings) => {
+            Effect::Compared(findings) => {
                 self.checks
                     .check_corruption_findings(member, &findings, &mut self.recorder)?
             }
-            Output::StoreAdvanced | Output::Peers(_) | Output::Token(_) => {}
-            Output::Stop(_) if self.checks.is_removed(member) => {
+            // The simulated network reaches every machine.
+            Effect::Peers(_) => {}
+            Effect::Stop(_) if self.checks.is_removed(member) => {
                 self.count("removed member said farewell");
                 self.switch_off(member);
             }
-            Output::Stop(reason) => {
+            Effect::Stop(reason) => {
                 // No simulated request should make a member stop.
                 let detail = format!("{} stopped unexpectedly: {reason}", show::member(member));
                 return Err(Violation::new("contract.output", detail));
             }
+        }
+        Ok(())
+    }
+
+    /// Records and checks an output that the machine queues for one of its disk threads.
+    fn observe_output(&mut self, member: MemberId, output: &Output) -> Result<(), Violation> {
+        match output {
+            Output::Discard(_) => self.count("snapshot discarded"),
+            Output::Write(write) => self.recorder.write(member, write),
+            Output::ReadEntries { .. } => self.count("old entries read"),
+            Output::Checkpoint(job) => {
+                self.count("checkpoint started");
+                let (index, applied) = (job.index().0, self.checks.raft.position(member).applied);
+                CheckpointIndexes::check_requested(&mut self.checks.facts, member, index, applied)?;
+            }
+            Output::SendSnapshot { message, .. } => {
+                let checks = &mut self.checks;
+                checks.raft.on_send(&mut checks.facts, member, message)?;
+                checks.check_snapshot_membership(member, message)?;
+            }
+            _ => {}
         }
         Ok(())
     }
@@ -249,17 +232,6 @@ impl World {
         let sender = &mut self.machines[&from];
         if sender.process.is_some() && sender.timing.chance(UNREACHABLE_PPM) {
             self.push_input(from, Input::Unreachable(to));
-        }
-    }
-
-    /// Schedules the member to run again when its next timer expires. Both the Raft node and the
-    /// watch server (`hub`) have timers, so the earlier deadline is used.
-    fn schedule_deadline_step(&mut self, member: MemberId) {
-        let machine = &self.machines[&member];
-        let process = machine.process();
-        let deadline = process.node.deadline().min(process.hub.deadline());
-        if let Some(at_ns) = machine.clock.when(deadline) {
-            self.schedule_step(member, at_ns.max(self.now_ns + 1_000));
         }
     }
 

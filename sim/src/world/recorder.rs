@@ -21,8 +21,8 @@ use super::workload::watcher::Watcher;
 use crate::check::raft::Position;
 use crate::check::show;
 use crate::initial_members::name;
+use crate::labels::is_fault;
 use crate::network::{Network, NetworkCounts, Sent};
-use crate::plan::{ALTERED, KINDS, LOST_QUORUM};
 use crate::record::history::{MemberState, WatcherState};
 use crate::record::summary::{self, KeyRange};
 use crate::record::{self, EventKind, EventLocation, Operation, Record};
@@ -124,9 +124,7 @@ impl Recorder {
         self.event(EventLocation::Member(member), || match kind {
             "has written" => EventKind::Written(detail),
             "is rid of" => EventKind::FaultEnds(detail as usize),
-            _ if KINDS.contains(&kind) || [ALTERED, LOST_QUORUM].contains(&kind) => {
-                EventKind::FaultBegins(detail as usize, kind)
-            }
+            _ if is_fault(kind) => EventKind::FaultBegins(detail as usize, kind),
             _ => EventKind::Happens(kind, detail),
         });
     }

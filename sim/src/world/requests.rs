@@ -5,9 +5,11 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::auth::Identity;
+use quorate_core::apply::entry;
+use quorate_core::auth::{Identity, permit_read_txn};
 use quorate_core::boundary::{Input, Request, Response};
-use quorate_core::request::{LEASE_GRANT_BYTES, fits_quota, put_cost_bytes, txn_cost_bytes};
+use quorate_core::error::RequestError;
+use quorate_core::request::{self, LEASE_GRANT_BYTES, fits_quota, put_cost_bytes, txn_cost_bytes};
 use quorate_core::types::{LeaseId, MemberId, Ticket, Time};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -17,7 +19,7 @@ use super::event::Event;
 use super::machine::PendingRequest;
 use super::workload::call::{Call, Reply, alarm_call};
 use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
-use crate::check::{Violation, contract};
+use crate::check::{Violation, contract, show};
 use crate::load::Work;
 
 /// The panic message for `expect` calls on the result of submitting a probe. A probe is a request
@@ -140,6 +142,7 @@ impl World {
         let (client, operation) = (id.client, id.number);
         let mut encoded = call.digest();
         self.recorder.request(id, member, &call, &encoded);
+        self.expect_valid(&call, validate(&call))?;
         if call.is_serializable_read() {
             return self.local_read(member, client, &call);
         }
@@ -194,6 +197,11 @@ impl World {
                 Request::TransferLeader(leader.filter(|_| operation.is_multiple_of(2)))
             }
         };
+        if let Request::Propose(entry) = &request
+            && matches!(&call, Call::Propose(it) if it.auth_user_add.is_some() || it.auth_role_add.is_some())
+        {
+            self.expect_valid(&call, entry::check(entry))?;
+        }
         let position = self.checks.raft.position(member);
         let pending = PendingRequest {
             client,
@@ -208,10 +216,54 @@ impl World {
             size_bytes,
             expected_rejection: None,
         };
+        let process = self.machines.process_mut(member);
         process.pending.insert(ticket, pending);
         self.recorder.ticket(id, ticket);
         self.push_input(member, Input::Request { ticket, request });
         Ok(())
+    }
+
+    /// Checks that the server's validation accepts `call`, because the workloads send only valid
+    /// requests.
+    fn expect_valid(
+        &mut self,
+        call: &Call,
+        result: Result<(), RequestError>,
+    ) -> Result<(), Violation> {
+        result.or_else(|error| {
+            self.checks.expect("contract.error", false, || {
+                format!(
+                    "validation rejected a valid request ({call}): {}",
+                    show::error(&error)
+                )
+            })
+        })
+    }
+
+    /// Returns whether the member allows `identity` to make the read `call`.
+    fn may_read(
+        &mut self,
+        member: MemberId,
+        identity: &Identity,
+        call: &Call,
+    ) -> Result<bool, Violation> {
+        let process = self.machines.process(member);
+        let is_allowed = self.checks.may_read(process, identity, call)?;
+        if let Call::ReadTxn(txn) = call
+            && self.setup.options.load.has_auth()
+        {
+            let decision = permit_read_txn(&process.node.auth().rules(), identity, txn);
+            self.checks
+                .expect("auth.decision", decision.is_ok() == is_allowed, || {
+                    format!(
+                        "{} made the wrong decision on a read-only transaction ({call}) by {:?}: \
+                     {decision:?}",
+                        show::member(member),
+                        identity.user
+                    )
+                })?;
+        }
+        Ok(is_allowed)
     }
 
     /// Returns the identity that `member` attaches to a request from `client`: the authenticated
@@ -232,13 +284,13 @@ impl World {
         call: &Call,
     ) -> Result<(), Violation> {
         let identity = self.identity(member, client);
-        let machine = &mut self.machines[&member];
         let mut result = None;
-        if !machine.is_paused && self.checks.may_read(machine.process(), &identity, call)? {
-            let process = machine.process_mut();
+        if !self.machines[&member].is_paused && self.may_read(member, &identity, call)? {
+            let process = self.machines.process_mut(member);
             let revision = process.node.view().revision().0;
             let last_read_revision = std::mem::replace(&mut process.last_read_revision, revision);
             result = self.checks.local_read(process, call, last_read_revision)?;
+            self.maybe_start_slow_read(member, call)?;
         }
         self.finish_client_operation(client, call, &result.as_ref().into())
     }
@@ -291,10 +343,15 @@ impl World {
                 if result.is_ok() {
                     self.healing.count_served(member, true);
                 }
+                if request.compaction.is_some() {
+                    self.on_compaction_reply(member, &pending, &result);
+                }
             }
             (Call::Read(_) | Call::ReadTxn(_), Ok(_)) => {
-                if checks.may_read(process, &pending.identity, &pending.call)? {
-                    read_result = checks.linearizable_read(process, &pending)?;
+                if self.may_read(member, &pending.identity, &pending.call)? {
+                    let process = self.machines.process(member);
+                    read_result = self.checks.linearizable_read(process, &pending)?;
+                    self.maybe_start_slow_read(member, &pending.call)?;
                     self.healing.count_served(member, false);
                 }
                 client_result = read_result.as_ref().into();
@@ -316,6 +373,21 @@ impl World {
             return self.finish_client_operation(pending.client, &pending.call, &client_result);
         }
         Ok(())
+    }
+}
+
+/// Validates `call` as the server's KV service does.
+fn validate(call: &Call) -> Result<(), RequestError> {
+    match call {
+        Call::Read(range) | Call::SerializableRead(range) => request::check_range(range),
+        Call::ReadTxn(txn) => request::check_txn(txn, usize::MAX),
+        Call::Propose(it) => match (&it.put, &it.delete_range, &it.txn) {
+            (Some(put), ..) => request::check_put(put),
+            (_, Some(delete), _) => request::check_delete_range(delete),
+            (.., Some(txn)) => request::check_txn(txn, usize::MAX),
+            _ => Ok(()),
+        },
+        _ => Ok(()),
     }
 }
 

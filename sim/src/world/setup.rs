@@ -6,18 +6,21 @@ use quorate_core::boundary::{Config, RequestIds};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::member::cluster_id;
 use quorate_core::mvcc::Store;
-use quorate_core::node::Recovered;
 use quorate_core::policy::Policies;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::{lease, wal};
 
 use super::machine::Machine;
+use crate::check::rejected_changes::LEARNERS_MAX;
 use crate::options::Options;
 use crate::random::{Purpose, Stream, mix};
 
 /// The fraction of runs that enable `--strict-reconfig-check`, in parts per million. The real
 /// server enables it by default.
 const STRICT_RECONFIG_PPM: u32 = 600_000;
+/// The same fraction for runs that resize the cluster. It is lower because the check rejects most
+/// changes until the members have been connected for 5 s, which is longer than most faults last.
+const STRICT_RESIZE_PPM: u32 = 250_000;
 
 /// The settings of a run.
 #[derive(Clone)]
@@ -43,8 +46,11 @@ impl Setup {
         lease_checkpoints: bool,
     ) -> Self {
         let ids: Vec<_> = initial_members.iter().map(|member| member.id).collect();
-        let strict_reconfig_check =
-            Stream::new(seed, Purpose::Options, 3).chance(STRICT_RECONFIG_PPM);
+        let strict_ppm = match options.has_resizes() {
+            true => STRICT_RESIZE_PPM,
+            false => STRICT_RECONFIG_PPM,
+        };
+        let strict_reconfig_check = Stream::new(seed, Purpose::Options, 3).chance(strict_ppm);
         Self {
             seed,
             options,
@@ -109,15 +115,6 @@ impl Setup {
         lease::Config::new(options.tick, options.election_ticks, self.lease_checkpoints)
     }
 
-    /// Returns the starting state of a member that has no Raft log entries yet. If the member joins
-    /// an existing cluster, the state is empty. Otherwise, the state holds the initial membership.
-    pub(super) fn initial_state(&self, machine: &Machine) -> Recovered {
-        if machine.joins {
-            return Recovered::joining(self.lease_config());
-        }
-        Recovered::fresh(&self.initial_members, self.lease_config())
-    }
-
     pub(super) fn node_config(
         &self,
         member: MemberId,
@@ -134,7 +131,7 @@ impl Setup {
             pre_vote: self.options.pre_vote,
             request_bytes_max: 1 << 20,
             quota_bytes: self.quota_bytes(),
-            learners_max: 1,
+            learners_max: LEARNERS_MAX,
             corrupt_check_interval: self.options.comparisons.everything,
             compact_hash_check_interval: self.options.comparisons.compactions,
             strict_reconfig_check: self.strict_reconfig_check,
@@ -148,4 +145,9 @@ impl Setup {
             request_ids: RequestIds::new(member, ids_begin_ms, 0, 2),
         }
     }
+}
+
+/// Returns the interval of periodic watch progress notifications.
+pub(super) fn progress_interval(options: &Options) -> std::time::Duration {
+    (options.tick * 20).max(quorate_core::watch::PROGRESS_INTERVAL_MIN)
 }

@@ -6,22 +6,27 @@
 //! own checkpoint, and then passes the message to its Raft node. The sender then learns whether the
 //! transfer succeeded.
 //!
-//! A backup is a slow download of a point-in-time view of the store. The simulator encodes that
-//! view only at the end of the download. The result must still match the state that the committed
+//! A backup is a slow download of a point-in-time view of the store. The simulator computes the
+//! size at the start of the download, and encodes the view only at the end.
+//! The result must still match the state that the committed
 //! Raft log produces at the backup's index, despite any writes and compactions during the download.
 //! If the member's process exits during the download, the client receives nothing.
 
 use bytes::Bytes;
 use quorate_core::boundary::Input;
-use quorate_core::checkpoint::{CheckpointError, SharedJob};
-use quorate_core::replica::{self, Work};
-use quorate_core::types::{Index, MemberId, Revision};
+use quorate_core::checkpoint::{
+    self, CheckpointError, Contents, DATABASE, SharedJob, StreamHeader,
+};
+use quorate_core::disk::Disk as _;
+use quorate_core::replica::Work;
+use quorate_core::types::{Index, MemberId, Revision, Term};
 use quorate_proto::raftpb::Message;
 
 use super::World;
 use super::event::{Event, ProcessEvent};
 use crate::check::{Violation, show};
 use crate::initial_members::name;
+use crate::machine::ReceiveError;
 use crate::network::Delivery;
 use crate::random::mix;
 use crate::trace::line;
@@ -37,6 +42,8 @@ const DOWNLOAD_NS: u64 = 100_000_000;
 /// After a simulated backup takes its snapshot, it also copies the WAL entries that follow the
 /// snapshot. This is the size limit for those entries, in bytes.
 const COPY_BYTES: u64 = 4_096;
+/// The fraction of backups whose data is also hashed, in parts per million.
+const DATA_HASH_PPM: u32 = 250_000;
 
 /// A snapshot in flight.
 #[derive(Debug)]
@@ -47,7 +54,17 @@ pub(crate) struct SnapshotTransfer {
     may_be_corrupted: bool,
     /// The simulated network's delivery of the Raft snapshot message, including its arrival time.
     /// The snapshot file arrives together with that message, or not at all.
-    delivery: Delivery,
+    pub(super) delivery: Delivery,
+}
+
+/// A backup that a client is downloading.
+#[derive(Debug)]
+pub(crate) struct Download {
+    job: SharedJob,
+    /// The result of the first pass over the data, which runs when the download starts.
+    header: Result<StreamHeader, CheckpointError>,
+    /// The member's compact revision when the download started.
+    compacted: Revision,
 }
 
 impl World {
@@ -57,11 +74,8 @@ impl World {
         to: MemberId,
         mut message: Message,
     ) -> Result<(), Violation> {
-        let facts = &mut self.checks.facts;
-        self.checks.raft.on_send(facts, from, &message)?;
-        self.checks.check_snapshot_membership(from, &message)?;
-        let mut disk = self.machines[&from].disk.clone();
-        let snapshot_file = replica::snapshot_to_send(&mut disk, &mut message);
+        let snapshot_file = self.machines[&from].open_snapshot(&mut message);
+        let disk = self.machines[&from].disk.clone();
         if disk.is_powered_off() {
             return self.lose_power(from);
         }
@@ -103,6 +117,12 @@ impl World {
             .member_event("is sent a snapshot", to, snapshot_index(&message).0);
         if self.arrive(delivery).is_none() {
             self.push_input(from, Input::SnapshotSent { to, done: false });
+            if self.machines.is_running(to) {
+                self.machines[&to].receive_partial_snapshot(&message, &snapshot_file);
+                if self.machines[&to].disk.is_powered_off() {
+                    return self.lose_power(to);
+                }
+            }
             return Ok(());
         }
         match mix(self.setup.seed ^ self.machines[&to].snapshots_received) % SNAPSHOTS_PER_ANOMALY {
@@ -121,21 +141,16 @@ impl World {
             }
             _ => {}
         }
-        let stored = self.machines[&to].store_snapshot(snapshot_index(&message), &snapshot_file);
+        let received = self.machines[&to].receive_snapshot(from, message, &snapshot_file);
         if self.machines[&to].disk.is_powered_off() {
             self.push_input(from, Input::SnapshotSent { to, done: false });
             return self.lose_power(to);
         }
-        let lease = self.setup.lease_config();
-        let mut disk = self.machines[&to].disk.clone();
-        let read = stored
-            .ok()
-            .map(|arrived| replica::load_received_snapshot(&mut disk, arrived, lease));
-        let done = matches!(read, Some(Ok(_)));
+        let done = received.is_ok();
         self.push_input(from, Input::SnapshotSent { to, done });
-        match read {
-            None => Ok(()),
-            Some(Ok(loaded)) => {
+        match received {
+            Err(ReceiveError::NotStored) => Ok(()),
+            Ok((index, received)) => {
                 self.count("snapshot received");
                 if self.checks.corruption.is_altered(from) {
                     self.count("snapshot of altered data");
@@ -143,18 +158,13 @@ impl World {
                 }
                 if !may_be_corrupted {
                     self.checks
-                        .check_snapshot_contents(to, loaded.index().0, snapshot_file)?;
+                        .check_snapshot_contents(to, index.0, snapshot_file)?;
                 }
-                let received = Input::SnapshotReceived {
-                    from,
-                    message,
-                    image: loaded,
-                };
                 self.push_input(to, received);
                 Ok(())
             }
-            Some(Err(error)) => {
-                if may_be_corrupted || disk.is_corrupted() {
+            Err(ReceiveError::Invalid(error)) => {
+                if may_be_corrupted || self.machines[&to].disk.is_corrupted() {
                     self.count("damaged snapshot refused");
                     return Ok(());
                 }
@@ -173,8 +183,7 @@ impl World {
             self.checks.coverage.mark("run with snapshots under faults");
         }
         self.checks.checkpoints.on_checkpoint(member, index.0);
-        let machine = &mut self.machines[&member];
-        machine.snapshots += 1;
+        let machine = &self.machines[&member];
         let is_watched = !machine.process().streams.is_empty();
         if machine.snapshots > 1 {
             self.count("snapshot installed again");
@@ -190,7 +199,11 @@ impl World {
     pub(super) fn begin_backup(&mut self, member: MemberId, job: SharedJob) {
         self.count("backup begun");
         let download_ns = self.workload.backup_stream.with_tail(DOWNLOAD_NS);
-        let event = ProcessEvent::Backup(job, self.compact_revision(member));
+        let event = ProcessEvent::Backup(Box::new(Download {
+            header: job.stream_header(),
+            job,
+            compacted: self.compact_revision(member),
+        }));
         self.schedule_in_process(self.now_ns + download_ns, member, event);
     }
 
@@ -198,11 +211,15 @@ impl World {
     pub(super) fn end_backup(
         &mut self,
         member: MemberId,
-        job: &SharedJob,
-        compacted: Revision,
+        download: &Download,
     ) -> Result<(), Violation> {
+        let Download {
+            job,
+            header,
+            compacted,
+        } = download;
         let index = job.index().0;
-        let (snapshot, bytes) = match stream_snapshot(job) {
+        let (snapshot, bytes) = match header.clone().and_then(|it| stream_body(job, &it)) {
             Ok(sent) => sent,
             Err(CheckpointError::Superseded) => {
                 // The member installed a snapshot from the leader, which aborts the backup.
@@ -232,15 +249,48 @@ impl World {
             last: Index(u64::MAX),
             bytes_max: COPY_BYTES,
         };
-        self.queue_wal_work(member, copy);
-        if self.compact_revision(member) > compacted {
+        self.drive(member, |it, now_ns| it.queue_wal_work(now_ns, copy));
+        if self.compact_revision(member) > *compacted {
             self.count("compacted under a backup");
         }
         self.recorder.member_event("backup", member, index);
         if !self.setup.is_bootstrapped_at(index) {
             return Ok(());
         }
-        self.checks.check_snapshot_contents(member, index, snapshot)
+        self.checks
+            .check_snapshot_contents(member, index, snapshot.clone())?;
+        if self.machines[&member].choices.chance(DATA_HASH_PPM) {
+            self.check_data_hash(member, job, snapshot)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the result of `Maintenance.Hash`. It must depend only on the data in `snapshot`, which
+    /// `job` produced, and not on the member's position in the log.
+    fn check_data_hash(
+        &mut self,
+        member: MemberId,
+        job: &SharedJob,
+        snapshot: Bytes,
+    ) -> Result<(), Violation> {
+        let loaded = checkpoint::load(snapshot).expect("a backup is readable");
+        let contents = Contents {
+            consistent_index: Index(0),
+            term: Term(0),
+            storage_version: None,
+            ..loaded.contents
+        };
+        let rows = loaded.rows.map(|row| row.expect("a backup is readable"));
+        let mut scratch = self.machines[&member].disk.durable_copy_of(DATABASE);
+        let written = scratch.create("hash", 0);
+        let written = written.and_then(|file| checkpoint::write_database(file, &contents, rows));
+        let expected = written.expect("a copy of a disk has no faults").1.hash;
+        let found = job.data_hash();
+        self.checks
+            .expect("snapshot.content", found == Ok(expected), || {
+                let member = show::member(member);
+                format!("{member} computed the wrong data hash: {found:?}, expected {expected}")
+            })
     }
 
     fn compact_revision(&self, member: MemberId) -> Revision {
@@ -257,9 +307,12 @@ fn snapshot_index(message: &Message) -> Index {
 /// Encodes the state captured in `job` as a snapshot. Returns the encoded bytes, and the size that
 /// `stream_header` computed for the snapshot in advance.
 pub(super) fn stream_snapshot(job: &SharedJob) -> Result<(Bytes, u64), CheckpointError> {
-    let header = job.stream_header()?;
+    stream_body(job, &job.stream_header()?)
+}
+
+fn stream_body(job: &SharedJob, header: &StreamHeader) -> Result<(Bytes, u64), CheckpointError> {
     let mut snapshot = Vec::new();
-    job.stream(&header, |bytes| {
+    job.stream(header, |bytes| {
         snapshot.extend_from_slice(bytes);
         Ok(())
     })?;

@@ -1,84 +1,28 @@
-//! Simulates a member's disk threads: the WAL writer, segment preallocation and checkpointing.
-//!
-//! As in the server, the WAL writer uses group commit: it writes all queued work, syncs once and
-//! reports completion. The machine can lose power between or during any of these steps.
+//! Runs the tasks of a member's disk threads, checks their results, and handles disk failures.
 
 use quorate_core::boundary::Input;
-use quorate_core::checkpoint::Job;
 use quorate_core::disk::DiskErrorKind;
-use quorate_core::replica::{self, Work};
 use quorate_core::types::MemberId;
 use quorate_core::wal::{SegmentRequest, WalError};
 
 use super::World;
-use super::event::{ProcessEvent, WalStage};
+use super::machine::Machine;
 use crate::check::{Violation, purging, show};
 
 impl World {
-    pub(super) fn queue_wal_work(&mut self, member: MemberId, work: Work) {
-        let process = self.machines.process_mut(member);
-        process.wal_work.push(work);
-        if !std::mem::replace(&mut process.wal_is_busy, true) {
-            self.schedule_wal_append(member);
-        }
-    }
-
-    fn schedule_wal_append(&mut self, member: MemberId) {
-        let done_ns = self.disk_done_ns(member, self.setup.options.disk.write_ns, 0);
-        self.schedule_in_process(done_ns, member, ProcessEvent::Wal(WalStage::Append));
-    }
-
-    /// Samples the completion time of a disk operation that the member starts now.
-    fn disk_done_ns(&mut self, member: MemberId, typical_ns: u64, stall_ppm: u32) -> u64 {
-        let machine = &mut self.machines[&member];
-        let (done_ns, stalls) = machine.disk_done_ns(self.now_ns, typical_ns, stall_ppm);
-        if stalls {
-            self.count("disk stalled");
-        }
-        done_ns
-    }
-
-    pub(super) fn run_wal_stage(
-        &mut self,
-        member: MemberId,
-        stage: WalStage,
-    ) -> Result<(), Violation> {
-        match stage {
-            WalStage::Append => self.append_wal_batch(member),
-            WalStage::Finish => self.finish_wal_batch(member),
-        }
-    }
-
-    fn append_wal_batch(&mut self, member: MemberId) -> Result<(), Violation> {
-        let process = self.machines.process_mut(member);
-        let mut work = std::mem::take(&mut process.wal_work);
-        let is_copy = |work: &&Work| matches!(work, Work::Copy { .. });
-        process.wal_copies_requested = work.iter().filter(is_copy).count();
-        let appended = process.replica.append(&mut work);
-        let batch = process.replica.batch();
-        let (installed, must_sync) = (batch.installed.clone(), batch.must_sync);
-        for index in installed {
+    pub(super) fn append_wal_batch(&mut self, member: MemberId) -> Result<(), Violation> {
+        let appended = self.drive(member, Machine::append_wal_batch);
+        let batch = self.machines.process(member).replica.batch();
+        for index in batch.installed.clone() {
             self.on_snapshot_installed(member, index);
         }
-        if let Err(error) = appended {
-            return self.on_wal_error(member, &error);
-        }
-        let disk_options = self.setup.options.disk;
-        let done_ns = match must_sync {
-            true => self.disk_done_ns(member, disk_options.sync_ns, disk_options.stall_ppm),
-            false => self.now_ns + 1,
-        };
-        self.schedule_in_process(done_ns, member, ProcessEvent::Wal(WalStage::Finish));
-        Ok(())
+        appended.or_else(|error| self.on_wal_error(member, &error))
     }
 
-    fn finish_wal_batch(&mut self, member: MemberId) -> Result<(), Violation> {
-        let replica = &mut self.machines.process_mut(member).replica;
-        let mut completions = Vec::new();
-        let finished = replica.finish(&mut completions);
-        let batch = replica.batch();
-        let (must_sync, purge_before) = (batch.must_sync, batch.purge_before);
-        let (purged, left) = (batch.purged, batch.left.is_some());
+    pub(super) fn finish_wal_batch(&mut self, member: MemberId) -> Result<(), Violation> {
+        let (completions, finished) = self.drive(member, Machine::finish_wal_batch);
+        let batch = self.machines.process(member).replica.batch();
+        let (must_sync, purge_before, purged) = (batch.must_sync, batch.purge_before, batch.purged);
         for completion in completions {
             if let Input::Written(number) = completion {
                 self.recorder.member_event("has written", member, number.0);
@@ -106,98 +50,62 @@ impl World {
         let (requested, copies) = (process.wal_copies_requested, process.replica.take_copied());
         self.checks.check_wal_copies(member, requested, &copies)?;
         if let Some(before) = purge_before {
-            let directory = self.setup.wal_options().directory;
-            let firsts = self.machines[&member].segment_first_indexes(&directory);
+            let firsts = self.machines[&member].segment_first_indexes();
             purging::check_purged(&mut self.checks.facts, member, (before.0, purged), &firsts)?;
         }
-        if left && self.machines[&member].disk.is_powered_off() {
+        // Deleting a discarded snapshot can lose power without failing the batch.
+        if self.machines[&member].disk.is_powered_off() {
             return self.lose_power(member);
         }
-        self.schedule_preallocation(member)?;
-        let process = self.machines.process_mut(member);
-        process.wal_is_busy = !process.wal_work.is_empty();
-        if process.wal_is_busy {
-            self.schedule_wal_append(member);
-        }
         Ok(())
     }
 
-    fn schedule_preallocation(&mut self, member: MemberId) -> Result<(), Violation> {
-        if !self.setup.options.storage.prepares_segments {
-            return Ok(());
-        }
-        let sync_ns = self.setup.options.disk.sync_ns;
-        let process = self.machines.process_mut(member);
-        if let Some(request) = process.replica.needs_segment() {
-            let is_idle = !std::mem::replace(&mut process.is_preallocating, true);
-            self.checks.expect("contract.output", is_idle, || {
-                format!(
-                    "{} requested a new WAL segment while the previous one was still being \
-                     preallocated",
-                    show::member(member)
-                )
-            })?;
-            let done_ns = self.disk_done_ns(member, sync_ns * 4, 0);
-            self.schedule_in_process(done_ns, member, ProcessEvent::PreallocateSegment(request));
-        }
-        Ok(())
+    pub(super) fn purge_segment(&mut self, member: MemberId) -> Result<(), Violation> {
+        self.count("segment deleted in the background");
+        let purged = self.drive(member, Machine::purge_segment);
+        purged.or_else(|error| self.on_wal_error(member, &error))
     }
 
-    /// Preallocates the next WAL segment. If preallocation fails, the WAL creates the segment
-    /// later, on demand.
     pub(super) fn preallocate_segment(
         &mut self,
         member: MemberId,
         request: &SegmentRequest,
     ) -> Result<(), Violation> {
-        let mut disk = self.machines[&member].disk.clone();
-        let made = request.make(&mut disk);
-        if disk.is_powered_off() {
+        let is_made = self.machines[&member].preallocate_segment(request);
+        if self.machines[&member].disk.is_powered_off() {
             return self.lose_power(member);
         }
         self.recorder
-            .member_event("makes a segment", member, u64::from(made.is_ok()));
-        self.machines.process_mut(member).is_preallocating = false;
-        if let Ok(file) = made {
+            .member_event("makes a segment", member, u64::from(is_made));
+        if is_made {
             self.count("segment prepared");
-            self.machines
-                .process_mut(member)
-                .replica
-                .supply_segment(file);
         }
         Ok(())
     }
 
-    pub(super) fn schedule_checkpoint(&mut self, member: MemberId, job: Box<Job>) {
-        let sync_ns = self.setup.options.disk.sync_ns;
-        let process = self.machines.process_mut(member);
-        let earlier = process.checkpoint.replace(job);
-        assert!(earlier.is_none(), "only one checkpoint may be in progress");
-        let done_ns = self.disk_done_ns(member, sync_ns * 10, 0);
-        self.schedule_in_process(done_ns, member, ProcessEvent::Checkpoint);
-    }
-
     pub(super) fn write_checkpoint(&mut self, member: MemberId) -> Result<(), Violation> {
-        let mut disk = self.machines[&member].disk.clone();
-        let job = self.machines.process_mut(member).checkpoint.take();
-        let job = job.expect("a checkpoint job is pending");
-        let index = job.index().0;
-        let (written, completion) = replica::write_checkpoint(&mut disk, *job);
-        if disk.is_powered_off() {
+        let machine = &mut self.machines[&member];
+        let checkpointed = machine.write_checkpoint();
+        if machine.disk.is_powered_off() {
             return self.lose_power(member);
         }
-        if written.is_ok() {
-            self.count("checkpoint written");
-            let machine = &mut self.machines[&member];
+        let index = checkpointed.index.0;
+        if checkpointed.is_written {
             machine.checkpoints += 1;
             machine.checkpoint_index = index;
-            self.checks.on_checkpoint(member, &disk, index)?;
+            self.checks.on_checkpoint(member, &machine.disk, index)?;
+            self.count("checkpoint written");
         } else {
             self.count("checkpoint failed");
         }
         self.recorder
             .member_event("writes a checkpoint", member, index);
-        self.push_input(member, completion);
+        self.push_input(member, checkpointed.completion);
+        for (to, message) in checkpointed.snapshots {
+            if self.machines.is_running(member) {
+                self.send_snapshot(member, to, message)?;
+            }
+        }
         Ok(())
     }
 

@@ -48,19 +48,9 @@ impl World {
         self.schedule_after(after_ns, Event::WatcherConnects(number));
     }
 
-    /// Lets the member's watch server (`hub`) handle new revisions and expired timers. Then
-    /// schedules a client read for each watch stream that has responses ready.
-    ///
-    /// Call this after the member's Raft state machine has processed its inputs. `advanced` is true
-    /// if those inputs advanced the store's revision or compact revision.
-    pub(super) fn serve_watches(&mut self, member: MemberId, advanced: bool) {
-        let machine = &mut self.machines[&member];
-        let now = machine.clock.read(self.now_ns);
-        let process = machine.process_mut();
-        if advanced || process.hub.deadline() <= now {
-            process.hub.advance(now, &process.node.view());
-        }
-        let ready = process.hub.ready();
+    /// Schedules a client read for each of the member's watch streams in `ready`.
+    pub(super) fn serve_watches(&mut self, member: MemberId, ready: &[StreamId]) {
+        let process = self.machines.process(member);
         let watchers = ready.iter().filter_map(|it| process.streams.get(it));
         for number in watchers.copied().collect::<Vec<_>>() {
             self.schedule_watch_read(member, number);
@@ -86,6 +76,7 @@ impl World {
         number: usize,
     ) -> Result<(), Violation> {
         self.workload.watchers[number].is_read_scheduled = false;
+        self.maybe_test_watch_admission(member, number)?;
         for _ in 0..RESPONSES_PER_READ {
             let watcher = &mut self.workload.watchers[number];
             let Some(stream) = watcher.stream_on(member) else {
@@ -109,6 +100,11 @@ impl World {
             let (facts, ledger) = (&mut self.checks.facts, &self.checks.ledger);
             let status = watcher.on_response(facts, ledger, &response, bytes_max);
             let status = status.map_err(|it| it.with_context(&watcher_on(number, member)))?;
+            let now = self.machines[&member].clock.read(self.now_ns);
+            let timing = self
+                .checks
+                .check_watch_timing(now, member, watcher, &response);
+            timing.map_err(|it| it.with_context(&watcher_on(number, member)))?;
             self.recorder.watcher_state(number, watcher);
             match status {
                 WatchOutcome::Going => {}
@@ -154,7 +150,9 @@ impl World {
         let request = pb::WatchRequest {
             request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})),
         };
+        self.checks.on_progress_request(now, process, watcher);
         process.hub.handle(now, stream, request, &view);
+        watcher.toggle_side_watch(process, now);
         self.count("progress asked for");
         false
     }

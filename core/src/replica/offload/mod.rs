@@ -79,6 +79,13 @@ impl<D: Disk> Offloader<D> {
         self
     }
 
+    /// Sets how many bytes of compacted values an unfinished range response may copy to memory
+    /// right away. The default suits production. A small limit lets tests reach cancellation.
+    pub fn with_copy_limit(mut self, bytes: usize) -> Self {
+        self.relocator.copy_bytes_max = bytes;
+        self
+    }
+
     /// Refreshes the list of WAL and checkpoint files from which large values can be read, and
     /// unmaps files that are no longer used. Call this a few times per second.
     pub fn poll(&mut self) {

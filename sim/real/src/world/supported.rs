@@ -121,6 +121,7 @@ fn check_options(options: &Options) -> Result<(), String> {
 
 fn check_fault(fault: &Fault) -> Result<(), String> {
     let reason = match fault.kind {
+        _ if fault.resizes_to().is_some() => "resizes require the core simulator",
         Kind::Crash
         | Kind::PowerLoss
         | Kind::PowerLossAll

@@ -13,6 +13,7 @@ use super::durability::{RecoveredLog, check_recovered};
 use super::ledger::Ledger;
 use super::members::MembershipHistory;
 use super::read_index::Confirmations;
+use super::rejected_changes::is_rejected;
 use super::shadow::Shadow;
 use super::{Facts, Violation, commitment, intersection, promotion, show};
 use crate::member_map::MemberMap;
@@ -486,8 +487,12 @@ impl Raft {
                     )
                 })?;
                 let entry = entry.clone();
-                self.addresses.push(&entry);
-                if self.history.push(&entry) && index > self.bootstrap_index {
+                let is_valid = index <= self.bootstrap_index
+                    || !is_rejected(&entry, self.history.last(), self.addresses.at(index));
+                if is_valid {
+                    self.addresses.push(&entry);
+                }
+                if is_valid && self.history.push(&entry) && index > self.bootstrap_index {
                     let (before, after) = (self.history.at(index - 1), self.history.last());
                     intersection::check_step(facts, index, before, after)?;
                 }
@@ -544,15 +549,12 @@ impl Raft {
             ..Position::default()
         };
         tracked.just_restarted = true;
-        if self.members.len() == 1 {
-            // In a single-member cluster, the member becomes leader before its vote is durable.
-            // After a crash, it can therefore lead the same term again and write different entries
-            // at the same indexes. Forget the entries that were lost in the crash, so that the new
-            // entries are not reported as a log mismatch. No other member has seen the lost
-            // entries.
-            self.entries
-                .retain(|_, (entry, _)| found.entry(entry.index) == Some(entry));
-        }
+        // A sole voter becomes leader before its vote is durable. After a crash, it can therefore
+        // lead the same term again and write different entries at the same indexes. Forget the
+        // entries of that term, so that the new ones are not reported as a log mismatch.
+        let is_lost =
+            |term| term > found.hard_state.term && self.leaders.get(&term) == Some(&member);
+        self.entries.retain(|(_, term), _| !is_lost(*term));
         Ok(())
     }
 }

@@ -281,7 +281,7 @@ fn check_members(
 }
 
 /// Returns the ID and TTL of each lease that exists after the entry at `index`.
-fn leases_at(ledger: &Ledger, index: u64) -> BTreeMap<i64, i64> {
+pub(crate) fn leases_at(ledger: &Ledger, index: u64) -> BTreeMap<i64, i64> {
     let mut leases = BTreeMap::new();
     for committed in (1..=index).map_while(|index| ledger.get(index)) {
         match committed.response() {

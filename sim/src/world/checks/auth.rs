@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use quorate_core::auth::Identity;
+use quorate_core::boundary::Output;
 
 use super::Checkers;
-use crate::check::{Violation, auth};
+use crate::check::timely::NodeStep;
+use crate::check::{Violation, auth, tokens};
 use crate::model::AuthCaller;
 use crate::world::machine::Process;
 use crate::world::workload::auth::ROOT;
@@ -61,6 +63,35 @@ impl Checkers {
         let decided = result.as_ref().map(|_| ()).map_err(Clone::clone);
         let decisions = (&decided, &expected);
         auth::check_permit(&mut self.facts, member, decisions, identity, lease)
+    }
+
+    /// Checks the token changes of a step. Entries that the member recovered from its WAL must cause
+    /// none, because issuing a token again would extend its lifetime.
+    pub(super) fn check_tokens(
+        &mut self,
+        process: &Process,
+        step: &NodeStep<'_>,
+    ) -> Result<(), Violation> {
+        if step.after.applied == step.before.applied || !self.setup.options.load.has_auth() {
+            return Ok(());
+        }
+        let reported = step.outputs.iter().filter_map(|output| match output {
+            Output::Token(change) => Some(change.clone()),
+            _ => None,
+        });
+        let reported: Vec<_> = reported.collect();
+        let first = process.recovered_entries.end.max(step.before.applied + 1);
+        let applied = (
+            first..=step.after.applied,
+            step.installed_snapshot().is_some(),
+        );
+        tokens::check(
+            &mut self.facts,
+            &self.ledger,
+            step.member,
+            applied,
+            &reported,
+        )
     }
 
     /// Checks a member's auth state against the reference model, including each user's read

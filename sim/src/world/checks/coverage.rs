@@ -38,6 +38,10 @@ impl Coverage {
         *self.counts.entry(kind).or_default() += 1;
     }
 
+    pub(crate) fn get(&self, kind: &'static str) -> u64 {
+        self.counts.get(kind).copied().unwrap_or(0)
+    }
+
     /// Counts `kind` at most once per run.
     pub(crate) fn mark(&mut self, kind: &'static str) {
         self.counts.insert(kind, 1);

@@ -27,6 +27,9 @@ impl Checkers {
     pub(crate) fn on_start(&mut self, machine: &Machine) -> Result<(), Violation> {
         let Process { member, node, .. } = machine.process();
         self.checkpoints.on_checkpoint(*member, node.applied().0);
+        if node.applied().0 > 0 {
+            self.unaudited.insert(*member);
+        }
         if self.audit_stream.chance(AUDIT_DURABLE_PPM) {
             self.audit_durable_wal(*member, &machine.disk)?;
         }

@@ -11,6 +11,8 @@ mod quota;
 mod reads;
 mod responses;
 mod steps;
+mod timeliness;
+mod watches;
 
 use std::collections::BTreeSet;
 
@@ -29,6 +31,7 @@ use crate::check::history::{self, Recorder as HistoryRecorder, TamperVerdict};
 use crate::check::lease::Leases;
 use crate::check::ledger::Ledger;
 use crate::check::lock::{LockAcquisition, Locks};
+use crate::check::metadata::Metadata;
 use crate::check::purging::CheckpointIndexes;
 use crate::check::raft::Raft;
 use crate::check::snapshot::CheckpointChecker;
@@ -40,6 +43,7 @@ use crate::random::{Purpose, Stream};
 use crate::record;
 use crate::trace::line;
 use coverage::Coverage;
+use timeliness::Timeliness;
 
 /// The reference model and the checkers of a run.
 pub(crate) struct Checkers {
@@ -57,7 +61,11 @@ pub(crate) struct Checkers {
     /// This is set while the run tests corruption detection. In that phase, the CORRUPT alarm must
     /// be raised, and writes must then be rejected because of that alarm.
     pub(crate) is_quota_bypassed: bool,
+    pub(crate) timeliness: Timeliness,
     hashes: Hashes,
+    metadata: Metadata,
+    /// The members that have loaded a checkpoint or snapshot and have not been audited since.
+    unaudited: BTreeSet<MemberId>,
     snapshots: CheckpointChecker,
     locks: Locks,
     /// The members that applied a write while over their storage quota, and that must still raise
@@ -85,7 +93,10 @@ impl Checkers {
             leases: lease_checker(setup),
             history: HistoryRecorder::default(),
             is_quota_bypassed: false,
+            timeliness: Timeliness::new(setup),
             hashes: Hashes::default(),
+            metadata: Metadata::default(),
+            unaudited: BTreeSet::new(),
             snapshots: CheckpointChecker::default(),
             locks: Locks::default(),
             owes_alarm: BTreeSet::new(),
@@ -159,6 +170,7 @@ impl Checkers {
     /// exited.
     pub(crate) fn on_exit(&mut self, member: MemberId) {
         self.raft.on_stop(member);
+        self.timeliness.on_exit();
         self.owes_alarm.remove(&member);
     }
 

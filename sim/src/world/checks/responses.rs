@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::Response;
+use quorate_core::boundary::{MembersChange, Response};
 use quorate_core::error::RequestError;
 use quorate_core::types::{MemberId, Ticket, Time};
 use quorate_proto::etcdserverpb as pb;
@@ -82,11 +82,16 @@ impl Checkers {
                 self.check_error_response(now_ns, process, pending, error, is_fault_free)?;
             }
         }
-        if self.setup.strict_reconfig_check && matches!(pending.call, Call::ChangeMembers(_)) {
+        // The removal of a non-member or of the last voter may fail with the strict check's errors.
+        let is_invalid = matches!(pending.call, Call::ChangeMembers(MembersChange::Remove(id))
+            if result.is_err() && (self.is_removed(id) || self.voter_count() == 1));
+        let is_change = matches!(pending.call, Call::ChangeMembers(_));
+        if self.setup.strict_reconfig_check && is_change && !is_invalid {
             let (expected, actual) = (pending.expected_rejection.as_ref(), result.as_ref().err());
             strict::check_response(&mut self.facts, member, expected, actual)?;
         }
         self.check_leadership_confirmed(member, pending, result)?;
+        self.check_response_timing(now_ns, machine, pending, result)?;
         self.check_lease_grant_or_renewal(pending, result)
     }
 

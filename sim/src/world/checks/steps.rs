@@ -44,6 +44,9 @@ impl Checkers {
             if write.entries.first().is_some_and(|it| it.index <= last) {
                 self.count("entries overwritten");
             }
+            if write.install.is_some() {
+                self.unaudited.insert(member);
+            }
             let facts = &mut self.facts;
             self.raft.on_write(facts, member, write)?;
             self.checkpoints.check_write(facts, member, write)?;
@@ -116,6 +119,12 @@ impl Checkers {
         }
         self.checkpoints.check_applied(facts, member, applied)?;
         if applied != before.applied {
+            let history = &self.raft.history;
+            // The applied index is zero after a restart, which can bring back an older configuration.
+            if before.applied == 0 || history.at(before.applied) != history.at(applied) {
+                let confirmations = &mut self.raft.confirmations;
+                confirmations.on_configuration(member, now_ns, applied);
+            }
             self.check_configuration(process)?;
         }
         Ok(position)
@@ -165,6 +174,9 @@ impl Checkers {
                 true => self.count("lease expired"),
                 false => self.count("lease revoked"),
             }
+        }
+        if request.lease_checkpoint.is_some() {
+            self.count("lease checkpointed");
         }
         if request.compaction.is_some() {
             self.count("compaction done");
@@ -292,7 +304,8 @@ impl Checkers {
         })
     }
 
-    /// Occasionally runs the checks that are too expensive for every node step.
+    /// Occasionally runs the checks that are too expensive for every node step. A member that has
+    /// loaded its state from a checkpoint or snapshot is always audited once it has caught up.
     pub(crate) fn audit(
         &mut self,
         machine: &Machine,
@@ -303,13 +316,18 @@ impl Checkers {
             process.node.check_content();
             process.hub.check();
         }
-        if self.audit_stream.chance(AUDIT_CONTENT_PPM) {
+        let is_owed = self.is_caught_up(process) && self.unaudited.remove(&process.member);
+        if self.audit_stream.chance(AUDIT_CONTENT_PPM) || is_owed {
             self.audit_content(process, recorder)?;
         }
         if self.audit_stream.chance(AUDIT_DURABLE_PPM) {
             self.audit_durable_wal(process.member, &machine.disk)?;
         }
         Ok(())
+    }
+
+    fn is_caught_up(&self, process: &Process) -> bool {
+        process.node.applied().0 == self.ledger.last() && !process.node.has_apply_backlog()
     }
 
     /// Compares the member's membership, auth state and store with the reference model. Skips a
@@ -337,6 +355,14 @@ impl Checkers {
             let history = &self.raft.history;
             history.check(&mut self.facts, member, applied, &found)?;
             self.check_configuration(process)?;
+        }
+        if self.is_caught_up(process) {
+            let (facts, ledger, node) = (&mut self.facts, &self.ledger, &process.node);
+            let leases: Vec<_> = node.leases().collect();
+            self.metadata.check_leases(facts, ledger, member, &leases)?;
+            let known = (ledger, self.raft.history.last());
+            self.metadata
+                .check_status(facts, known, member, &node.status())?;
         }
         self.audit_auth(process)?;
         let view = process.node.view();

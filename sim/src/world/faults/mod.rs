@@ -5,6 +5,7 @@
 
 mod alteration;
 mod bit_rot;
+mod events;
 mod links;
 mod quorum_loss;
 pub(super) mod state;
@@ -47,20 +48,19 @@ impl World {
             return Ok(());
         };
         let fault = &mut self.faults.states[number];
-        let kind = fault.plan.kind.clone();
-        if !self.machines.is_running(member) && kind.spec().needs_process {
+        let (kind, spec) = (fault.plan.kind.clone(), fault.plan.spec());
+        if !self.machines.is_running(member) && spec.needs_process {
             return Ok(()); // The target is down, so skip the fault.
         }
         fault.target = Some(member);
         fault.incarnation = self.machines[&member].incarnation;
-        self.recorder
-            .member_event(kind.name(), member, number as u64);
+        self.recorder.member_event(spec.name, member, number as u64);
         if !kind.is_momentary() {
             let duration_ns = self.faults.activate(number);
             self.schedule_after(duration_ns, Event::FaultEnds(number));
         }
         if self.inject(number, member, &kind)? {
-            self.count(kind.name());
+            self.count(spec.name);
         } else if matches!(kind, Kind::Alter(_)) {
             // `Kind::Alter` corrupts a live (undeleted) key in the member's checkpoint. The member
             // has no checkpoint with such a key yet, so retry the fault later.
@@ -93,7 +93,10 @@ impl World {
                 self.probe(member, Call::Transfer).expect(PROBES_PASS);
             }
             Kind::LostDisk => return Ok(self.begin_replacement(member, true)),
-            Kind::ReplaceMember => return Ok(self.begin_replacement(member, false)),
+            Kind::ReplaceMember => match fault.plan.resizes_to() {
+                Some(voters) => self.begin_resize(voters, member),
+                None => return Ok(self.begin_replacement(member, false)),
+            },
             Kind::UpdateUrls => self.change_urls(member)?,
             Kind::Alter(alteration) => return self.corrupt_checkpoint(number, member, alteration),
             Kind::LoseQuorum => {

@@ -27,6 +27,7 @@ use quorate_core::wal::Metadata;
 use quorate_proto::etcdserverpb as pb;
 
 use super::state::FaultState;
+use crate::check::rejected_changes::LEARNERS_MAX;
 use crate::check::{Violation, show};
 use crate::disk::{DiskFaults, SimDisk};
 use crate::random::{Purpose, Stream};
@@ -158,9 +159,13 @@ impl RecoveryTest<'_> {
         let read = |last: Option<u64>| {
             let disk = self.machines[&member].disk.durable_copy();
             let is_included = |index| last.is_none_or(|last| index <= last);
-            Survivor::read(disk, self.setup.wal_options(), lease, 1, |_, entry| {
-                is_included(entry.index)
-            })
+            Survivor::read(
+                disk,
+                self.setup.wal_options(),
+                lease,
+                LEARNERS_MAX,
+                |_, entry| is_included(entry.index),
+            )
         };
         let read = |last| match read(last) {
             Ok(found) => Ok(Some(found)),

@@ -3,6 +3,7 @@
 
 use quorate_core::types::MemberId;
 
+use crate::plan::extensions::AfterEvent;
 use crate::plan::{Fault, Target, Trigger};
 use crate::random::{Purpose, Stream};
 use crate::world::machine::Machines;
@@ -13,6 +14,8 @@ pub(crate) struct Faults {
     /// The indexes in `states` of the faults that will start or end when a condition on the
     /// cluster's state becomes true.
     pub(super) conditional: Vec<usize>,
+    /// The faults that will start after an event, each with its index in `states`.
+    pub(super) awaiting_events: Vec<(usize, AfterEvent)>,
     /// The last process in which injected bit rot corrupted a file-backed value, as (member,
     /// `Machine::incarnation`). The store reads such a value directly from the WAL or a checkpoint,
     /// instead of keeping it on the heap.
@@ -61,10 +64,14 @@ impl Faults {
             stage: FaultStage::Pending,
             steps: 0,
         };
-        let is_conditional = |number: &usize| matches!(plan[*number].from, Trigger::When { .. });
+        let event = |number: usize| Some((number, AfterEvent::of(&plan[number].from)?));
+        let is_conditional = |number: &usize| {
+            matches!(plan[*number].from, Trigger::When { .. }) && event(*number).is_none()
+        };
         Self {
             states: plan.iter().enumerate().map(state).collect(),
             conditional: (0..plan.len()).filter(is_conditional).collect(),
+            awaiting_events: (0..plan.len()).filter_map(event).collect(),
             rotted_process: None,
         }
     }

@@ -7,7 +7,8 @@
 //! 2. All members are healed and must converge. They must then hold equal state.
 //! 3. All members write a checkpoint (`db` file), and the files must be byte-identical.
 //! 4. Some runs then cut power on all machines and repeat phases 2 and 3.
-//! 5. The remaining leases must expire on time.
+//! 5. The idle cluster must serve a few requests promptly; see `quiet.rs`.
+//! 6. The remaining leases must expire on time.
 //!
 //! A run with injected data corruption ends differently; see `corruption.rs`.
 //!
@@ -20,7 +21,9 @@
 //! - The leader is stable, and every watch has received all of its events.
 
 mod corruption;
+mod quiet;
 pub(super) mod state;
+mod stranded;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,21 +64,32 @@ impl World {
         for &member in &members {
             let machine = &mut self.machines[&member];
             machine.disk_delay_factor = 1;
+            machine.settings.disk.stall_ppm = 0;
             machine.disk.heal();
             if machine.is_paused {
                 self.resume(member);
             }
         }
+        // This applies to machines that are added later.
         self.setup.options.disk.stall_ppm = 0;
         if self.checks.corruption.any_altered() {
             self.begin_corruption_detection();
             return Ok(());
         }
-        if self.setup.options.core_first && members.len() > 2 && self.operator.replacements_done() {
+        if self.setup.options.core_first && members.len() > 2 && self.has_fixed_membership() {
             return self.heal_quorum(&members);
         }
         self.heal_all();
         Ok(())
+    }
+
+    /// Returns whether neither the operator nor a leader's policies will change the membership.
+    fn has_fixed_membership(&self) -> bool {
+        let policies = self.setup.policies;
+        let has_learners = !self.checks.raft.history.last().learners.is_empty();
+        self.operator.replacements_done()
+            && policies.replace_members_after.is_zero()
+            && (policies.promote_learners_after.is_zero() || !has_learners)
     }
 
     /// Ends the faults on a randomly chosen quorum of members, and keeps the other members faulty.
@@ -197,6 +211,13 @@ impl World {
         self.healing.deadline_ns = self.now_ns + self.setup.convergence_timeout_ns();
     }
 
+    /// Grants the cluster more time to converge after a membership change. The strict
+    /// reconfiguration check can delay each change by 5 s.
+    pub(super) fn extend_convergence_deadline(&mut self) {
+        let deadline_ns = self.now_ns + self.setup.convergence_timeout_ns();
+        self.healing.deadline_ns = self.healing.deadline_ns.max(deadline_ns);
+    }
+
     /// Fails the run if the deadline of the current phase has passed. `missing` describes what the
     /// cluster has not done yet.
     fn check_deadline(&mut self, missing: String) -> Result<(), Violation> {
@@ -236,6 +257,10 @@ impl World {
         if self.healing.leader.0 != leader {
             self.healing.leader = (leader, self.now_ns);
         }
+        if self.is_stranded() {
+            self.count("cluster stranded by a removal");
+            return Ok(false);
+        }
         self.include_new_members();
         match &self.healing.phase {
             Phase::FaultInjection => Ok(true),
@@ -244,6 +269,7 @@ impl World {
                 self.poll_corruption_detection(detection.steps, detection.compacted)
             }
             Phase::Checkpointing { is_final } => self.compare_final_checkpoints(*is_final),
+            Phase::Quiet(quiet) => self.poll_quiet_phase(*quiet),
             Phase::ExpiringLeases => self.await_lease_expiry(),
         }
     }
@@ -256,6 +282,8 @@ impl World {
         {
             let members: BTreeSet<_> = self.machines.members().into_iter().collect();
             let new = &members - &round.healed;
+            // A leader that has lost its last peer has nobody to compare hashes with.
+            self.healing.awaits_corruption_check &= members.len() > 1;
             round.healed = members;
             self.start_probe_watchers(&new);
         }
@@ -291,7 +319,7 @@ impl World {
 
     fn unmet_condition(&self, round: &Round) -> Option<String> {
         if !self.operator.replacements_done() {
-            return Some("a member replacement has not finished".to_owned());
+            return Some("a membership change has not finished".to_owned());
         }
         let healing = &self.healing;
         let unmet = healing.unmet_condition(round, &self.machines, &self.checks, &self.workload);
@@ -391,16 +419,21 @@ impl World {
             self.checks.check_snapshot_contents(member, index, bytes)?;
         }
         if is_final {
-            self.healing.phase = Phase::ExpiringLeases;
-            self.healing.leader = (self.leader(), self.now_ns);
-            self.reset_deadline();
-            self.healing.deadline_ns += 2 * self.checks.leases.longest_ns();
-            return self.await_lease_expiry();
+            self.begin_quiet_phase();
+            return Ok(true);
         }
         self.lose_all_power()?;
         let members = self.machines.members().into_iter().collect();
         self.begin_convergence(members, false, true);
         Ok(true)
+    }
+
+    fn begin_lease_expiry(&mut self) -> Result<bool, Violation> {
+        self.healing.phase = Phase::ExpiringLeases;
+        self.healing.leader = (self.leader(), self.now_ns);
+        self.reset_deadline();
+        self.healing.deadline_ns += 2 * self.checks.leases.longest_ns();
+        self.await_lease_expiry()
     }
 
     /// Checks that all leases expire on time, now that no client renews them. Returns whether to

@@ -41,6 +41,8 @@ pub(crate) struct Healing {
     pub(super) leader: (Option<MemberId>, u64),
     /// The time by which the current phase must end.
     pub(super) deadline_ns: u64,
+    /// The highest index that each member has applied while it had no unsynced hard state.
+    pub(super) settled: BTreeMap<MemberId, u64>,
 }
 
 /// The current phase of a run.
@@ -55,6 +57,8 @@ pub(crate) enum Phase {
     /// All members write a checkpoint, so that the simulator can compare the files. If `is_final`
     /// is false, all machines then lose power, and the members must converge again.
     Checkpointing { is_final: bool },
+    /// The converged cluster must serve a few requests promptly.
+    Quiet(super::quiet::Quiet),
     /// The run waits for the remaining leases to expire. A leader change prolongs this wait,
     /// because the new leader restarts the lease timers.
     ExpiringLeases,
@@ -111,6 +115,7 @@ impl Healing {
             rounds: 0,
             leader: (None, 0),
             deadline_ns: 0,
+            settled: BTreeMap::new(),
         }
     }
 

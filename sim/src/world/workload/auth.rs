@@ -1,8 +1,10 @@
 //! The auth workload: clients manage users and roles, enable and disable auth, and send permitted
 //! and forbidden requests.
 //!
-//! Each client of this workload starts with three operations that create the root user and enable
-//! auth. While auth is enabled, the clients of all other workloads send their requests as root.
+//! Each client of this workload first creates the root user, enables auth, and gives another user a
+//! role with some permissions.
+//!
+//! While auth is enabled, the clients of all other workloads send their requests as root.
 
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb as pb;
@@ -29,10 +31,20 @@ impl Client {
     /// sends the operation.
     pub(crate) fn sample_auth_call(&mut self) -> Call {
         self.user = ROOT;
+        let user = USERS[self.number as usize % 2];
+        let role = ROLES[self.number as usize % ROLES.len()].to_owned();
         match self.operation {
             1 => return add_user(ROOT),
             2 => return grant_role(ROOT, ROOT),
             3 => return propose(|it| it.auth_enable = Some(pb::AuthEnableRequest {})),
+            4 => {
+                return propose(|it| {
+                    it.auth_role_add = Some(pb::AuthRoleAddRequest { name: role })
+                });
+            }
+            5 => return add_user(user),
+            6 => return grant_role(user, &role),
+            7 | 8 => return self.sample_grant(role),
             _ => {}
         }
         if !self.stream.chance(400_000) {
@@ -41,13 +53,15 @@ impl Client {
         if self.group.work == Work::Login && self.operation.is_multiple_of(6) {
             return self.sample_lease_permission();
         }
-        match self.stream.below(10) {
+        match self.stream.below(13) {
             0 | 1 if self.group.work == Work::Login => self.sample_login_call(),
             0..=3 => self.sample_admin_call(),
             4 => Call::SerializableRead(self.sample_range()),
             5 => Call::Read(self.sample_range()),
             6 => delete(self.sample_delete()),
             7 => txn(self.sample_txn()),
+            8 => Call::ReadTxn(self.sample_read_txn()),
+            9 | 10 => self.sample_lease_call(2),
             _ => put(self.sample_put()),
         }
     }
@@ -66,8 +80,17 @@ impl Client {
 
     fn sample_admin_call(&mut self) -> Call {
         let stream = &mut self.stream;
-        let user = *stream.pick(&["ann", "bob", "bob", ROOT]);
-        let (name, role) = (user.to_owned(), (*stream.pick(&ROLES)).to_owned());
+        let (mut user, mut role) = (
+            *stream.pick(&["ann", "bob", "bob", ROOT]),
+            *stream.pick(&ROLES),
+        );
+        match stream.below(20) {
+            0 => user = "",
+            1 => role = "",
+            2 | 3 => role = ROOT,
+            _ => {}
+        }
+        let (name, role) = (user.to_owned(), role.to_owned());
         match stream.below(16) {
             0 | 1 => add_user(user),
             2 => propose(|it| it.auth_user_delete = Some(pb::AuthUserDeleteRequest { name })),
@@ -148,11 +171,17 @@ impl Client {
         if range_end.len() > 1 && self.operation.is_multiple_of(3) {
             std::mem::swap(&mut key, &mut range_end); // Swapping the bounds makes the range invalid, so the member must reject it.
         }
-        let perm = Some(Permission {
+        let mut perm = Some(Permission {
             perm_type: self.stream.below(3) as i32,
             key,
             range_end,
         });
+        match (self.stream.below(40), &mut perm) {
+            (0, _) => perm = None,
+            (1, Some(perm)) => perm.key.clear(),
+            (2 | 3, Some(perm)) => (perm.key, perm.range_end) = ("\0".into(), "\0".into()),
+            _ => {}
+        }
         let grant = pb::AuthRoleGrantPermissionRequest { name, perm };
         propose(|it| it.auth_role_grant_permission = Some(grant))
     }

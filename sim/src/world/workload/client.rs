@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_core::boundary::Response;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::mvccpb::KeyValue;
 
 use super::call::Call;
 use super::sessions::Session;
@@ -41,6 +42,12 @@ pub(crate) struct Client {
     pub(crate) revision_seen: i64,
     /// The last mod revision that the client saw for each key.
     pub(crate) mod_revisions: BTreeMap<Bytes, i64>,
+    /// The last key-value pair that the client has read.
+    pub(super) last_read: KeyValue,
+    /// The last lease that the client has revoked.
+    pub(super) revoked: Option<i64>,
+    /// The TTL that the client requested for each lease.
+    pub(super) ttls: BTreeMap<i64, i64>,
     /// The IDs of all leases that the client has requested, whether or not they were granted or
     /// still exist.
     pub(crate) leases: Vec<i64>,
@@ -90,6 +97,9 @@ impl Client {
             current: None,
             revision_seen: 1,
             mod_revisions: BTreeMap::new(),
+            last_read: KeyValue::default(),
+            revoked: None,
+            ttls: BTreeMap::new(),
             leases: Vec::new(),
             cas_key: None,
             user: "",
@@ -142,6 +152,11 @@ impl Client {
         client_result: &ClientResult<'_>,
     ) -> Option<LockAcquisition> {
         match client_result {
+            ClientResult::Response(Response::LeaseRevoke(_)) => {
+                if let Call::Propose(request) = call {
+                    self.revoked = request.lease_revoke.as_ref().map(|it| it.id);
+                }
+            }
             ClientResult::Response(response) => self.track_revision(response),
             ClientResult::Read(response) => {
                 if let Call::Read(request) = call
@@ -172,6 +187,9 @@ impl Client {
     }
 
     fn track_range_revisions(&mut self, response: &pb::RangeResponse) {
+        if let Some(kv) = response.kvs.first() {
+            self.last_read = kv.clone();
+        }
         for kv in &response.kvs {
             self.revision_seen = self.revision_seen.max(kv.mod_revision);
             self.mod_revisions.insert(kv.key.clone(), kv.mod_revision);

@@ -6,6 +6,8 @@ pub(super) mod call;
 pub(super) mod client;
 mod sampling;
 mod sessions;
+mod side_watch;
+mod values;
 pub(super) mod watcher;
 
 use quorate_core::auth::Identity;
@@ -82,7 +84,7 @@ impl Workload {
     /// members.
     pub(crate) fn unpin_probe_watcher(&mut self, member: MemberId) {
         for watcher in &mut self.watchers {
-            watcher.probed_member = watcher.probed_member.filter(|probed| *probed != member);
+            watcher.unpin(member);
         }
     }
 

@@ -1,6 +1,7 @@
 //! The workload generator: samples each simulated client's next operation.
 
 use bytes::Bytes;
+use quorate_core::lease::TTL_MAX;
 use quorate_core::request::check_txn;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
@@ -16,6 +17,10 @@ use crate::load::Work;
 /// The number of lease IDs that are reserved for each client, so that different clients use
 /// different IDs.
 pub(crate) const LEASES_PER_CLIENT: u64 = 100_000;
+/// The probability that a request field gets an extreme or invalid value, in parts per million.
+const BOUNDARY_PPM: u32 = 40_000;
+/// A comparison uses at most this much of a value, so that requests stay small.
+const COMPARED_BYTES_MAX: usize = 4_000;
 /// The key prefix of the registers, which are the keys whose history is checked for
 /// linearizability. Registers sort before all other workload keys. A range delete that starts at
 /// another workload key therefore never removes a register, even if the range has no upper bound.
@@ -57,7 +62,7 @@ impl Client {
             }
             Work::Put => put(self.sample_put()),
             Work::Get { is_local } => read(self.sample_get(), is_local),
-            Work::Range { is_local } => read(self.sample_range(), is_local),
+            Work::Range { is_local } => self.sample_read(is_local),
             Work::Delete => delete(self.sample_delete()),
             Work::Txn => txn(self.sample_txn()),
             Work::ReadTxn => Call::ReadTxn(self.sample_read_txn()),
@@ -67,7 +72,7 @@ impl Client {
             Work::Checkpoint => Call::Checkpoint,
             Work::Backup => Call::Backup,
             Work::Auth | Work::Login => self.sample_auth_call(),
-            Work::Selection => self.sample_filtered_range(),
+            Work::Selection => read(self.sample_filtered_range(), self.stream.chance(500_000)),
             Work::Bulk => self.sample_bulk_call(),
             Work::Lease(_) | Work::Lock(_) | Work::Election(_) | Work::Watch(_) => {
                 unreachable!("sessions and watchers generate their own requests")
@@ -78,8 +83,9 @@ impl Client {
     fn sample_mixed_call(&mut self) -> Call {
         match self.stream.below(100) {
             0..=29 => put(self.sample_put()),
-            30..=44 => Call::Read(self.sample_range()),
-            45..=56 => Call::SerializableRead(self.sample_range()),
+            30..=42 => self.sample_read(false),
+            43 | 44 => Call::ReadTxn(self.sample_read_txn()),
+            45..=56 => self.sample_read(true),
             57..=66 => delete(self.sample_delete()),
             67..=80 => {
                 let request = self.sample_put();
@@ -125,19 +131,18 @@ impl Client {
     }
 
     fn sample_compaction(&mut self, behind_max: u64) -> Call {
-        let revision = self.revision_seen - self.stream.below(behind_max.max(1)) as i64 + 1;
-        compact(revision.max(1), self.stream.chance(300_000))
+        let recent = self.revision_seen - self.stream.below(behind_max.max(1)) as i64 + 1;
+        let revision = match self.stream.chance(BOUNDARY_PPM) {
+            true => *self.stream.pick(&[-1, 0, 1, i64::MAX]),
+            false => recent.max(1),
+        };
+        compact(revision, self.stream.chance(300_000))
     }
 
-    fn sample_lease_call(&mut self, ttl_max: u64) -> Call {
+    pub(super) fn sample_lease_call(&mut self, ttl_max: u64) -> Call {
         let known = (!self.leases.is_empty()).then(|| *self.stream.pick(&self.leases));
         match (self.stream.below(10), known) {
-            (0..=3, _) | (_, None) => {
-                let first = (self.number + 1) * LEASES_PER_CLIENT;
-                let id = first as i64 + self.leases.len() as i64 + 1;
-                self.leases.push(id);
-                grant_lease(id, self.stream.between(1, ttl_max) as i64)
-            }
+            (0..=3, _) | (_, None) => self.sample_lease_grant(ttl_max),
             (4, Some(id)) => revoke_lease(id),
             (5..=7, Some(id)) => Call::Renew(id),
             (8, Some(id)) => Call::TimeToLive(id),
@@ -145,29 +150,43 @@ impl Client {
         }
     }
 
-    fn sample_key(&mut self) -> Bytes {
-        key(self.stream.below(self.group.keys))
+    fn sample_lease_grant(&mut self, ttl_max: u64) -> Call {
+        // Reuse the ID of a revoked lease. A second such grant finds that the lease exists. The TTL
+        // stays the same, because a late response for the old lease is checked against the new one.
+        if let Some(id) = self.revoked.filter(|_| self.stream.chance(300_000)) {
+            self.leases.push(id);
+            return grant_lease(id, self.ttls[&id]);
+        }
+        let first = (self.number + 1) * LEASES_PER_CLIENT;
+        let mut id = first as i64 + self.leases.len() as i64 + 1;
+        let mut ttl = self.stream.between(1, ttl_max) as i64;
+        if self.stream.chance(BOUNDARY_PPM) {
+            id = *self.stream.pick(&[-id, i64::MAX - id]);
+        }
+        if self.stream.chance(BOUNDARY_PPM) {
+            ttl = *self.stream.pick(&[0, -1, TTL_MAX + 1]);
+        }
+        self.leases.push(id);
+        self.ttls.insert(id, ttl);
+        grant_lease(id, ttl)
     }
 
     pub(crate) fn sample_put(&mut self) -> pb::PutRequest {
-        let length = self.stream.below(self.group.value_bytes_max + 1) as usize;
-        let tag = format!("{}.{}", self.number, self.operation);
-        let mut value: Vec<u8> = tag.bytes().cycle().take(length).collect();
-        let lease = match self.leases.last() {
-            Some(&lease) if self.stream.chance(300_000) => lease,
-            _ => 0,
+        let value = self.sample_value();
+        // Older leases have often expired, so choose among the last two.
+        let recent = &self.leases[self.leases.len().saturating_sub(2)..];
+        let lease = match !recent.is_empty() && self.stream.chance(300_000) {
+            true => *self.stream.pick(recent),
+            false => 0,
         };
-        let ignores_value = self.stream.chance(30_000);
-        if ignores_value {
-            value.clear();
-        }
+        let ignore_value = self.stream.chance(50_000);
         pb::PutRequest {
             key: self.sample_key(),
-            value: value.into(),
+            value: if ignore_value { Bytes::new() } else { value },
             lease,
             prev_kv: self.stream.chance(200_000),
-            ignore_value: ignores_value,
-            ignore_lease: lease == 0 && self.stream.chance(30_000),
+            ignore_value,
+            ignore_lease: lease == 0 && self.stream.chance(60_000),
         }
     }
 
@@ -180,24 +199,32 @@ impl Client {
         }
     }
 
-    /// Samples a (key, range end) pair that covers one key, a few keys, or all keys from a start
-    /// key on.
-    pub(crate) fn sample_key_range(&mut self) -> (Bytes, Bytes) {
-        let first = self.stream.below(self.group.keys);
-        let end = match self.stream.below(10) {
-            0..=6 => Bytes::new(),
-            7 | 8 => key(first + self.stream.between(1, 4)),
-            _ => Bytes::from_static(b"\0"),
-        };
-        (key(first), end)
+    pub(crate) fn sample_range(&mut self) -> pb::RangeRequest {
+        match self.stream.chance(150_000) {
+            true => self.sample_filtered_range(),
+            false => self.sample_plain_range(),
+        }
     }
 
-    pub(crate) fn sample_range(&mut self) -> pb::RangeRequest {
+    /// Generates a range for a read outside a transaction, where any negative revision means the
+    /// current one.
+    fn sample_read(&mut self, serializable: bool) -> Call {
+        let mut range = self.sample_range();
+        if self.stream.chance(BOUNDARY_PPM) {
+            range.revision = *self.stream.pick(&[-1, 1, i64::MIN, i64::MAX]);
+        }
+        if self.stream.chance(BOUNDARY_PPM) {
+            range.key = Bytes::from_static(b"\0");
+        }
+        read(range, serializable)
+    }
+
+    fn sample_plain_range(&mut self) -> pb::RangeRequest {
         let (key, range_end) = self.sample_key_range();
         let is_old = self.stream.chance(250_000);
         let revision = self.revision_seen - (self.stream.below(20) as i64 - 2);
         let has_limit = self.stream.chance(200_000);
-        let limit = has_limit.then(|| self.stream.between(1, 4) as i64);
+        let limit = has_limit.then(|| *self.stream.pick(&[1, 1, 2, 2, 3, 4, -1, i64::MAX]));
         pb::RangeRequest {
             key,
             range_end,
@@ -210,16 +237,20 @@ impl Client {
     }
 
     /// Generates a range read with random revision filters and sort options.
-    fn sample_filtered_range(&mut self) -> Call {
-        let range = self.sample_range();
-        let (serializable, seen) = (self.stream.chance(500_000), self.revision_seen.max(1));
+    fn sample_filtered_range(&mut self) -> pb::RangeRequest {
+        let mut range = self.sample_plain_range();
+        // Sorting and filtering are trivial for a single key.
+        if self.stream.chance(600_000) {
+            (range.key, range.range_end) = (key(0), key(self.group.keys));
+        }
+        let seen = self.revision_seen.max(1);
         let known: Vec<_> = self.mod_revisions.values().copied().chain([seen]).collect();
         let mut bound = || match self.stream.below(6) {
             0 => self.stream.between(1, seen as u64) as i64,
             1 => *self.stream.pick(&known),
             _ => 0,
         };
-        let range = pb::RangeRequest {
+        pb::RangeRequest {
             min_mod_revision: bound(),
             max_mod_revision: bound(),
             min_create_revision: bound(),
@@ -227,8 +258,7 @@ impl Client {
             sort_order: self.stream.below(3) as i32,
             sort_target: self.stream.below(5) as i32,
             ..range
-        };
-        read(range, serializable)
+        }
     }
 
     fn sample_get(&mut self) -> pb::RangeRequest {
@@ -255,7 +285,7 @@ impl Client {
 
     /// Generates a read-only transaction. On average, at least half of the generated transactions
     /// have no operations, only comparisons.
-    fn sample_read_txn(&mut self) -> pb::TxnRequest {
+    pub(super) fn sample_read_txn(&mut self) -> pb::TxnRequest {
         let compares = self.stream.below(3);
         let compare = (0..compares).map(|_| self.sample_compare()).collect();
         let ranges_max = 3 * self.stream.below(2);
@@ -310,14 +340,26 @@ impl Client {
     }
 
     fn sample_compare(&mut self) -> pb::Compare {
-        let (key, range_end) = self.sample_key_range();
-        let seen = self.mod_revisions.get(&key).copied().unwrap_or(0);
-        let operand = match self.stream.below(5) {
+        let (mut key, range_end) = self.sample_key_range();
+        // Operands at or next to a key's real fields are the ones that tell the operators apart.
+        let known = &self.last_read;
+        if !known.key.is_empty() && self.stream.chance(400_000) {
+            key = known.key.clone();
+        }
+        let offset = *self.stream.pick(&[-1, 0, 0, 1]);
+        let operand = match self.stream.below(8) {
             0 => TargetUnion::Version(self.stream.below(4) as i64),
-            1 => TargetUnion::CreateRevision(seen),
-            2 => TargetUnion::ModRevision(seen),
-            3 => TargetUnion::Value(Bytes::from_static(b"1")),
-            _ => TargetUnion::Lease(0),
+            1 => TargetUnion::Version(known.version + offset),
+            2 => TargetUnion::CreateRevision(known.create_revision + offset),
+            3 => TargetUnion::ModRevision(self.mod_revisions.get(&key).unwrap_or(&0) + offset),
+            4 => TargetUnion::Value(Bytes::from_static(if offset == 0 { b"" } else { b"1" })),
+            5 => TargetUnion::Value(
+                known
+                    .value
+                    .slice(..known.value.len().min(COMPARED_BYTES_MAX)),
+            ),
+            6 => TargetUnion::Lease(known.lease),
+            _ => TargetUnion::Lease(self.leases.last().copied().unwrap_or(0)),
         };
         let results = [
             CompareResult::Equal,
@@ -325,10 +367,18 @@ impl Client {
             CompareResult::Greater,
             CompareResult::Less,
         ];
-        pb::Compare {
+        let mut compare = pb::Compare {
             result: *self.stream.pick(&results) as i32,
             range_end,
             ..equals(key, operand)
+        };
+        // An operand that is missing or belongs to another target counts as zero.
+        if self.stream.chance(BOUNDARY_PPM) {
+            compare.target = self.stream.below(5) as i32;
+            compare
+                .target_union
+                .take_if(|_| self.stream.chance(500_000));
         }
+        compare
     }
 }

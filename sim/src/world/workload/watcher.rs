@@ -10,6 +10,7 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::Event as WatchEvent;
 
 use super::call::{key, probe_key};
+use super::side_watch::SideWatch;
 use crate::check::ledger::Ledger;
 use crate::check::watch::{self, WatchChecker, WatchOutcome};
 use crate::check::{Facts, Violation, show};
@@ -48,13 +49,14 @@ pub(crate) struct Watcher {
     pub(crate) watches: Vec<WatchChecker>,
     /// The start revision that each watch requested on the latest connection.
     pub(crate) start_revisions: Vec<i64>,
-    progress_notify: bool,
+    pub(crate) progress_notify: bool,
     /// Whether the watcher allows large responses to be fragmented. `fragments` collects the events
     /// of an incomplete response.
     accepts_fragments: bool,
     fragments: Vec<WatchEvent>,
     /// Whether the watcher also sends create requests that the member must reject.
     sends_invalid_requests: bool,
+    side_watch: SideWatch,
     /// The member and stream that the watcher is connected to.
     pub(crate) connection: Option<(MemberId, StreamId)>,
     /// Whether the simulator has already scheduled the event at which the watcher next reads from
@@ -87,6 +89,7 @@ impl Watcher {
             stream,
             watches,
             start_revisions: Vec::new(),
+            side_watch: SideWatch::Absent,
             connection: None,
             is_read_scheduled: false,
         }
@@ -119,6 +122,14 @@ impl Watcher {
         (self.events, self.awaits_progress) = (0, self.progress_notify);
     }
 
+    /// Stops probing `member`, if this watcher does. The watcher may then connect to any member.
+    pub(super) fn unpin(&mut self, member: MemberId) {
+        if self.probed_member.take_if(|it| *it == member).is_some() {
+            // A resumed watch gets no progress notification before the next write.
+            self.awaits_progress = false;
+        }
+    }
+
     /// Chooses the member for the next connection.
     pub(crate) fn choose_member(
         &mut self,
@@ -144,7 +155,19 @@ impl Watcher {
         self.connection = Some((process.member, stream));
     }
 
+    /// Sometimes creates or cancels an extra watch on the watcher's stream to `process`.
+    pub(crate) fn toggle_side_watch(&mut self, process: &mut Process, now: Time) {
+        if let Some((_, stream)) = self.connection
+            && self.stream.chance(500_000)
+            && let Some(request) = self.side_watch.toggle()
+        {
+            let view = process.node.view();
+            process.hub.handle(now, stream, request, &view);
+        }
+    }
+
     pub(crate) fn disconnect(&mut self) {
+        self.side_watch = SideWatch::Absent;
         self.connection = None;
         self.fragments.clear();
         self.is_read_scheduled = false;
@@ -160,11 +183,20 @@ impl Watcher {
         let valid = (1..).zip(&self.watches);
         let invalid = self.watches[..1].iter().flat_map(|watch| {
             let without_keys = WatchChecker {
-                range_end: watch.key.clone(),
+                key: key(0),
+                range_end: key(0),
                 ..watch.clone()
             };
-            // Two invalid requests: an empty key range, and a duplicate of watch ID 1.
-            [(INVALID_WATCH_ID, without_keys), (1, watch.clone())]
+            let negative_revision = WatchChecker {
+                next: -1,
+                ..watch.clone()
+            };
+            // The last request repeats watch ID 1.
+            [
+                (INVALID_WATCH_ID, without_keys),
+                (INVALID_WATCH_ID, negative_revision),
+                (1, watch.clone()),
+            ]
         });
         let invalid = invalid.filter(|_| self.sends_invalid_requests);
         let invalid = invalid.map(|(id, watch)| self.request(id, &watch));
@@ -222,6 +254,11 @@ impl Watcher {
         response: &pb::WatchResponse,
         bytes_max: usize,
     ) -> Result<WatchOutcome, Violation> {
+        let is_main =
+            response.watch_id == -1 || (1..=self.watches.len() as i64).contains(&response.watch_id);
+        if !is_main && self.side_watch.on_response(facts, ledger, response)? {
+            return Ok(WatchOutcome::Going);
+        }
         if self.accepts_fragments {
             watch::check_length(facts, response, bytes_max)?;
         }
@@ -296,11 +333,16 @@ fn sample_watch(stream: &mut Stream, keys: u64) -> WatchChecker {
     let first = stream.below(keys);
     let range_end = match stream.below(4) {
         0 => Bytes::new(),
-        1 => key(first + 3),
+        1 => key(first + stream.between(1, 4)),
         _ => Bytes::from_static(b"\0"),
     };
+    let is_everything = range_end[..] == [0] && stream.chance(200_000);
     WatchChecker {
-        key: key(first),
+        key: if is_everything {
+            range_end.clone()
+        } else {
+            key(first)
+        },
         range_end,
         prev_kv: stream.chance(400_000),
         no_delete: stream.chance(150_000),

@@ -4,6 +4,8 @@
 //! cannot mask rare interactions among the remaining classes. Every setting is randomized, with a
 //! bias toward small values, because most bugs in distributed systems show up at small sizes.
 
+mod themes;
+
 use std::time::Duration;
 
 use quorate_core::boundary::APPEND_BYTES_MAX;
@@ -12,7 +14,7 @@ use quorate_core::policy::Policies;
 use crate::decisions::RandomSources;
 use crate::load::Load;
 use crate::network::NetworkOptions;
-use crate::plan::{ALTERED, Alteration, Direction, Fault, Kind, Shape, Swarm, Target, Trigger};
+use crate::plan::{ALTERED, Alteration, Fault, Kind, Swarm, Target, Trigger};
 use crate::random::{Purpose, Stream};
 
 const MILLISECOND: u64 = 1_000_000;
@@ -21,6 +23,10 @@ const SECOND: u64 = 1000 * MILLISECOND;
 /// The fraction of runs in which a member's wall clock is reset each time its process starts, in
 /// parts per million.
 const CLOCK_RESET_PPM: u32 = 100_000;
+
+/// The fraction of runs that may start with an even number of members or with more than five, in
+/// parts per million.
+const UNUSUAL_SIZE_PPM: u32 = 130_000;
 
 /// The fraction of runs in which the leader is partitioned from the other members, in parts per
 /// million.
@@ -44,8 +50,7 @@ pub struct Case {
     /// The parts of the simulation, such as the network or the disks, that behave randomly during
     /// the run. A part that is not in this set gets a fixed value instead of random numbers.
     pub chance: RandomSources,
-    /// The policies for automatic membership changes and automatic leadership transfers. They are
-    /// off unless a scenario file enables them.
+    /// The policies for automatic membership changes and automatic leadership transfers.
     pub policies: Policies,
     /// The cluster settings, workload and fault schedule.
     pub options: Options,
@@ -54,7 +59,7 @@ pub struct Case {
 /// The cluster settings, workload and fault schedule of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
-    /// The number of voting members. Random runs use 1, 3 or 5.
+    /// The initial number of voters, from 1 to 7.
     pub members: u64,
     /// The heartbeat interval.
     pub tick: Duration,
@@ -178,6 +183,17 @@ impl Case {
         }
     }
 
+    /// Generates the random test case of `seed`. It extends [`Options::sample`] with the policies
+    /// for automatic membership management, and with faults that make them act.
+    pub fn sample(seed: u64) -> Self {
+        let mut options = Options::sample(seed);
+        let policies = options.add_policies(seed);
+        Self {
+            policies,
+            ..Self::new(seed, options)
+        }
+    }
+
     /// Returns a copy of this test case that uses `seed` as its seed.
     pub(crate) fn with_seed(&self, seed: u64) -> Self {
         Self {
@@ -191,10 +207,16 @@ impl Options {
     /// Generates random options from `seed`, including a fault schedule.
     pub fn sample(seed: u64) -> Self {
         let mut options = Self::sample_without_faults(seed);
+        let stream = &mut Stream::new(seed, Purpose::Options, 4);
+        if stream.chance(UNUSUAL_SIZE_PPM) {
+            options.members = *stream.pick(&[1, 2, 2, 2, 4, 4, 4, 6, 7]);
+        }
         options.plan_swarm(seed);
         options.plan_leader_isolation(seed);
         options.plan_corruption(seed);
         options.sample_quota(seed);
+        options.add_themes(seed);
+        options.fit_values_to_quota();
         options
     }
 
@@ -261,36 +283,29 @@ impl Options {
             .extend(swarm.plan(stream, self.members, self.safety_ns));
     }
 
-    /// In some runs, schedules a partition that isolates the leader for long enough that the other
-    /// members can elect a new leader. Clients keep sending requests to the isolated leader.
+    /// In some runs, isolates the leader until the other members have elected a new one.
     fn plan_leader_isolation(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Plan, 1);
-        if self.members < 3 || !stream.chance(LEADER_ISOLATION_PPM) {
-            return;
+        if self.members >= 3 && stream.chance(LEADER_ISOLATION_PPM) {
+            themes::deposed_leader(self, stream);
         }
-        let from_ns = stream.between(self.safety_ns / 4, self.safety_ns * 3 / 4);
-        let elections = stream.between(2, 5);
-        let direction = *stream.pick(&[Direction::Both, Direction::Both, Direction::Out]);
-        self.plan.push(Fault {
-            name: "deposition".to_owned(),
-            kind: Kind::Partition(Shape::Isolate, direction),
-            target: Target::Leader,
-            from: Trigger::At(from_ns),
-            until: Trigger::At(self.election().as_nanos() as u64 * elections),
-        });
     }
 
     /// In some runs, sets a storage quota that the workload will exhaust.
     fn sample_quota(&mut self, seed: u64) {
         let stream = &mut Stream::new(seed, Purpose::Operator, 0);
-        if !stream.chance(QUOTA_PPM) {
-            return;
+        if stream.chance(QUOTA_PPM) {
+            self.quota_room_bytes = Some(*stream.pick(&[10_000, 16_000, 30_000]));
         }
-        self.quota_room_bytes = Some(*stream.pick(&[10_000, 16_000, 30_000]));
-        for group in &mut self.load.groups {
-            // Some keys are deleted only by the client that wrote them, so no other client can free
-            // their space. Keep values small, so that those keys alone cannot fill the quota.
-            group.value_bytes_max = group.value_bytes_max.min(700);
+    }
+
+    /// Keeps values small in a run with a quota. Some keys are deleted only by the client that
+    /// wrote them, so those keys alone must not be able to fill the quota.
+    fn fit_values_to_quota(&mut self) {
+        if self.quota_room_bytes.is_some() {
+            for group in &mut self.load.groups {
+                group.value_bytes_max = group.value_bytes_max.min(700);
+            }
         }
     }
 

@@ -8,8 +8,9 @@
 
 use std::time::Duration;
 
-use quorate_core::boundary::{Input, Request};
-use quorate_core::types::Time;
+use super::Status;
+use crate::boundary::{Input, Request};
+use crate::types::Time;
 
 /// New proposals are held back for batching only while at least this many earlier proposals are in
 /// flight.
@@ -20,21 +21,43 @@ const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// Holds proposals back from the Raft node until they form a large enough batch.
 #[derive(Debug)]
-pub(super) struct ProposalBatcher {
+pub struct ProposalBatcher {
     held: Vec<Input>,
     /// The deadline for releasing the held proposals, or `Time::NEVER` if there are none.
     due: Time,
+    in_flight_min: usize,
+}
+
+impl Default for ProposalBatcher {
+    fn default() -> Self {
+        Self::with_threshold(IN_FLIGHT_MIN)
+    }
 }
 
 impl ProposalBatcher {
-    pub(super) fn new() -> Self {
+    /// Creates a batcher that holds proposals back while at least `in_flight_min` are in flight.
+    /// The default suits production. A small number lets a few clients trigger batching.
+    pub fn with_threshold(in_flight_min: usize) -> Self {
         Self {
             held: Vec::new(),
             due: Time::NEVER,
+            in_flight_min,
         }
     }
 
-    pub(super) fn deadline(&self) -> Time {
+    /// Returns the `in_flight` argument of [`Self::hold_or_release`] for a node with `status`.
+    ///
+    /// Batching saves replication rounds, but a single-member cluster does not replicate, and the
+    /// WAL's group commit already batches its disk writes. Such a cluster counts as idle.
+    pub fn in_flight(status: &Status) -> usize {
+        match status.members.len() {
+            1 => 0,
+            _ => status.proposals_pending,
+        }
+    }
+
+    /// Returns the time by which [`Self::hold_or_release`] must be called again.
+    pub fn deadline(&self) -> Time {
         self.due
     }
 
@@ -45,11 +68,11 @@ impl ProposalBatcher {
     /// The held proposals are released in any of these cases:
     ///
     /// - The number of held proposals has reached half of `in_flight`.
-    /// - `in_flight` is below `IN_FLIGHT_MIN`.
+    /// - `in_flight` is below the threshold.
     /// - The batch's deadline has been reached.
     /// - `inputs` contains a request that must not overtake the held proposals.
-    pub(super) fn hold_or_release(&mut self, now: Time, in_flight: usize, inputs: &mut Vec<Input>) {
-        let is_busy = in_flight >= IN_FLIGHT_MIN;
+    pub fn hold_or_release(&mut self, now: Time, in_flight: usize, inputs: &mut Vec<Input>) {
+        let is_busy = in_flight >= self.in_flight_min;
         if is_busy && now < self.due && !inputs.iter().any(must_follow_proposals) {
             self.held
                 .extend(inputs.extract_if(.., |input| is_proposal(input)));
@@ -87,9 +110,8 @@ fn must_follow_proposals(input: &Input) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::types::{MemberId, Ticket};
-
     use super::*;
+    use crate::types::{MemberId, Ticket};
 
     const MANY: usize = 2 * IN_FLIGHT_MIN;
 
@@ -121,14 +143,14 @@ mod tests {
     /// Returns a batcher that is holding back one proposal. The proposal has request ID 0, and
     /// arrived at time 0.
     fn batcher_with_held_proposal() -> ProposalBatcher {
-        let mut batcher = ProposalBatcher::new();
+        let mut batcher = ProposalBatcher::default();
         assert!(hold_or_release(&mut batcher, Time(0), MANY, proposals(0..1)).is_empty());
         batcher
     }
 
     #[test]
     fn proposals_are_not_held_under_light_load() {
-        let mut batcher = ProposalBatcher::new();
+        let mut batcher = ProposalBatcher::default();
         let few = IN_FLIGHT_MIN - 1;
         assert_eq!(
             hold_or_release(&mut batcher, Time(0), few, proposals(0..1)),

@@ -1,0 +1,119 @@
+//! Checks when a member releases WAL entries. A finished checkpoint releases all entries that it
+//! covers, except those that the receiver of a recent snapshot needs to catch up.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_core::boundary::{Input, Output};
+use quorate_core::types::{MemberId, Time};
+
+use super::NodeStep;
+use crate::check::{Facts, Violation, show};
+
+/// How long a leader keeps the entries that follow a snapshot, after it has sent the snapshot.
+const RETENTION: Duration = Duration::from_secs(30);
+
+/// The WAL retention of one process.
+#[derive(Debug, Default)]
+pub(crate) struct Retention {
+    /// The relevant inputs in the node's inbox, in order.
+    inbox: Vec<Completion>,
+    /// The latest snapshot for each receiver, unless its transfer failed.
+    sent: BTreeMap<MemberId, SentSnapshot>,
+    /// The entries before this index are already released.
+    released_before: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Completion {
+    Checkpoint { index: u64 },
+    Transfer { to: MemberId, done: bool },
+}
+
+#[derive(Clone, Copy, Debug)]
+struct SentSnapshot {
+    index: u64,
+    /// The sender's term. A leader that steps down owes the receiver nothing.
+    term: u64,
+    finished_at: Option<Time>,
+}
+
+impl Retention {
+    pub(crate) fn on_input(&mut self, input: &Input) {
+        self.inbox.push(match *input {
+            Input::Checkpointed { index, done: true } => Completion::Checkpoint { index: index.0 },
+            Input::SnapshotSent { to, done } => Completion::Transfer { to, done },
+            _ => return,
+        });
+    }
+
+    pub(crate) fn on_step(
+        &mut self,
+        facts: &mut Facts,
+        step: &NodeStep<'_>,
+    ) -> Result<(), Violation> {
+        for completion in std::mem::take(&mut self.inbox) {
+            match completion {
+                Completion::Checkpoint { index } => self.check_release(facts, step, index)?,
+                Completion::Transfer { to, done: false } => _ = self.sent.remove(&to),
+                Completion::Transfer { to, done: true } => {
+                    let sent = self.sent.entry(to);
+                    sent.and_modify(|it| it.finished_at = Some(step.now));
+                }
+            }
+        }
+        for output in step.outputs {
+            match output {
+                Output::SendSnapshot { to, message } => {
+                    let sent = SentSnapshot {
+                        index: message.snapshot.as_ref().map_or(0, |it| it.metadata.index),
+                        term: message.term,
+                        finished_at: None,
+                    };
+                    self.sent.insert(*to, sent);
+                }
+                Output::Write(write) => {
+                    let before = write.purge_before.map_or(0, |index| index.0);
+                    self.released_before = self.released_before.max(before);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the entries that the member releases because its checkpoint at `index` is durable.
+    fn check_release(
+        &self,
+        facts: &mut Facts,
+        step: &NodeStep<'_>,
+        index: u64,
+    ) -> Result<(), Violation> {
+        let released = step.outputs.iter().find_map(|output| match output {
+            Output::Write(write) if write.snapshot.as_ref()?.index.0 == index => write.purge_before,
+            _ => None,
+        });
+        let released = released.map_or(0, |before| before.0);
+        let is_recent = |it: &&SentSnapshot| {
+            it.finished_at
+                .is_none_or(|at| step.now.since(at) < RETENTION)
+        };
+        let recent = self.sent.values().filter(is_recent);
+        let is_owed = |it: &&SentSnapshot| step.after.leads && it.term == step.after.term;
+        let first_kept = |first: u64, it: &SentSnapshot| first.min(it.index + 1);
+        let least = recent.clone().fold(index + 1, first_kept);
+        let most = recent.filter(is_owed).fold(index + 1, first_kept);
+        let most = most.max(self.released_before);
+        facts.expect("timely.purge", (least..=most).contains(&released), || {
+            let (how, limit) = match released < least {
+                true => ("kept WAL entries too long", least),
+                false => ("released WAL entries early", most),
+            };
+            format!(
+                "{} {how}: after its checkpoint at index {index}, it keeps the entries from index \
+                 {released}, but the first entry that is still needed is {limit}",
+                show::member(step.member)
+            )
+        })
+    }
+}

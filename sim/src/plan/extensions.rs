@@ -1,0 +1,124 @@
+//! Cluster resizes and event triggers.
+//!
+//! [`Kind`] and [`Trigger`] are released exhaustive enums, so they cannot gain variants. Both
+//! features are therefore encoded in values that had no meaning before, and only this module knows
+//! the encoding. Code that copies, reorders or removes faults needs no special handling for them.
+
+use super::kinds::{KindSpec, RESIZE};
+use super::{Comparison, Fault, Field, Kind, Predicate, Relation, Subject, Target, Term, Trigger};
+use crate::points::{POINTS, Point};
+
+/// The largest cluster that a run starts with or grows to.
+pub(crate) const VOTERS_MAX: u64 = 7;
+
+/// A deadline that is later than the end of any run, for a trigger without a time limit.
+pub(crate) const FOREVER_NS: u64 = 30 * 24 * 3600 * super::SECOND;
+
+const VOTERS: (Subject, Field) = (Subject::Cluster, Field::Voters);
+/// The cluster as a whole has no snapshot count, so no condition can use this variable. It stands
+/// for the number of times that an event has occurred.
+const OCCURRENCES: (Subject, Field) = (Subject::Cluster, Field::Snapshots);
+
+/// The trigger of a fault that starts right after an event, such as a snapshot install.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AfterEvent {
+    /// The event.
+    pub(crate) point: &'static Point,
+    /// The occurrence of the event that starts the fault, counting from 1.
+    pub(crate) occurrence: u64,
+}
+
+impl Fault {
+    /// Creates a fault that adds or removes members until the cluster has `voters` voters. If the
+    /// cluster shrinks, `target` is removed first.
+    pub(crate) fn resize(name: String, voters: u64, target: Target, from: Trigger) -> Self {
+        // A replacement ignores `until`, because it is instantaneous.
+        let until = Trigger::When {
+            predicate: Predicate {
+                text: format!("cluster.voters == {voters}"),
+                comparisons: vec![compare(VOTERS, Relation::Equal, voters)],
+            },
+            at_most_ns: FOREVER_NS,
+        };
+        Self {
+            name,
+            kind: Kind::ReplaceMember,
+            target,
+            from,
+            until,
+        }
+    }
+
+    /// Returns the number of voters that this fault resizes the cluster to, or `None` if the fault
+    /// is not a resize. The [`kind`](Self::kind) of a resize is [`Kind::ReplaceMember`].
+    pub fn resizes_to(&self) -> Option<u64> {
+        let (_, voters) = bound(&self.until, VOTERS)?;
+        (self.kind == Kind::ReplaceMember).then_some(voters)
+    }
+
+    /// Returns the name of the fault's kind in scenario files. Unlike [`Kind::name`], this method
+    /// distinguishes a resize from a replacement.
+    pub fn kind_name(&self) -> &'static str {
+        self.spec().name
+    }
+
+    pub(crate) fn spec(&self) -> &'static KindSpec {
+        match self.resizes_to() {
+            Some(_) => &RESIZE,
+            None => self.kind.spec(),
+        }
+    }
+}
+
+impl AfterEvent {
+    /// Creates the trigger for the coverage point `name`. Panics if there is no such point.
+    pub(crate) fn new(name: &str, occurrence: u64) -> Self {
+        let point = find_point(name).unwrap_or_else(|| panic!("unknown coverage point {name}"));
+        Self { point, occurrence }
+    }
+
+    /// Decodes `trigger`. Returns `None` if it is a time or an ordinary condition.
+    pub(crate) fn of(trigger: &Trigger) -> Option<Self> {
+        let (text, occurrence) = bound(trigger, OCCURRENCES)?;
+        let point = find_point(text.split(' ').next()?)?;
+        Some(Self { point, occurrence })
+    }
+
+    /// Encodes this trigger. It fires at `at_most_ns` if the event has not occurred by then.
+    pub(crate) fn trigger(self, at_most_ns: u64) -> Trigger {
+        let text = match self.occurrence {
+            1 => format!("{} occurs", self.point.name),
+            times => format!("{} has occurred {times} times", self.point.name),
+        };
+        let comparisons = vec![compare(OCCURRENCES, Relation::AtLeast, self.occurrence)];
+        Trigger::When {
+            predicate: Predicate { text, comparisons },
+            at_most_ns,
+        }
+    }
+}
+
+fn find_point(name: &str) -> Option<&'static Point> {
+    POINTS.iter().find(|point| point.name == name)
+}
+
+fn compare(variable: (Subject, Field), relation: Relation, number: u64) -> Comparison {
+    Comparison {
+        left: Term::variable(variable, 0),
+        relation,
+        right: Term::constant(number as i64),
+    }
+}
+
+/// If `trigger` only compares `variable` with a constant, returns its text and that constant.
+fn bound(trigger: &Trigger, variable: (Subject, Field)) -> Option<(&str, u64)> {
+    let Trigger::When { predicate, .. } = trigger else {
+        return None;
+    };
+    match predicate.comparisons[..] {
+        [Comparison { left, right, .. }] if left.shown == Some(variable) => {
+            Some((&predicate.text, u64::try_from(right.plus).ok()?))
+        }
+        _ => None,
+    }
+}
