@@ -51,9 +51,11 @@ pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, RequestError
     }
 }
 
+/// Revision 0 means the current revision, so it must not match a compaction to revision 0. In etcd
+/// it does, which freezes the member's hash and can raise a false CORRUPT alarm.
 fn cached_hash(state: &State, revision: i64) -> Option<HashKv> {
     let mut hashes = state.hashes.iter().map(|cached| cached.hash);
-    hashes.find(|hash| hash.hash_revision.0 == revision)
+    hashes.find(|hash| revision != 0 && hash.hash_revision.0 == revision)
 }
 
 fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<u32> {

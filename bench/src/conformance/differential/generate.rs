@@ -290,7 +290,8 @@ impl Generator {
                 .random_range(revisions.compacted.max(0)..=revisions.revision.max(1)),
         };
         pb::CompactionRequest {
-            revision,
+            // After a compaction to revision 0, etcd returns a stale hash for the current revision.
+            revision: if revision == 0 { -1 } else { revision },
             physical: self.chance(50),
         }
     }

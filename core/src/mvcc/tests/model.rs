@@ -144,7 +144,7 @@ impl Model {
 
     pub(super) fn hash_kv(&self, revision: i64) -> Result<HashKv, RequestError> {
         let mut hashes = self.hashes.iter();
-        if let Some(cached) = hashes.find(|hash| hash.hash_revision.0 == revision) {
+        if let Some(cached) = hashes.find(|it| revision != 0 && it.hash_revision.0 == revision) {
             return Ok(*cached);
         }
         if revision > 0 && revision < self.compacted {

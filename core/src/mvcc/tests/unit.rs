@@ -143,6 +143,15 @@ fn compaction_keeps_only_tombstones_at_the_compact_revision() {
 }
 
 #[test]
+fn compaction_to_revision_zero_does_not_freeze_the_current_hash() {
+    let mut store = Store::new();
+    compact_fully(&mut store, 0);
+    put(&mut store, "k", "");
+    let hash = |revision| store.view().hash_kv(Revision(revision));
+    assert_eq!(hash(0), hash(2));
+}
+
+#[test]
 fn compaction_errors_match_etcd() {
     let mut store = Store::new();
     put(&mut store, "k", "");
