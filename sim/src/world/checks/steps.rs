@@ -223,9 +223,10 @@ impl Checkers {
             _ => None,
         });
         let Some(reported) = reported else {
-            let member = show::member(member);
-            let detail = || format!("{member} started without giving its transport a peer list");
-            return self.facts.expect("members.urls", !is_first_step, detail);
+            return self.facts.expect("members.urls", !is_first_step, || {
+                let member = show::member(member);
+                format!("{member} started without giving its transport a peer list")
+            });
         };
         let reported = reported.iter().map(|it| (it.member, it.peer_urls.clone()));
         let applied = self.raft.position(member).applied;
@@ -316,7 +317,9 @@ impl Checkers {
             process.node.check_content();
             process.hub.check();
         }
-        let is_owed = self.is_caught_up(process) && self.unaudited.remove(&process.member);
+        let is_owed = self.unaudited.contains(&process.member)
+            && self.is_caught_up(process)
+            && self.unaudited.remove(&process.member);
         if self.audit_stream.chance(AUDIT_CONTENT_PPM) || is_owed {
             self.audit_content(process, recorder)?;
         }

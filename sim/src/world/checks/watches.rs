@@ -34,6 +34,10 @@ impl Checkers {
                 .streams
                 .retain(|id, _| process.streams.contains_key(id));
         }
+        if process.streams.is_empty() {
+            timers.streams_checked_at = timers.stepped_at;
+            return Ok(());
+        }
         let is_hub_idle = process.are_watches_current(timers.stepped_at);
         let revision = self.ledger.revisions_at(process.node.applied().0);
         let (revision, _) = revision.expect("an applied index is committed");
