@@ -247,11 +247,12 @@ impl Node {
         }
         while !self.cx.lifecycle.is_stopped() {
             self.run_background_work();
-            // Serve the ready reads before submitting proposals. A request to promote a learner
-            // waits in the read queue, and serving it creates a proposal. Because reads go first,
-            // that proposal is submitted in the same loop iteration.
+            // Promoting a learner and renewing a lease can both create a proposal. They run first,
+            // so that the proposal does not have to wait for the next flush.
             self.enter(Phase::ReadIndex);
             self.release_reads();
+            self.enter(Phase::Background);
+            self.leases.retry_renewals(&mut self.cx);
             self.enter(Phase::Raft);
             let cx = &mut self.cx;
             cx.proposals.submit(&mut cx.consensus);
@@ -273,7 +274,6 @@ impl Node {
         self.enter(Phase::Background);
         let cx = &mut self.cx;
         self.queries.list_leases_without_leader(cx);
-        self.leases.retry_renewals(cx);
         self.announcer.announce_store(cx);
         self.snapshots.track_outgoing(&cx.out);
         cx.lifecycle.exit_when_due(cx.now, &mut cx.out);

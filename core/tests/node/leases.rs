@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::boundary::{Input, Request, Response};
 use quorate_core::{LeaseId, MemberId, RequestError, Time};
+use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 
 use super::client::put_request;
@@ -90,6 +91,31 @@ fn concurrent_renewals_share_one_read_index_round() {
     for renewal in renewals {
         assert!(cluster.response(renewal).is_ok());
     }
+}
+
+#[test]
+fn renewal_of_a_checkpointed_lease_does_not_wait_for_a_tick() {
+    let mut cluster = Cluster::new(1);
+    cluster.grant(1, 7, 3);
+    let checkpoints = vec![pb::LeaseCheckpoint {
+        id: 7,
+        remaining_ttl: 2,
+    }];
+    let checkpoint = pb::LeaseCheckpointRequest { checkpoints };
+    cluster.apply(1, |request| request.lease_checkpoint = Some(checkpoint));
+
+    let (before, applied) = (cluster.now, cluster.node(1).applied());
+    let renewal = cluster.request(1, Request::LeaseRenew(LeaseId(7)));
+    cluster.flush(1);
+    assert_eq!(
+        cluster.node(1).applied(),
+        applied.next(),
+        "the saved TTL is cleared"
+    );
+    assert_eq!(
+        (cluster.response(renewal), cluster.now),
+        (Ok(RENEWED), before)
+    );
 }
 
 /// Returns a three-member cluster and its leader, which has just granted lease 77 with a TTL of
