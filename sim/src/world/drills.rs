@@ -161,9 +161,11 @@ impl Drill<'_> {
         )?;
         let replay = Replay::begin(Some(file.into()), self.setup.lease_config(), 1);
         let replay = step("loading a backup", replay)?;
+        let mut members = contents.members.clone();
+        members.sort_by_key(|it| it.id);
         let is_same = replay.fingerprint() == backup.fingerprint(found)
             && (replay.index(), replay.compacted().0) == (index, compacted)
-            && replay.members() == contents.members;
+            && replay.members() == members;
         self.expect(
             is_same,
             "a replay starts from another state than its backup",

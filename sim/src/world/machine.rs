@@ -243,7 +243,12 @@ impl Process {
     pub(super) fn take_decided_promotions(&mut self) -> Vec<Promotion> {
         let applied = self.node.applied();
         let decided = self.promotions.extract_if(.., |it| it.after <= applied);
-        decided.collect()
+        let decided = decided.collect();
+        // The node decides nothing in the middle of a request, so the outcome is unknown.
+        match self.node.has_apply_backlog() {
+            true => Vec::new(),
+            false => decided,
+        }
     }
 
     /// Saves the database size before a node step, for the quota checks.
