@@ -37,7 +37,7 @@ impl Committed {
     }
 
     /// Decodes the request in this entry. Call this only if the entry holds a request.
-    pub(super) fn request(&self) -> pb::InternalRaftRequest {
+    pub(crate) fn request(&self) -> pb::InternalRaftRequest {
         decode(self.entry.payload()).expect("an applied entry holds a request")
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct HashCheckSchedule {
     compared: Revision,
     /// The compaction that the next check must reach, and the time since which it has been waiting.
     uncompared: Option<(Revision, Time)>,
-    /// The time of the last step before which the member was not the leader.
+    /// The time of the last step before which the member was not the leader, or had no peers.
     leader_since: Time,
 }
 
@@ -78,6 +78,11 @@ impl HashCheckSchedule {
         if gathered.peers.iter().all(is_comparable) {
             self.compared = self.compared.max(revision);
         }
+    }
+
+    /// Records that the member had no peers until `now`. A check that came due had no effect.
+    pub(crate) fn on_alone(&mut self, now: Time) {
+        self.leader_since = now;
     }
 
     /// Checks that a check that starts in `step` is not early. `hashes` returns the member's

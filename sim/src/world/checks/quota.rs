@@ -3,6 +3,7 @@
 use quorate_core::mvcc::View;
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::Checkers;
 use crate::check::quota::{self, QuotaUsage};
@@ -65,8 +66,16 @@ impl Checkers {
         let peak = process.size_before_step.bytes.max(size_bytes) + added;
         let quota = self.setup.quota_bytes() as u64;
         quota::check_no_space(&mut self.facts, member, request, peak, quota)?;
+        let later = indexes.iter().max().map_or(last, |it| *it)..=self.ledger.last();
         self.count("done, and said to be refused");
-        if !self.has_no_space() {
+        // A lagging member owes no alarm if a later entry has already raised one.
+        let raises = |it: pb::AlarmRequest| {
+            it.action == AlarmAction::Activate as i32 && it.alarm == pb::AlarmType::Nospace as i32
+        };
+        let mut later = later
+            .filter_map(|it| self.ledger.get(it))
+            .filter(|it| it.applied.is_some());
+        if !self.has_no_space() && !later.any(|it| it.request().alarm.is_some_and(raises)) {
             self.owes_alarm.insert(member);
         }
         Ok(true)

@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::MessageType;
 
 use super::Checkers;
+use crate::check::members::Members;
 use crate::check::raft::Position;
 use crate::check::timely::NodeStep;
 use crate::check::timely::checkpoints::CheckpointSchedule;
@@ -288,6 +289,10 @@ impl Checkers {
         timers.retention.on_step(facts, step)?;
         let hashes = || node.view().compaction_hashes();
         timers.hash_checks.on_step(facts, step, hashes)?;
+        let is_alone = |it: &Members| it.voters.len() + it.learners.len() == 1;
+        if applied != step.before.applied && is_alone(history.at(step.before.applied)) {
+            timers.hash_checks.on_alone(step.now);
+        }
         for decision in decisions {
             let members = history.at(step.before.applied);
             timers

@@ -64,7 +64,9 @@ impl Checkers {
     /// request while a watch on the stream is behind, or waits for its start revision.
     pub(crate) fn on_progress_request(&mut self, now: Time, process: &Process, watcher: &Watcher) {
         let (revision, (_, behind)) = (process.node.view().revision().0, process.hub.watchers());
-        let has_started = watcher.start_revisions.iter().all(|it| *it <= revision);
+        // A side watch may have been compacted without the client knowing it yet.
+        let has_started =
+            !watcher.has_side_watch() && watcher.start_revisions.iter().all(|it| *it <= revision);
         let is_synced = has_started && behind == 0 && process.are_watches_current(now);
         let timers = &mut self.timeliness.processes[&process.member];
         let stream = watcher.stream_on(process.member).filter(|_| is_synced);

@@ -155,6 +155,11 @@ impl Watcher {
         self.connection = Some((process.member, stream));
     }
 
+    /// Returns whether the stream may hold a watch other than those in `watches`.
+    pub(crate) fn has_side_watch(&self) -> bool {
+        self.side_watch != SideWatch::Absent
+    }
+
     /// Sometimes creates or cancels an extra watch on the watcher's stream to `process`.
     pub(crate) fn toggle_side_watch(&mut self, process: &mut Process, now: Time) {
         if let Some((_, stream)) = self.connection
