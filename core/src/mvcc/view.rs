@@ -88,8 +88,22 @@ impl View {
     /// Executes a read-only transaction, whose operations must all be ranges. The response header
     /// contains only the revision.
     pub fn read_txn(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, RequestError> {
-        let pin = self.pin_current();
-        let revision = pin.revision.0;
+        loop {
+            let pin = self.pin_current();
+            let result = self.read_txn_at(pin.revision.0, request);
+            // Retry if a concurrent compaction made a range fail, or if a snapshot has dropped the
+            // versions that the comparisons needed. Both raise the compact revision.
+            if self.compact_revision() == pin.compact_revision || result.is_ok() && pin.holds() {
+                return result;
+            }
+        }
+    }
+
+    fn read_txn_at(
+        &self,
+        revision: i64,
+        request: &pb::TxnRequest,
+    ) -> Result<pb::TxnResponse, RequestError> {
         let succeeded = compare::all_hold(&self.shared, revision, &request.compare);
         let operations = if succeeded {
             &request.success
