@@ -6,6 +6,8 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use crate::sync::SMALL_SIZES;
+
 /// The minimum capacity that is added to a full list of abbreviated keys, in elements. Doubling the
 /// capacity instead would waste memory, because there are many such lists: one for each leaf of the
 /// key index.
@@ -13,7 +15,7 @@ const GROWTH: usize = 32;
 
 /// [`count_below`] searches a list of abbreviated keys (8 bytes each) in blocks of this many
 /// elements, and scans a block linearly. Outside tests, a block fills four CPU cache lines.
-const BLOCK: usize = if cfg!(test) { 3 } else { 32 };
+const BLOCK: usize = if SMALL_SIZES { 3 } else { 32 };
 
 /// A compact form of a sorted list of keys. It holds the keys' common prefix and an 8-byte
 /// abbreviation of each key.

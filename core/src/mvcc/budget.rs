@@ -2,8 +2,10 @@
 
 use std::task::Poll;
 
+use crate::sync::SMALL_SIZES;
+
 /// The number of rows after which a scan releases the store's lock.
-const BATCH_ROWS_MAX: usize = if cfg!(test) { 4 } else { 128 };
+const BATCH_ROWS_MAX: usize = if SMALL_SIZES { 4 } else { 128 };
 
 /// Decompressing this many bytes takes about as long as deleting or scanning a few rows.
 const BYTES_PER_ROW: usize = 1024;

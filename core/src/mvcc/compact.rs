@@ -25,10 +25,11 @@ use super::state::{CompactionHash, Shared, State};
 use super::store::Store;
 use crate::error::RequestError;
 use crate::museum::failpoint;
+use crate::sync::SMALL_SIZES;
 use crate::types::Revision;
 
 /// The number of rows that compaction marks or moves under one acquisition of the store's lock.
-const BATCH_ROWS: usize = if cfg!(test) { 3 } else { 64 };
+const BATCH_ROWS: usize = if SMALL_SIZES { 3 } else { 64 };
 /// The store keeps the hashes of this many of the most recent compactions, as etcd does.
 const HASHES_MAX: usize = 10;
 

@@ -27,17 +27,18 @@ use super::record;
 use super::state::Shared;
 use super::stored_record::{self, RecordCompressor};
 use super::training::Trainer;
+use crate::sync::SMALL_SIZES;
 
 /// The maximum number of bytes that may wait for background compression. Above this limit, the
 /// thread that writes to the store also compresses values, which bounds the extra memory that a
 /// write burst uses. Most stores are smaller than this limit, so their writes never wait.
-pub const COMPRESSION_BACKLOG_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 512 << 20 };
+pub const COMPRESSION_BACKLOG_BYTES_MAX: usize = if SMALL_SIZES { 4 << 10 } else { 512 << 20 };
 
 /// The minimum size of a value that is worth compressing.
-pub(super) const VALUE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 1 << 10 };
+pub(super) const VALUE_BYTES_MIN: usize = if SMALL_SIZES { 16 } else { 1 << 10 };
 
 /// The number of bytes to read from a mapped file before releasing its resident pages.
-const RELEASE_BYTES: usize = if cfg!(test) { 4 << 10 } else { 16 << 20 };
+const RELEASE_BYTES: usize = if SMALL_SIZES { 4 << 10 } else { 16 << 20 };
 
 /// Settings that determine which stored values are compressed.
 #[derive(Clone, Copy, Debug)]
@@ -58,10 +59,10 @@ struct Policy {
 
 /// The production policy, which compresses a value only if that saves enough memory.
 const DEFAULT_POLICY: Policy = Policy {
-    newest_chunks: if cfg!(test) { 1 } else { 16 },
+    newest_chunks: if SMALL_SIZES { 1 } else { 16 },
     value_bytes_min: VALUE_BYTES_MIN,
     require_savings: true,
-    training_bytes: if cfg!(test) { 1 << 10 } else { 2 << 20 },
+    training_bytes: if SMALL_SIZES { 1 << 10 } else { 2 << 20 },
     skips_half: false,
 };
 /// A policy for tests, which compresses every value.

@@ -3,9 +3,10 @@
 use super::arena::batch::BatchRow;
 use super::arena::{Arena, Location};
 use super::checksum;
+use crate::sync::SMALL_SIZES;
 
 /// The size of the largest record that [`Hasher::add_all`] copies.
-const CONCATENATED_BYTES_MAX: usize = if cfg!(test) { 32 } else { 1 << 10 };
+const CONCATENATED_BYTES_MAX: usize = if SMALL_SIZES { 32 } else { 1 << 10 };
 
 /// An incremental CRC-32C of rows. It covers the same bytes that a checkpoint stores for each row
 /// in its `key` bucket. The default value covers no bytes.

@@ -7,9 +7,10 @@
 
 use super::arena::{Arena, Location};
 use super::hasher::Hasher;
+use crate::sync::SMALL_SIZES;
 
 /// The maximum number of key versions in one `Segment` of the revision index.
-const SEGMENT_ROWS: usize = if cfg!(test) { 8 } else { 512 };
+const SEGMENT_ROWS: usize = if SMALL_SIZES { 8 } else { 512 };
 
 #[derive(Debug)]
 struct Segment {

@@ -12,9 +12,10 @@ use std::ops::Range;
 
 use super::abbreviated_keys::{self, AbbreviatedKeys};
 use super::arena::{Arena, Location};
+use crate::sync::SMALL_SIZES;
 
 /// The maximum number of keys in a leaf.
-const LEAF_KEYS_MAX: usize = if cfg!(test) { 8 } else { 512 };
+const LEAF_KEYS_MAX: usize = if SMALL_SIZES { 8 } else { 512 };
 const LEAF_GROWTH: usize = 32;
 
 /// The number of keys that are prefetched together. A CPU can have about this many memory loads

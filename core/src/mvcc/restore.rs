@@ -20,15 +20,16 @@ use super::state::State;
 use super::store::Store;
 use super::stored_record::StoredRecord;
 use crate::museum::failpoint;
+use crate::sync::SMALL_SIZES;
 use crate::types::{LeaseId, Revision};
 
 /// The maximum number of radix sort passes. Each pass sorts by the next 16 bytes of the key. Keys
 /// that are still tied after the last pass are compared in full.
-const RADIX_PASSES_MAX: usize = if cfg!(test) { 3 } else { 12 };
+const RADIX_PASSES_MAX: usize = if SMALL_SIZES { 3 } else { 12 };
 
 /// The radix sort stops splitting a group of key versions once the group has at most this many. A
 /// group this small fits in the CPU cache, so it is sorted by comparing full keys instead.
-const COMPARED_ROWS_MAX: usize = if cfg!(test) { 2 } else { 16 };
+const COMPARED_ROWS_MAX: usize = if SMALL_SIZES { 2 } else { 16 };
 
 /// An error in restoring a store from a checkpoint's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

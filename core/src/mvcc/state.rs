@@ -6,8 +6,8 @@
 //! revision above `State::revision`.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
+use std::sync::atomic::Ordering;
+use std::sync::{RwLockReadGuard, RwLockWriteGuard, TryLockError};
 
 use bytes::Bytes;
 use quorate_proto::mvccpb::KeyValue;
@@ -22,6 +22,7 @@ use super::stored_record::StoredRecord;
 use super::streaming::Registry;
 use super::versions::VersionSamples;
 use crate::error::RequestError;
+use crate::sync::{AtomicBool, AtomicI64, RwLock};
 
 /// The per-row overhead in a checkpoint: the 17-byte bbolt key and the 16-byte leaf element.
 const CHECKPOINT_ROW_BYTES: u64 = 17 + 16;
@@ -97,6 +98,7 @@ impl Shared {
         }
     }
 
+    #[cfg_attr(feature = "interleave", track_caller)]
     pub(super) fn read(&self) -> RwLockReadGuard<'_, State> {
         if self.is_writer_waiting.load(Ordering::Relaxed) {
             drop(self.turnstile.read());
@@ -107,6 +109,7 @@ impl Shared {
     /// Acquires the write lock with priority over readers. The thread that applies requests uses
     /// this method. New readers are blocked while the writer waits, so the writer waits only for
     /// the readers that already hold the lock.
+    #[cfg_attr(feature = "interleave", track_caller)]
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, State> {
         match self.state.try_write() {
             Err(TryLockError::WouldBlock) => {}
@@ -121,6 +124,7 @@ impl Shared {
 
     /// Acquires the write lock for background work. Unlike `write`, this method does not make new
     /// readers wait behind it.
+    #[cfg_attr(feature = "interleave", track_caller)]
     pub(super) fn write_background(&self) -> RwLockWriteGuard<'_, State> {
         self.state.write().expect("no writer has panicked")
     }
@@ -136,21 +140,25 @@ impl Shared {
 
     /// Publishes the current and compact revisions to lock-free readers. Call it under the write
     /// lock.
+    #[cfg_attr(feature = "interleave", track_caller)]
     pub(super) fn publish(&self, state: &State) {
         self.compacted.store(state.compacted, Ordering::Release);
         self.revision.store(state.revision, Ordering::Release);
     }
 
+    #[cfg_attr(feature = "interleave", track_caller)]
     pub(super) fn revision(&self) -> i64 {
         self.revision.load(Ordering::Acquire)
     }
 
+    #[cfg_attr(feature = "interleave", track_caller)]
     pub(super) fn compacted(&self) -> i64 {
         self.compacted.load(Ordering::Acquire)
     }
 
     /// Prevents compaction from removing the key versions that are visible at `revision`. The
     /// caller must hold the store's read lock, which guarantees that no compaction step is running.
+    #[cfg_attr(feature = "interleave", track_caller)]
     pub(super) fn pin(&self, revision: i64) {
         let mut pins = self.pins.write().expect("the pins lock is never poisoned");
         *pins.entry(revision).or_default() += 1;

@@ -21,13 +21,14 @@ use super::stored_record::StoredRecord;
 use super::view::View;
 use super::{compare, compressor, record};
 use crate::error::RequestError;
+use crate::sync::{SMALL_SIZES, race};
 use crate::types::{Index, LeaseId, Revision};
 
 /// The size in bytes of a checkpoint (the `db` file) of an empty store.
 const CHECKPOINT_BYTES_MIN: u64 = 20 << 10;
 
 /// The number of changes after which a transaction briefly releases the store's lock.
-const LOCKED_CHANGES_MAX: i64 = if cfg!(test) { 4 } else { 128 };
+const LOCKED_CHANGES_MAX: i64 = if SMALL_SIZES { 4 } else { 128 };
 
 /// The write handle of the MVCC store. Other threads read through a [`View`].
 #[derive(Debug)]
@@ -395,6 +396,7 @@ impl<'a> WriteTxn<'a> {
     fn state(&mut self) -> &mut State {
         // Let readers in between batches. They ignore uncommitted rows.
         if self.changes - self.changes_at_lock >= LOCKED_CHANGES_MAX {
+            race!(EarlyPublish => self.guard.iter_mut().for_each(|it| it.revision = self.start_revision + 1));
             self.guard = None;
         }
         self.guard.get_or_insert_with(|| {
@@ -420,6 +422,7 @@ impl Drop for WriteTxn<'_> {
             let shared = self.shared;
             let state = self.state();
             state.revision = revision;
+            race!(EarlyUnlock => let state = { self.guard = None; self.state() });
             shared.publish(state);
             *self.is_compression_behind = compressor::is_behind(&state.arena);
         }

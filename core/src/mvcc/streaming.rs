@@ -14,7 +14,7 @@
 //!
 //! The bytes of a response never change, and a client that keeps reading always gets all of them.
 
-use std::sync::{Arc, RwLock, RwLockWriteGuard, Weak};
+use std::sync::{Arc, RwLockWriteGuard, Weak};
 
 use prost::Message as _;
 
@@ -22,13 +22,14 @@ use super::View;
 use super::listing::{Listing, Projection};
 use super::state::Shared;
 use super::stored_record::StoredRecord;
+use crate::sync::{RwLock, SMALL_SIZES};
 
 /// The limit on the compacted values that one range response copies to memory right away, in bytes.
 ///
 /// While a response is being sent, compaction can remove its unsent values from the store. The
 /// response then copies them to memory, so that the files that hold them can be freed. If their
 /// total size exceeds this limit, they are copied later, and only if the client is still reading.
-const COPY_BYTES_MAX: usize = if cfg!(test) { 16 << 10 } else { 16 << 20 };
+const COPY_BYTES_MAX: usize = if SMALL_SIZES { 16 << 10 } else { 16 << 20 };
 
 /// The number of new checkpoints after which an unfinished range response must stop referring to
 /// deleted files. Such references keep the files' disk space allocated.
@@ -48,7 +49,7 @@ const PASS_TICKS: u32 = 20;
 /// The `Relocator` moves the unsent values of a range response out of old files. It processes at
 /// most this many key-value pairs per step, which bounds how long the response and the store are
 /// locked.
-const STEP_ROWS: usize = if cfg!(test) { 4 } else { 64 };
+const STEP_ROWS: usize = if SMALL_SIZES { 4 } else { 64 };
 
 /// The result of a range read (a [`Listing`]) that is being sent to a client, as fast as the client
 /// reads it.

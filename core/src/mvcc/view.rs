@@ -18,10 +18,11 @@ use super::state::{KeyRange, Shared, State};
 use super::stored_record::StoredRecord;
 use super::{HashKv, Row, compare, hash};
 use crate::error::RequestError;
+use crate::sync::SMALL_SIZES;
 use crate::types::Revision;
 
 /// The maximum number of rows that a [`Pin`] reads under one acquisition of the store's lock.
-pub(super) const PIN_BATCH_ROWS: usize = if cfg!(test) { 4 } else { 512 };
+pub(super) const PIN_BATCH_ROWS: usize = if SMALL_SIZES { 4 } else { 512 };
 
 /// Rows of the history, and the (main, sub) revision after them.
 type PinnedBatch = (RowBatch, Option<(i64, i64)>);

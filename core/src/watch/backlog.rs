@@ -11,18 +11,19 @@ use super::batch::Batch;
 use super::events;
 use crate::museum::failpoint;
 use crate::mvcc::{StoredRow, View};
+use crate::sync::SMALL_SIZES;
 
 /// The credit of a new watcher: enough to find out whether its events are dense.
-const CREDIT_INITIAL: usize = if cfg!(test) { 3 } else { 32 };
+const CREDIT_INITIAL: usize = if SMALL_SIZES { 3 } else { 32 };
 /// The rows that a watcher may read by itself per event. Skipping this many rows costs about as
 /// much as seeking to one row that the shared scan has found.
-const CREDIT_PER_EVENT: usize = if cfg!(test) { 2 } else { 8 };
+const CREDIT_PER_EVENT: usize = if SMALL_SIZES { 2 } else { 8 };
 /// The number of rows that a search reads at once. It bounds the reads that are wasted when
 /// the response fills up.
 const CHUNK_ROWS_MAX: usize = 256;
 /// The number of spans at which a watcher leaves the shared scan. One step of the scan fills this
 /// many only for a watcher whose events are dense enough to read them by itself.
-const SPANS_MAX: usize = if cfg!(test) { 4 } else { 2048 };
+const SPANS_MAX: usize = if SMALL_SIZES { 4 } else { 2048 };
 
 /// The part of the history that a watcher has yet to send.
 #[derive(Debug)]

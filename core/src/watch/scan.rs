@@ -12,7 +12,7 @@ use super::*;
 /// dispatch does, or a pass might never end on a busy store.
 const STEP_ROWS_MAX: usize = ADVANCE_ROWS_MAX;
 /// The number of (row, watcher) matches after which one step yields to other work.
-const STEP_MATCHES_MAX: usize = if cfg!(test) { 12 } else { 65_536 };
+const STEP_MATCHES_MAX: usize = if SMALL_SIZES { 12 } else { 65_536 };
 
 #[derive(Debug, Default)]
 pub(super) struct SharedScan {

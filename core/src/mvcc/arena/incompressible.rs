@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 
 use super::rewrite::FrozenChunk;
 use super::{Arena, Lane};
+use crate::sync::SMALL_SIZES;
 use crate::types::Index;
 
 /// The maximum number of memory chunks to search for incompressible values without releasing the
 /// store's lock.
-const SCAN_CHUNKS_MAX: usize = if cfg!(test) { 2 } else { 1024 };
+const SCAN_CHUNKS_MAX: usize = if SMALL_SIZES { 2 } else { 1024 };
 
 /// The arena chunks that still hold incompressible values in memory, in Raft log order. To free
 /// that memory, the store later replaces each such value with a reference to its copy in a

@@ -28,14 +28,15 @@ use self::incompressible::OffloadQueue;
 use super::codec::{Base, Dictionary};
 use super::record::{self, Fields};
 use super::stored_record::{self, StoredRecord};
+use crate::sync::SMALL_SIZES;
 use crate::types::Index;
 
 /// The capacity of a chunk. When the next record does not fit, the chunk is *frozen*: it becomes
 /// immutable, and a new chunk is started.
-const CHUNK_BYTES: usize = if cfg!(test) { 2 << 10 } else { 256 << 10 };
+const CHUNK_BYTES: usize = if SMALL_SIZES { 2 << 10 } else { 256 << 10 };
 /// A record of at least this size gets a chunk of its own. This limits the space that is wasted at
 /// the end of a shared chunk when the next record does not fit.
-pub(super) const LARGE_RECORD_BYTES: usize = if cfg!(test) { 256 } else { 32 << 10 };
+pub(super) const LARGE_RECORD_BYTES: usize = if SMALL_SIZES { 256 } else { 32 << 10 };
 /// The number of low bits in a [`Location`] that select the row within its chunk.
 const SLOT_BITS: u32 = 10;
 /// The maximum number of rows (key versions) in a chunk. If the rows are 256 bytes or larger, the
@@ -50,7 +51,7 @@ const CHUNKS_MAX: usize = (1 << (31 - SLOT_BITS)) - 1;
 
 /// One in this many versions of a key is a sample; see `versions`. A lookup follows fewer than
 /// twice this many links.
-pub(super) const SAMPLE_INTERVAL: u32 = if cfg!(test) { 4 } else { 16 };
+pub(super) const SAMPLE_INTERVAL: u32 = if SMALL_SIZES { 4 } else { 16 };
 
 const TOMBSTONE: u32 = 1 << 31;
 

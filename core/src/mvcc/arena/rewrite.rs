@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::{Arena, Chunk, Data, Header, Lane, Location};
 use crate::mvcc::codec::{Base, Dictionary};
+use crate::sync::race;
 
 /// A view of the records (encoded `KeyValue`s) in one full chunk of the store's memory. The view
 /// can be read without the store's lock. It is used to build the chunk's new contents when values
@@ -242,6 +243,7 @@ impl Arena {
         // address therefore proves that the chunk's buffer has not been replaced.
         let is_same = matches!(&chunk.data, Data::Frozen(bytes)
             if bytes.as_ptr() == old.bytes.as_ptr() && bytes.len() == old.bytes.len());
+        race!(StaleRewrite => let is_same = true);
         if !is_same || chunk.headers.len() != old.rows.len() {
             return;
         }
