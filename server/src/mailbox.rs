@@ -3,12 +3,13 @@
 //! Wakeups are coalesced: however many deliveries arrive before the event loop empties its mailbox,
 //! it is woken only once.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::PoisonError;
 
 use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
 use quorate_core::types::Ticket;
-use tokio::sync::Notify;
+
+use crate::sync::{Mutex, MutexGuard, Notify};
 
 /// The Raft node's reply to one request from an event loop.
 #[derive(Debug)]

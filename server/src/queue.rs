@@ -12,8 +12,9 @@
 //! at a time. Only event loops do this, and only while they hold no locks.
 
 use std::fmt;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::sync::PoisonError;
+
+use crate::sync::{Condvar, Instant, Mutex, MutexGuard, race};
 
 /// The input queue of one consumer thread.
 #[derive(Debug)]
@@ -131,6 +132,7 @@ impl<T> Queue<T> {
         let would_miss_deadline = state
             .wake_at
             .is_none_or(|wake_at| deadline.is_some_and(|deadline| deadline < wake_at));
+        race!(LostWakeup => let would_miss_deadline = false);
         if would_miss_deadline || state.closed || !state.items.is_empty() {
             self.wake(state);
         }
