@@ -49,7 +49,14 @@ pub(super) fn list(
     loop {
         match read {
             RangeRead::Scanning(scan) => {
-                read = scan.step(shared, shared.read(), request, &mut budget)?
+                let state = shared.read();
+                read = if state.epoch == scan.epoch {
+                    scan.step(shared, state, request, &mut budget)?
+                } else {
+                    // A snapshot has replaced the store, and may lack the scan's revision.
+                    drop(state);
+                    RangeRead::start(shared, current, request, total, &mut budget)?
+                };
             }
             RangeRead::Listed(listing, _) => return Ok(listing),
         }
@@ -98,6 +105,8 @@ enum RangeRead {
 #[derive(Debug)]
 struct RangeScan {
     scan: Scan,
+    /// The store's epoch when the scan started.
+    epoch: u64,
     /// The result, still without rows.
     listing: Listing,
     selection: Selection,
@@ -142,6 +151,7 @@ impl RangeRead {
         }
         let scan = Box::new(RangeScan {
             scan: Scan::new(revision),
+            epoch: state.epoch,
             listing,
             selection: Selection::new(request, known_count.unwrap_or(0)),
             batch: Vec::new(),
