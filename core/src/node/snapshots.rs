@@ -114,8 +114,6 @@ impl Snapshots {
         // The key-value store and auth store in `cx.state` must stay in use, because other threads
         // hold read handles to them. Load the snapshot's data into these existing stores. Then move
         // the stores into `state`, which becomes the node's new state.
-        cx.state.store.replace(std::mem::take(&mut state.store));
-        std::mem::swap(&mut cx.state.store, &mut state.store);
         if state.auth.rules() != cx.state.auth.rules() {
             cx.state.auth.replace(state.auth.export());
             // Invalidate all auth tokens. The snapshot replaces entries that this member will never
@@ -123,6 +121,9 @@ impl Snapshots {
             cx.out.push(Output::Token(TokenChange::AllVoid));
         }
         std::mem::swap(&mut cx.state.auth, &mut state.auth);
+        // Replace the keys last, so that no reader sees them under the old permissions.
+        cx.state.store.replace(std::mem::take(&mut state.store));
+        std::mem::swap(&mut cx.state.store, &mut state.store);
         cx.state = state;
         accepted.is_stale
     }
