@@ -83,6 +83,8 @@ pub mod request;
 mod request_ids;
 mod response;
 #[doc(hidden)]
+pub mod sync;
+#[doc(hidden)]
 pub mod testing;
 pub mod types;
 pub mod wal;

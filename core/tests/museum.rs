@@ -34,6 +34,17 @@ fn no_shipped_binary_enables_bug_injection() {
     assert!(features_of_core(&with_feature).contains("museum"));
 }
 
+#[test]
+fn no_shipped_binary_has_yield_points() {
+    assert!(!features_of_core(&["--workspace"]).contains("interleave"));
+    let with_feature = [
+        "--workspace",
+        "--features",
+        "quorate-sim-threads/interleave",
+    ];
+    assert!(features_of_core(&with_feature).contains("interleave"));
+}
+
 /// Without the `museum` feature, `planted` (which reports whether a bug is injected) is a constant
 /// `false`, so the compiler removes the code of the injected bugs.
 #[cfg(not(feature = "museum"))]

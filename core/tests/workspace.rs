@@ -43,6 +43,7 @@ fn dependencies_point_down() {
         ("release", ""),
         ("sim", "core proto"),
         ("mutants", ""),
+        ("sim-threads", "core proto"),
         ("sim-clients", "sim net core proto"),
         ("sim-real", "sim-clients sim testkit net core proto"),
         ("sim-shell", "sim-clients sim server net core proto"),

@@ -91,6 +91,7 @@ pub mod spans;
 mod start_error;
 #[doc(hidden)]
 pub mod state;
+mod sync;
 #[cfg(not(madsim))]
 #[expect(unsafe_code, reason = "wraps system calls and C functions")]
 mod sys;

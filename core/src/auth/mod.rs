@@ -25,12 +25,13 @@ mod rules;
 mod tests;
 
 use std::cell::Cell;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 
 use quorate_proto::etcdserverpb as pb;
 
 use crate::checkpoint::AuthContents;
+use crate::sync::{AtomicBool, RwLock};
 
 pub(crate) use permit::{permit, permit_admin, permit_lease};
 pub use permit::{permit_read_txn, permit_watch};

@@ -37,6 +37,7 @@ const PATHS: &[&str] = &[
     "node/versions.rs",
     "offline/mod.rs",
     "request",
+    "sync",
     "testing",
     "types.rs",
     "wal/error.rs",
