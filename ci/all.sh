@@ -17,16 +17,18 @@ step() {
 }
 
 lints() {
+    local features=quorate-sim/museum,quorate-sim-threads/interleave
     step "formatting" cargo fmt --all -- --check
     step "lints of shell scripts" ci/scripts.sh
-    step "lints, and the purity fence of core" cargo clippy --workspace --all-targets --features quorate-sim/museum -- -D warnings
-    step "lints of the slow suites" cargo clippy --workspace --test '*' --features quorate-sim/museum -- -D warnings
+    step "lints, and the purity fence of core" cargo clippy --workspace --all-targets --features "$features" -- -D warnings
+    step "lints of the slow suites" cargo clippy --workspace --test '*' --features "$features" -- -D warnings
     step "lints of core and simulator without planted bugs" cargo clippy --workspace --bin quorate-sim --test museum -- -D warnings
     step "licences, advisories, sources" ci/deny.sh
 }
 
 processes() {
     step "slow test suites" cargo test-slow
+    step "thread interleavings" ci/threads.sh
     step "the console in a browser" ci/console.sh
     step "the page of a simulated run in a browser" ci/page.sh
     step "kill -9 of real processes" ci/kill.sh

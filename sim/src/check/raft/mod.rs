@@ -1,8 +1,9 @@
 //! Checks Raft's safety invariants by observing each member's messages, WAL writes and reported
 //! state.
 
+mod position;
+
 use std::collections::BTreeMap;
-use std::fmt;
 
 use quorate_core::boundary::Write;
 use quorate_core::types::{MemberId, WriteNumber};
@@ -20,28 +21,7 @@ use crate::member_map::MemberMap;
 
 const UNTRACKED: &str = "the member was not added to the checker";
 
-/// The Raft state that a member reports.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Position {
-    /// The current term.
-    pub term: u64,
-    /// The commit index.
-    pub committed: u64,
-    /// The applied index.
-    pub applied: u64,
-    /// Whether the member considers itself the leader.
-    pub leads: bool,
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (term, committed, applied) = (self.term, self.committed, self.applied);
-        write!(
-            f,
-            "term {term}, commit index {committed}, applied index {applied}"
-        )
-    }
-}
+pub use position::Position;
 
 /// Checks Raft's safety invariants across all members. The checker observes each member's messages,
 /// WAL writes and reported state.
