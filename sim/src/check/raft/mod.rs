@@ -18,10 +18,9 @@ use super::rejected_changes::is_rejected;
 use super::shadow::Shadow;
 use super::{Facts, Violation, commitment, intersection, promotion, show};
 use crate::member_map::MemberMap;
+pub use position::Position;
 
 const UNTRACKED: &str = "the member was not added to the checker";
-
-pub use position::Position;
 
 /// Checks Raft's safety invariants across all members. The checker observes each member's messages,
 /// WAL writes and reported state.
