@@ -15,4 +15,4 @@ mod supported;
 
 pub use crate::compat::world::*;
 pub use run::{RunConfig, RunResult, run};
-pub use supported::{SupportedScenario, resolve_scenario};
+pub use supported::{SupportedScenario, omissions, resolve_case, resolve_scenario};

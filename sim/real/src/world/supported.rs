@@ -1,9 +1,10 @@
-//! Decides whether a scenario can run against real processes, and gives the reason if it cannot.
+//! Decides which parts of a simulated run real processes can reproduce, and explains the others.
 
 use std::time::Duration;
 
 use quorate_core::policy::Policies;
-use quorate_sim::options::Options;
+use quorate_sim::load::Group;
+use quorate_sim::options::{Case, ComparisonOptions, Options};
 use quorate_sim::plan::{Comparison, Fault, Field, Kind, Subject, Trigger};
 use quorate_sim::scenario::Scenario;
 use quorate_sim_clients::workload::ClientWorkload;
@@ -30,20 +31,38 @@ pub struct SupportedScenario {
 /// Uses `seed` to choose the values that `scenario` leaves to chance. If the resulting scenario
 /// cannot run against real processes, returns an error that says why.
 pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Result<SupportedScenario, String> {
-    let options = scenario.options(seed);
-    if scenario.case(seed).policies != Policies::default() {
-        return Err(
-            "automatic membership and leadership policies require the core simulator".to_owned(),
-        );
+    let case = scenario.case(seed);
+    match omissions(&case).into_iter().next() {
+        Some(reason) => Err(reason),
+        None => resolve_case(&case),
     }
-    check_options(&options)?;
-    options.plan.iter().try_for_each(check_fault)?;
+}
+
+/// Describes each setting, fault and client group of `case` that real processes cannot reproduce.
+pub fn omissions(case: &Case) -> Vec<String> {
+    let Options { plan, load, .. } = &case.options;
+    let faults = plan.iter().filter_map(|fault| check_fault(fault).err());
+    let groups = load.groups.iter().filter_map(|it| check_group(it).err());
+    let settings = unsupported_settings(case).map(str::to_owned);
+    settings.chain(faults).chain(groups).collect()
+}
+
+/// Prepares `case` for real processes. The run uses the simulator's fault plan, and ignores the
+/// parts that [`omissions`] lists. Fails if no client that reads or writes remains.
+pub fn resolve_case(case: &Case) -> Result<SupportedScenario, String> {
+    let mut options = case.options.clone();
+    options.election_ticks = options.election_ticks.max(ELECTION_TICKS_MIN);
+    options.load.groups.retain(|it| check_group(it).is_ok());
     let workload = ClientWorkload::from_groups(&options.load.groups)?;
     if workload.callers.is_empty() && workload.holders.is_empty() {
         return Err("the workload has no clients that read or write".to_owned());
     }
     let loses_power = |fault: &Fault| matches!(fault.kind, Kind::PowerLoss | Kind::PowerLossAll);
-    let mut remarks = Vec::new();
+    let mut remarks = vec![
+        "the servers use their own WAL, checkpoint, batching and request timeout settings, and real disks",
+        "network faults affect TCP segments instead of Raft messages",
+        "the clients approximate each load: they have their own request mix, and choose their members",
+    ];
     if options.final_power_loss || options.plan.iter().any(loses_power) {
         remarks.push("power loss is approximated: peers get no connection reset, but unsynced writes survive");
     }
@@ -72,20 +91,47 @@ impl SupportedScenario {
         }
     }
 
-    /// Returns the Raft timing and pre-vote flags that are passed to every member.
+    /// Returns the flags that are passed to every member.
     pub(super) fn flags(&self) -> Vec<String> {
         let Options { tick, pre_vote, .. } = self.options;
-        vec![
+        let mut flags = vec![
             format!("--heartbeat-interval={}", tick.as_millis()),
             format!("--election-timeout={}", self.options.election().as_millis()),
             format!("--pre-vote={pre_vote}"),
-        ]
+        ];
+        flags.extend(corruption_check_flags(self.options.comparisons));
+        flags
     }
 }
 
-fn check_options(options: &Options) -> Result<(), String> {
-    let comparisons = &options.comparisons;
+/// Returns the flags that enable the servers' corruption checks. No fault corrupts a real member,
+/// so an alarm is a bug. It blocks writes, which fails the run.
+fn corruption_check_flags(checks: ComparisonOptions) -> Vec<String> {
+    let (mut flags, mut gates) = (Vec::new(), Vec::new());
+    if checks.at_start {
+        gates.push("InitialCorruptCheck=true");
+    }
+    if !checks.everything.is_zero() {
+        let interval_ms = checks.everything.as_millis();
+        flags.push(format!("--corrupt-check-time={interval_ms}ms"));
+    }
+    if let Some(interval_ms) = checks.compactions.map(|it| it.as_millis()) {
+        gates.push("CompactHashCheck=true");
+        flags.push(format!("--compact-hash-check-time={interval_ms}ms"));
+    }
+    if !gates.is_empty() {
+        flags.push(format!("--feature-gates={}", gates.join(",")));
+    }
+    flags
+}
+
+fn unsupported_settings(case: &Case) -> impl Iterator<Item = &'static str> {
+    let options = &case.options;
     let unsupported = [
+        (
+            case.policies != Policies::default(),
+            "automatic membership and leadership policies require the core simulator",
+        ),
         (
             options.clocks.rate_ppm > 0 || options.clocks.forget,
             "real processes share one clock",
@@ -95,14 +141,12 @@ fn check_options(options: &Options) -> Result<(), String> {
             "fsync stalls require a simulated disk",
         ),
         (
-            options.quota_room_bytes.is_some(),
-            "quota recovery requires the core simulator",
+            options.crash_point.is_some(),
+            "crash points require a simulated disk",
         ),
         (
-            comparisons.at_start
-                || !comparisons.everything.is_zero()
-                || comparisons.compactions.is_some(),
-            "corruption checks require the core simulator",
+            options.quota_room_bytes.is_some(),
+            "quota recovery requires the core simulator",
         ),
         (
             options.core_first,
@@ -113,13 +157,16 @@ fn check_options(options: &Options) -> Result<(), String> {
             "real servers require `election_ticks` of at least 5",
         ),
     ];
-    match unsupported.iter().find(|(is_used, _)| *is_used) {
-        Some((_, reason)) => Err((*reason).to_owned()),
-        None => Ok(()),
-    }
+    let unsupported = unsupported.into_iter();
+    unsupported.filter_map(|(is_used, reason)| is_used.then_some(reason))
 }
 
-fn check_fault(fault: &Fault) -> Result<(), String> {
+fn check_group(group: &Group) -> Result<(), String> {
+    ClientWorkload::from_groups(std::slice::from_ref(group)).map(drop)
+}
+
+/// Fails with the reason if `fault` cannot be injected into real processes.
+pub(super) fn check_fault(fault: &Fault) -> Result<(), String> {
     let reason = match fault.kind {
         _ if fault.resizes_to().is_some() => "resizes require the core simulator",
         Kind::Crash
@@ -148,7 +195,7 @@ fn check_fault(fault: &Fault) -> Result<(), String> {
         Kind::UpdateUrls => "peer URL changes require the core simulator",
         Kind::LoseQuorum => "quorum recovery requires simulated disks",
     };
-    Err(format!("{}: {reason}", fault.kind.name()))
+    Err(format!("{}: {reason}", fault.kind_name()))
 }
 
 fn check_triggers(fault: &Fault) -> Result<(), String> {
@@ -163,8 +210,9 @@ fn check_triggers(fault: &Fault) -> Result<(), String> {
                 .is_some_and(|(subject, field)| !is_observable(subject, field))
         }) {
             return Err(format!(
-                "fault {} has a condition on state that real servers do not expose: {}",
-                fault.name, predicate.text
+                "{}: real servers do not expose the state in the condition `{}`",
+                fault.kind_name(),
+                predicate.text
             ));
         }
     }
@@ -190,5 +238,54 @@ fn is_observable(subject: Subject, field: Field) -> bool {
         | Field::Runs => true,
         Field::Voters => subject == Subject::Cluster,
         Field::Compacted | Field::Checkpoints | Field::Snapshots => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn corruption_checks_become_server_flags() {
+        assert!(corruption_check_flags(ComparisonOptions::NEVER).is_empty());
+        let all = ComparisonOptions {
+            at_start: true,
+            everything: Duration::from_secs(2),
+            compactions: Some(Duration::from_millis(300)),
+        };
+        assert_eq!(
+            corruption_check_flags(all).join(" "),
+            "--corrupt-check-time=2000ms --compact-hash-check-time=300ms \
+             --feature-gates=InitialCorruptCheck=true,CompactHashCheck=true"
+        );
+    }
+
+    #[test]
+    fn random_seeds_keep_their_plan_and_report_each_omitted_fault() {
+        let mut seen = BTreeSet::new();
+        for case in (0..300).map(Case::sample) {
+            let resolved = resolve_case(&case).unwrap();
+            assert_eq!(resolved.options.plan, case.options.plan);
+            let mut omissions = omissions(&case);
+            for fault in &case.options.plan {
+                let is_timed = matches!(fault.from, Trigger::At(_));
+                let (class, is_omitted) = match (fault.kind_name(), is_timed) {
+                    (kind @ ("crash" | "replace-member"), true) => (kind, false),
+                    (kind @ ("fuse" | "resize"), true) => (kind, true),
+                    (_, false) => ("after an event", true),
+                    _ => continue,
+                };
+                seen.insert(class);
+                let reason = check_fault(fault).err();
+                assert_eq!(reason.is_some(), is_omitted, "{fault}");
+                if let Some(reason) = reason {
+                    assert!(reason.starts_with(fault.kind_name()), "{reason}");
+                    omissions.remove(omissions.iter().position(|it| *it == reason).unwrap());
+                }
+            }
+        }
+        assert_eq!(seen.len(), 5, "{seen:?}");
     }
 }
