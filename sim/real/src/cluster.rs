@@ -5,8 +5,10 @@
 //! loss and bandwidth faults on the same link combine.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 
 use quorate_testkit::{Member, Signal, initial_cluster};
 
@@ -24,6 +26,8 @@ const RESIZE_ATTEMPTS: usize = 20;
 pub struct Cluster {
     machines: Vec<Machine>,
     server: Server,
+    /// The binary of [`Version::Old`], if the run has two versions.
+    old_binary: Option<PathBuf>,
     directory: PathBuf,
     /// The number of members created so far, which gives each new member a unique name.
     members_created: usize,
@@ -51,6 +55,9 @@ struct Machine {
     host: Host,
     member: Member,
     state: State,
+    version: Version,
+    /// Whether the process has received SIGTERM, and is therefore expected to exit.
+    is_stopping: bool,
     /// Whether the machine is disconnected from all peers and clients, to simulate power loss.
     is_powered_off: bool,
     /// The mount point of the machine's tmpfs, if [`Cluster::limit_disks`] created one.
@@ -68,6 +75,13 @@ pub enum State {
     Down,
 }
 
+/// The version of the server that a machine runs. Only an upgrade run uses the old one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Version {
+    Old,
+    New,
+}
+
 impl Cluster {
     /// Creates `members` machines on `network` without starting any process.
     pub fn new(
@@ -80,6 +94,7 @@ impl Cluster {
         let mut cluster = Self {
             machines: Vec::new(),
             server,
+            old_binary: None,
             directory: directory.to_path_buf(),
             members_created: 0,
             partitions: BTreeMap::new(),
@@ -112,6 +127,8 @@ impl Cluster {
             host,
             member,
             state: State::Down,
+            version: Version::New,
+            is_stopping: false,
             is_powered_off: false,
             disk,
         }
@@ -152,6 +169,27 @@ impl Cluster {
         filled
     }
 
+    /// Installs `binary` on every machine as the old version. Call this before [`Self::bootstrap`].
+    pub(crate) fn install_old_binary(&mut self, binary: PathBuf) {
+        self.old_binary = Some(binary);
+        (0..self.size()).for_each(|index| self.set_version(index, Version::Old));
+    }
+
+    /// Selects the binary with which a stopped member will start.
+    pub(crate) fn set_version(&mut self, index: usize, version: Version) {
+        let machine = &mut self.machines[index];
+        assert_eq!(machine.state, State::Down, "the member is running");
+        machine.version = version;
+        machine.member.binary = match version {
+            Version::Old => self.old_binary.clone().expect("there is an old binary"),
+            Version::New => self.server.binary.clone(),
+        };
+    }
+
+    pub(crate) fn version(&self, index: usize) -> Version {
+        self.machines[index].version
+    }
+
     /// Starts all initial members as a new cluster.
     pub fn bootstrap(&mut self) -> Result<(), String> {
         let initial = initial_cluster(self.machines.iter().map(|machine| &machine.member));
@@ -170,18 +208,16 @@ impl Cluster {
     }
 
     /// Kills a member, deletes its data, and assigns its machine and address to a new member. Call
-    /// [`Self::launch`] to start the new member.
+    /// [`Self::launch`] to start the new member. The machine keeps its binary, and is powered on.
     pub fn replace(&mut self, index: usize) {
         let old = &mut self.machines[index];
         old.member.kill();
         let _ = std::fs::remove_dir_all(&old.member.data_dir);
         let (host, disk) = (old.host.clone(), old.disk.clone());
-        let is_powered_off = old.is_powered_off;
-        let machine = self.new_machine(host, disk);
-        self.machines[index] = Machine {
-            is_powered_off,
-            ..machine
-        };
+        let version = old.version;
+        self.machines[index] = self.new_machine(host, disk);
+        self.set_version(index, version);
+        self.update_links();
     }
 
     /// Returns the number of machines.
@@ -219,6 +255,27 @@ impl Cluster {
         let machine = &mut self.machines[index];
         machine.member.kill();
         machine.state = State::Down;
+        machine.is_stopping = false;
+    }
+
+    /// Sends SIGTERM to a member's process. Poll [`Self::has_stopped`], and then call
+    /// [`Self::kill`] to discard the process.
+    pub(crate) fn terminate(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
+        machine.is_stopping = machine.state != State::Down;
+        machine.member.signal(Signal::TERM);
+    }
+
+    /// Returns whether a member is down, or has exited cleanly after [`Self::terminate`].
+    pub(crate) fn has_stopped(&mut self, index: usize) -> bool {
+        let machine = &mut self.machines[index];
+        let status = machine.member.exit_status();
+        machine.state == State::Down || status.is_some_and(|status| machine.expects_exit(status))
+    }
+
+    /// Returns whether a member's latest process has logged `text`.
+    pub(crate) fn has_logged(&self, index: usize, text: &str) -> bool {
+        self.machines[index].member.has_logged(text)
     }
 
     /// Simulates power loss: disconnects the machine and then kills its process, so that peers get
@@ -261,11 +318,16 @@ impl Cluster {
     pub fn poll_exit(&mut self, index: usize) -> Option<String> {
         let machine = &mut self.machines[index];
         let status = machine.member.exit_status();
-        let status = status.filter(|_| machine.state == State::Up)?;
+        let status =
+            status.filter(|it| machine.state == State::Up && !machine.expects_exit(*it))?;
         let reason = machine.member.log().exit_reason();
-        machine.member.kill();
-        machine.state = State::Down;
-        Some(format!("{} exited ({status}): {reason}", self.name(index)))
+        self.kill(index);
+        let binary = match self.old_binary {
+            Some(_) => format!(" ({} binary)", self.version(index)),
+            None => String::new(),
+        };
+        let name = self.name(index);
+        Some(format!("{name}{binary} exited ({status}): {reason}"))
     }
 
     /// Resets all TCP connections of a machine.
@@ -298,7 +360,12 @@ impl Cluster {
     pub fn heal_network(&mut self) {
         self.partitions.clear();
         self.link_faults.clear();
-        self.base_quality = LinkQuality::default();
+        self.set_base_quality(LinkQuality::default());
+    }
+
+    /// Sets the latency, loss and bandwidth of the links that no fault affects.
+    pub(crate) fn set_base_quality(&mut self, quality: LinkQuality) {
+        self.base_quality = quality;
         self.update_links();
     }
 
@@ -325,6 +392,23 @@ impl Cluster {
                 machine.host.set_link_quality_to(&other.host, quality);
             }
         }
+    }
+}
+
+impl Machine {
+    fn expects_exit(&self, status: ExitStatus) -> bool {
+        // SIGTERM kills a process that has not installed its signal handler yet.
+        let is_clean = status.success() || status.signal() == Some(Signal::TERM.as_raw());
+        self.is_stopping && is_clean
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Old => "old",
+            Self::New => "new",
+        })
     }
 }
 

@@ -3,7 +3,8 @@
 //! [`world`] executes a scenario. It injects process and disk faults (SIGKILL, SIGSTOP, full disks)
 //! through [`cluster`], and partitions, packet loss and latency through [`network`]. Meanwhile, the
 //! clients of `sim/clients` send requests. Afterward, their history is checked against the members'
-//! WALs, and an HTML report is written.
+//! WALs, and an HTML report is written. A run can also take its faults from a random seed
+//! ([`world::resolve_case`]), or upgrade the cluster and roll it back ([`world::run_upgrade`]).
 //!
 //! Only [`world`] depends on scenarios. `quorate-bench` also uses [`network`] and [`operator`], and
 //! `quorate-testkit` starts the processes.

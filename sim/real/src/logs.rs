@@ -1,8 +1,9 @@
 //! Reads the Raft log from the WAL files of a stopped or idle member. etcd and Quorate use the same
-//! WAL format.
+//! WAL format. Segments can be archived first, so that the log stays complete after a purge.
 
 use std::fs;
-use std::path::Path;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
 
 use quorate_core::disk::{Disk, DiskFile};
 use quorate_core::types::Index;
@@ -31,17 +32,9 @@ pub fn read(data: &Path) -> Result<Vec<Entry>, String> {
     let mut disk = SimDisk::new(Stream::new(0, Purpose::Disk, 0), faults);
     let created = disk.make_directory(&options.directory);
     created.map_err(|error| fail(&error))?;
-    for file in fs::read_dir(&directory).map_err(|error| fail(&error))? {
-        let path = file.map_err(|error| fail(&error))?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if !name.ends_with(".wal") {
-            continue;
-        }
-        let bytes = fs::read(&path).map_err(|error| fail(&error))?;
-        let end = bytes
-            .iter()
-            .rposition(|byte| *byte != 0)
-            .map_or(0, |at| at + 1);
+    for name in segment_names(&directory).map_err(|error| fail(&error))? {
+        let bytes = fs::read(directory.join(&name)).map_err(|error| fail(&error))?;
+        let end = length_without_zeros(&bytes);
         let length = (end + PADDING_BYTES).next_multiple_of(PADDING_BYTES);
         let copied = disk
             .create(&format!("{}/{name}", options.directory), length as u64)
@@ -54,6 +47,74 @@ pub fn read(data: &Path) -> Result<Vec<Entry>, String> {
     };
     let entries = recovered.wal.read_entries(first, Index(u64::MAX), u64::MAX);
     entries.map_err(|error| fail(&error))
+}
+
+/// Like [`read`], but includes the purged segments that [`archive`] has kept.
+pub(crate) fn read_with_archive(data: &Path) -> Result<Vec<Entry>, String> {
+    if !archive_of(data).exists() {
+        return read(data);
+    }
+    archive(data)?;
+    read(&archive_of(data))
+}
+
+/// Hard-links the current WAL segments of `data` into a sibling directory, where they survive a
+/// purge. The member may be running. Call this at least once while each segment exists.
+pub(crate) fn archive(data: &Path) -> Result<(), String> {
+    let (from, to) = (wal_of(data), wal_of(&archive_of(data)));
+    let link_all = || -> io::Result<()> {
+        fs::create_dir_all(&to)?;
+        for name in segment_names(&from)? {
+            match fs::hard_link(from.join(&name), to.join(&name)) {
+                // An earlier call linked the segment, which may have been purged just now.
+                Err(_) if to.join(&name).exists() => {}
+                result => result?,
+            }
+        }
+        Ok(())
+    };
+    link_all().map_err(|error| format!("cannot archive {}: {error}", from.display()))
+}
+
+/// Returns the first Raft index of each WAL segment of `data`, oldest segment first.
+pub(crate) fn segment_starts(data: &Path) -> Result<Vec<u64>, String> {
+    let directory = wal_of(data);
+    let parse = |name: &String| {
+        let index = name.trim_end_matches(".wal").rsplit('-').next();
+        let index = index.and_then(|index| u64::from_str_radix(index, 16).ok());
+        index.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, format!("invalid name {name}")))
+    };
+    let starts = segment_names(&directory).and_then(|names| names.iter().map(parse).collect());
+    starts.map_err(|error| format!("{}: {error}", directory.display()))
+}
+
+fn archive_of(data: &Path) -> PathBuf {
+    data.with_extension("archive")
+}
+
+fn wal_of(data: &Path) -> PathBuf {
+    data.join(wal::Options::default().directory)
+}
+
+/// Lists the WAL segments in `directory`, oldest first.
+fn segment_names(directory: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for file in fs::read_dir(directory)? {
+        names.push(file?.file_name().to_string_lossy().into_owned());
+    }
+    names.retain(|name| name.ends_with(".wal"));
+    names.sort();
+    Ok(names)
+}
+
+/// Returns the length of `bytes` without its trailing zeros.
+fn length_without_zeros(mut bytes: &[u8]) -> usize {
+    // Most of a preallocated segment is empty, and a debug build is slow to scan single bytes.
+    while let Some(rest) = bytes.strip_suffix(&[0; PADDING_BYTES]) {
+        bytes = rest;
+    }
+    let last = bytes.iter().rposition(|byte| *byte != 0);
+    last.map_or(0, |at| at + 1)
 }
 
 #[cfg(test)]
@@ -111,5 +172,26 @@ mod tests {
         assert_eq!(fs::read_dir(&files).unwrap().count(), before.len());
         let absent = read(&directory.path().join("missing")).unwrap_err();
         assert!(absent.contains("missing/member/wal"), "{absent}");
+    }
+
+    #[test]
+    fn archive_keeps_purged_segments_and_later_appends() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path().join("m1");
+        let names = [(0, 0), (1, 0x2a)].map(|(at, first)| format!("{at:016x}-{first:016x}.wal"));
+        let segment = |data: &Path, at: usize| wal_of(data).join(&names[at]);
+        fs::create_dir_all(wal_of(&data)).unwrap();
+        fs::write(wal_of(&data).join("0.tmp"), "").unwrap();
+        fs::write(segment(&data, 0), "early").unwrap();
+        archive(&data).unwrap();
+        fs::write(segment(&data, 0), "early, late").unwrap();
+        fs::write(segment(&data, 1), "").unwrap();
+        archive(&data).unwrap();
+        fs::remove_file(segment(&data, 0)).unwrap();
+
+        let kept = archive_of(&data);
+        assert_eq!(segment_starts(&data), Ok(vec![0x2a]));
+        assert_eq!(segment_starts(&kept), Ok(vec![0, 0x2a]));
+        assert_eq!(fs::read(segment(&kept, 0)).unwrap(), b"early, late");
     }
 }

@@ -11,6 +11,7 @@ use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_testkit::requests;
 use quorate_testkit::retry::{until, until_with_attempt_timeout};
 use tonic::transport::{Channel, Endpoint};
@@ -178,6 +179,22 @@ pub async fn put(url: &str, key: &str, value: &[u8]) -> Result<i64, String> {
     let put = requests::put(key, value);
     let header = unwrap_response(url, client.put(put).await)?.header;
     Ok(header.map_or(0, |header| header.revision))
+}
+
+/// Commits a Raft entry with `bytes` bytes of padding, and returns a commit index that includes it.
+/// The padding is in the branch of a transaction that never runs, so the store does not change.
+pub(crate) async fn pad_log(urls: &[String], bytes: usize) -> Result<u64, String> {
+    let put = requests::put("padding", vec![b'p'; bytes]);
+    let txn = pb::TxnRequest {
+        failure: vec![requests::operation(Operation::RequestPut(put))],
+        ..pb::TxnRequest::default()
+    };
+    retry_on_any_member("padding the Raft log", urls, async |url| {
+        let mut client = KvClient::new(channel(url)?);
+        unwrap_response(url, client.txn(txn.clone()).await)?;
+        Ok(status(url).await?.raft_index)
+    })
+    .await
 }
 
 /// Compacts the key history up to `revision`, and waits for the physical compaction.

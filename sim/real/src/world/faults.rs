@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,25 +12,33 @@ use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::partition::blocked_links;
 use quorate_sim_clients::plan::{ClusterView, FaultSchedule};
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::journal::{Journal, JournalEvent};
 use super::replacement::replace_member;
 use super::status_poller::{PolledView, StatusPoller};
+use super::supported::{SupportedScenario, check_fault};
 use crate::cluster::{Cluster, LinkFault, State};
 use crate::operator::move_leader;
 
 /// The timeout for a leadership transfer request.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The interval between checks for exited processes, and for faults that should start or end.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 /// The fault schedule of a run and the state of its active faults.
 pub(super) struct FaultInjector {
     cluster: Rc<RefCell<Cluster>>,
     journal: Rc<Journal>,
     poller: Rc<StatusPoller>,
+    scenario: SupportedScenario,
+    /// How long one round of the plan lasts.
+    duration: Duration,
+    /// The start of the current round. `None` before the first round and after the faults heal.
+    round_start: Option<Instant>,
     plan: FaultSchedule,
     rng: Stream,
-    /// The delay before restarting a member that exited because of a full disk.
-    restart_delay: Duration,
     scheduled: Vec<(Duration, ScheduledAction)>,
     flaps: Vec<Flap>,
     replacement: Option<Replacement>,
@@ -65,7 +74,8 @@ struct Replacement {
 impl FaultInjector {
     pub(super) fn new(
         seed: u64,
-        options: &quorate_sim::options::Options,
+        scenario: SupportedScenario,
+        duration: Duration,
         cluster: Rc<RefCell<Cluster>>,
         journal: Rc<Journal>,
         poller: Rc<StatusPoller>,
@@ -74,9 +84,11 @@ impl FaultInjector {
             cluster,
             journal,
             poller,
-            plan: FaultSchedule::new(options.plan.clone()),
+            scenario,
+            duration,
+            round_start: None,
+            plan: FaultSchedule::default(),
             rng: Stream::new(seed, Purpose::Faults, 0),
-            restart_delay: Duration::from_nanos(options.restart_ns),
             scheduled: Vec::new(),
             flaps: Vec::new(),
             replacement: None,
@@ -86,11 +98,57 @@ impl FaultInjector {
         }
     }
 
+    pub(super) fn duration(&self) -> Duration {
+        self.duration
+    }
+
+    /// Runs one round of the plan. Call [`Self::heal`] afterward.
+    pub(super) async fn inject_once(&mut self) -> Result<(), Violation> {
+        self.run_round(std::future::pending()).await.map(drop)
+    }
+
+    /// Awaits `work` while the plan runs. The faults might block `work` forever, so they heal when
+    /// the round ends. The next call then starts another round of the same plan.
+    pub(super) async fn inject_during(
+        &mut self,
+        work: impl Future<Output = Result<(), Violation>>,
+    ) -> Result<(), Violation> {
+        let mut work = pin!(work);
+        if self.run_round(&mut work).await? {
+            return Ok(());
+        }
+        // A replacement may need the member that `work` is restarting, so `work` finishes first.
+        self.end_round()?;
+        self.supervise(work).await?;
+        self.finish_replacement().await
+    }
+
+    /// Continues the current round, or starts one, until the round ends or `work` finishes. Returns
+    /// whether `work` finished.
+    async fn run_round(
+        &mut self,
+        mut work: impl Future<Output = Result<(), Violation>> + Unpin,
+    ) -> Result<bool, Violation> {
+        let start = *self.round_start.get_or_insert_with(|| {
+            self.plan = FaultSchedule::new(self.scenario.options.plan.clone());
+            let quality = self.scenario.quality();
+            self.cluster.borrow_mut().set_base_quality(quality);
+            Instant::now()
+        });
+        while start.elapsed() < self.duration {
+            self.step(start.elapsed()).await?;
+            if let Ok(result) = timeout(POLL_INTERVAL, &mut work).await {
+                return result.map(|()| true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Checks that no server has exited unexpectedly, performs the kills and restarts that are due,
     /// and ends or starts the faults that are due.
-    pub(super) async fn step(&mut self, now: Duration) -> Result<(), Violation> {
+    async fn step(&mut self, now: Duration) -> Result<(), Violation> {
         self.check_processes(now)?;
-        self.reap_replacement(false).await?;
+        self.reap_replacement().await?;
         for action in self.take_due_actions(now) {
             match action {
                 ScheduledAction::Kill(index) => self.kill(index),
@@ -143,8 +201,9 @@ impl FaultInjector {
                 return Err(Violation::new("converge.live", reason));
             }
             self.record_event(index, "stops: its disk has failed");
+            let restart_at = now + Duration::from_nanos(self.scenario.options.restart_ns);
             self.scheduled
-                .push((now + self.restart_delay, ScheduledAction::Restart(index)));
+                .push((restart_at, ScheduledAction::Restart(index)));
         }
         Ok(())
     }
@@ -155,8 +214,8 @@ impl FaultInjector {
             .is_some_and(|it| it.index == index)
     }
 
-    async fn reap_replacement(&mut self, wait: bool) -> Result<(), Violation> {
-        let is_ready = |it: &mut Replacement| wait || it.task.is_finished();
+    async fn reap_replacement(&mut self) -> Result<(), Violation> {
+        let is_ready = |it: &mut Replacement| it.task.is_finished();
         let Some(replacement) = self.replacement.take_if(is_ready) else {
             return Ok(());
         };
@@ -210,6 +269,10 @@ impl FaultInjector {
         let leader = self.find(|_, view| view.leader());
         let target = self.plan.choose_target(number, size, leader, &mut self.rng);
         self.plan.begin(number, now, target);
+        // An unsupported fault stays in the schedule, because other faults can refer to it.
+        if check_fault(&fault).is_err() {
+            return Ok(());
+        }
         let has_process = self.cluster.borrow().state(target) != State::Down;
         if self.is_being_replaced(target) || (!has_process && needs_process(&fault.kind)) {
             return Ok(());
@@ -301,7 +364,7 @@ impl FaultInjector {
                     task: tokio::task::spawn_local(task),
                 });
             }
-            other => unreachable!("{other:?} is rejected when the scenario is resolved"),
+            other => unreachable!("{other:?} is rejected by `check_fault`"),
         }
         Ok(true)
     }
@@ -322,7 +385,7 @@ impl FaultInjector {
     }
 
     /// Powers off all machines, and schedules each to restart after a random delay.
-    pub(super) fn power_off_all(&mut self, now: Duration) {
+    fn power_off_all(&mut self, now: Duration) {
         let size = self.cluster.borrow().size();
         for index in 0..size {
             self.power_off(index);
@@ -348,14 +411,13 @@ impl FaultInjector {
             return;
         };
         // Ignore the result. The request is expected to fail if `target` is not the leader.
-        let request =
-            async move { tokio::time::timeout(TRANSFER_TIMEOUT, move_leader(&[url], id)).await };
+        let request = async move { timeout(TRANSFER_TIMEOUT, move_leader(&[url], id)).await };
         drop(tokio::task::spawn_local(request));
     }
 
     fn end(&mut self, number: usize) -> Result<(), Violation> {
         let fault = self.plan.fault(number);
-        let Some(target) = self.plan.target_of(number) else {
+        let (Some(target), Ok(())) = (self.plan.target_of(number), check_fault(fault)) else {
             return Ok(());
         };
         match fault.kind {
@@ -379,8 +441,19 @@ impl FaultInjector {
         Ok(())
     }
 
-    /// Ends all active faults, restarts stopped members, and waits for any replacement to finish.
+    /// Injects the final power loss, if the run has one. Then ends all faults, and waits for any
+    /// replacement to finish.
     pub(super) async fn heal(&mut self) -> Result<(), Violation> {
+        if self.scenario.options.final_power_loss {
+            self.power_off_all(self.duration);
+        }
+        self.end_round()?;
+        self.finish_replacement().await
+    }
+
+    /// Ends all active faults, and restarts stopped members.
+    fn end_round(&mut self) -> Result<(), Violation> {
+        self.round_start = None;
         self.flaps.clear();
         self.scheduled.clear();
         for number in self.plan.active() {
@@ -398,13 +471,35 @@ impl FaultInjector {
             self.cluster.borrow_mut().pause(index, false);
             self.start(index)?;
         }
-        self.reap_replacement(true).await
+        Ok(())
     }
 
-    /// Immediately restarts the members that exited because their disk was full. Returns a
-    /// violation if a member exited for any other reason. Call this after [`Self::heal`].
-    pub(super) fn restart_exited(&mut self, now: Duration) -> Result<(), Violation> {
-        self.check_processes(now)?;
+    async fn finish_replacement(&mut self) -> Result<(), Violation> {
+        while self.replacement.is_some() {
+            sleep(POLL_INTERVAL).await;
+            self.restart_exited()?;
+            self.reap_replacement().await?;
+        }
+        Ok(())
+    }
+
+    /// Awaits `work`, and meanwhile restarts the members that exit because their disk was full.
+    /// Returns a violation if a member exits for any other reason. Call this after [`Self::heal`].
+    pub(super) async fn supervise<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Violation>>,
+    ) -> Result<T, Violation> {
+        let mut work = pin!(work);
+        loop {
+            match timeout(POLL_INTERVAL, &mut work).await {
+                Ok(result) => return result,
+                Err(_) => self.restart_exited()?,
+            }
+        }
+    }
+
+    fn restart_exited(&mut self) -> Result<(), Violation> {
+        self.check_processes(Duration::ZERO)?;
         for action in self.take_due_actions(Duration::MAX) {
             if let ScheduledAction::Restart(index) = action {
                 self.start(index)?;

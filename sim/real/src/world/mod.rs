@@ -12,7 +12,9 @@ mod report;
 mod run;
 mod status_poller;
 mod supported;
+mod upgrade;
 
 pub use crate::compat::world::*;
-pub use run::{RunConfig, RunResult, run};
+pub use run::{RunConfig, RunResult, run, run_upgrade};
 pub use supported::{SupportedScenario, omissions, resolve_case, resolve_scenario};
+pub use upgrade::{UpgradeStats, check_upgrade};

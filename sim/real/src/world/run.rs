@@ -4,7 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,23 +19,23 @@ use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
 use quorate_sim_clients::history::Outcome;
 use quorate_sim_clients::member_log::{MemberLog, committed_log};
 use quorate_sim_clients::recorder::{HistoryRecorder, member_client};
+use quorate_sim_clients::workload::ClientWorkload;
 use quorate_sim_clients::{black_box, kv_clients, lease_clients, watchers};
 use quorate_testkit::retry::{WAIT_TIMEOUT, until};
-use tokio::task::{AbortHandle, LocalSet, spawn_local};
-use tokio::time::{Instant, sleep};
+use tokio::task::{AbortHandle, JoinHandle, LocalSet, spawn_local};
+use tokio::time::Instant;
 
 use super::faults::FaultInjector;
 use super::journal::{Journal, JournalEntry};
 use super::status_poller::StatusPoller;
 use super::supported::SupportedScenario;
+use super::upgrade::{Upgrade, UpgradeStats, check_upgrade};
 use crate::cluster::Cluster;
 use crate::logs;
 use crate::network::Network;
 use crate::operator;
 use crate::server::Server;
 
-/// The interval between checks for faults that should start or end.
-const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The timeout of one client request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the members' commit and applied indexes must stay unchanged before the cluster counts
@@ -84,6 +84,8 @@ pub struct RunResult {
     pub own: CheckCounts,
     /// The number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
+    /// The work of the upgrade, or `None` if the run has only one version.
+    pub upgrade: Option<UpgradeStats>,
     pub(super) journal: Vec<JournalEntry>,
     pub(super) client_history: quorate_sim_clients::history::History,
     pub(super) checker: Option<LogChecker>,
@@ -92,7 +94,16 @@ pub struct RunResult {
 /// Runs a scenario on a new virtual network. The process must already have called
 /// [`crate::network::enter`].
 pub async fn run(config: &RunConfig) -> Result<RunResult, String> {
-    LocalSet::new().run_until(run_phases(config)).await
+    LocalSet::new().run_until(run_phases(config, None)).await
+}
+
+/// Like [`run`], but starts the cluster on `old_binary`. During the faults, the members switch one
+/// at a time to the binary of `config`, and then back. The fault plan repeats until they are done.
+pub async fn run_upgrade(config: &RunConfig, old_binary: &Path) -> Result<RunResult, String> {
+    check_upgrade(&config.doable)?;
+    let old = Server::new(old_binary, &[])?;
+    let phases = run_phases(config, Some(old.binary));
+    LocalSet::new().run_until(phases).await
 }
 
 /// Background tasks that are aborted on drop.
@@ -110,38 +121,88 @@ impl Drop for Tasks {
     }
 }
 
-async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
-    let SupportedScenario {
-        options,
-        crowd: workload,
-        ..
-    } = &config.doable;
-    let network = Network::new()?;
-    network.set_seed(config.seed);
+/// Starts the cluster, on `old_binary` if there is one, and waits until every member serves reads.
+async fn start_cluster(
+    config: &RunConfig,
+    network: &Network,
+    old_binary: Option<PathBuf>,
+) -> Result<Cluster, String> {
+    let options = &config.doable.options;
     let server = Server::new(&config.binary, &config.doable.flags())?;
     let members = options.members as usize;
     let quality = config.doable.quality();
-    let mut cluster = Cluster::new(&network, server, &config.directory, members, quality)?;
+    let mut cluster = Cluster::new(network, server, &config.directory, members, quality)?;
     let fills_disk = |fault: &quorate_sim::plan::Fault| fault.kind.name() == "full-disk";
     if options.plan.iter().any(fills_disk) {
         cluster.limit_disks()?;
     }
+    if let Some(binary) = old_binary {
+        cluster.install_old_binary(binary);
+    }
     cluster.bootstrap()?;
-    let urls: Vec<_> = (0..members)
-        .map(|index| cluster.client_url(index))
-        .collect();
-    for (index, url) in urls.iter().enumerate() {
+    for index in 0..members {
+        let url = cluster.client_url(index);
         let description = format!("waiting for {} to serve requests", cluster.name(index));
         until(&description, async || match cluster.poll_exit(index) {
             Some(reason) => Ok(Err(reason)),
-            None => operator::read(url).await.map(Ok),
+            None => operator::read(&url).await.map(Ok),
         })
         .await??;
     }
+    Ok(cluster)
+}
 
+/// Starts the workload. The returned clients must be awaited instead of aborted, so that their
+/// calls in flight enter the history. The watchers are added to `tasks`.
+fn start_clients(
+    workload: &ClientWorkload,
+    recorder: &Arc<HistoryRecorder>,
+    tasks: &mut Tasks,
+) -> Vec<JoinHandle<()>> {
+    let workload = Arc::new(workload.clone());
+    let mut clients = Vec::new();
+    for (number, mix) in (1..).zip(workload.callers.iter().copied()) {
+        let (recorder, workload) = (Arc::clone(recorder), Arc::clone(&workload));
+        clients.push(spawn_local(kv_clients::run_kv_client(
+            recorder, workload, number, mix,
+        )));
+    }
+    for number in 0..workload.tenants {
+        let (recorder, workload) = (Arc::clone(recorder), Arc::clone(&workload));
+        clients.push(spawn_local(lease_clients::run_lease_client(
+            recorder,
+            workload,
+            number + FIRST_LEASE_CLIENT,
+        )));
+    }
+    for (number, work) in (FIRST_LOCK_CLIENT..).zip(workload.holders.iter().copied()) {
+        let recorder = Arc::clone(recorder);
+        clients.push(spawn_local(lease_clients::run_lock_client(
+            recorder, work, number,
+        )));
+    }
+    for (number, start) in (FIRST_WATCH_CLIENT..).zip(workload.watchers.iter().copied()) {
+        tasks.start(watchers::watch(Arc::clone(recorder), start, number));
+    }
+    // An extra client watches all keys. The time at which it receives an event is an upper bound on
+    // the time at which the event's Raft entry was appended. The checker needs this bound to detect
+    // leases that expire early.
+    tasks.start(watchers::watch_everything(
+        Arc::clone(recorder),
+        OBSERVER_CLIENT,
+    ));
+    clients
+}
+
+async fn run_phases(config: &RunConfig, old_binary: Option<PathBuf>) -> Result<RunResult, String> {
+    let is_upgrade = old_binary.is_some();
+    let network = Network::new()?;
+    network.set_seed(config.seed);
+    let cluster = start_cluster(config, &network, old_binary).await?;
+    let members = cluster.size();
     let recorder = Arc::new(HistoryRecorder::new(
         config.seed,
-        urls.clone(),
+        (0..members).map(|index| cluster.client_url(index)),
         CALL_TIMEOUT,
         |_| {},
     ));
@@ -153,59 +214,21 @@ async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
         let (poller, journal) = (Rc::clone(&poller), Rc::clone(&journal));
         tasks.start(poller.poll(Rc::clone(&cluster), journal, index));
     }
-    let workload = Arc::new(workload.clone());
-    // The tasks in `clients` are awaited at the end instead of being aborted, so that calls in
-    // flight are still recorded in the history.
-    let mut clients = Vec::new();
-    for (number, mix) in (1..).zip(workload.callers.iter().copied()) {
-        let (recorder, workload) = (Arc::clone(&recorder), Arc::clone(&workload));
-        clients.push(spawn_local(kv_clients::run_kv_client(
-            recorder, workload, number, mix,
-        )));
-    }
-    for number in 0..workload.tenants {
-        let (recorder, workload) = (Arc::clone(&recorder), Arc::clone(&workload));
-        clients.push(spawn_local(lease_clients::run_lease_client(
-            recorder,
-            workload,
-            number + FIRST_LEASE_CLIENT,
-        )));
-    }
-    for (number, work) in (FIRST_LOCK_CLIENT..).zip(workload.holders.iter().copied()) {
-        let recorder = Arc::clone(&recorder);
-        clients.push(spawn_local(lease_clients::run_lock_client(
-            recorder, work, number,
-        )));
-    }
-    for (number, start) in (FIRST_WATCH_CLIENT..).zip(workload.watchers.iter().copied()) {
-        tasks.start(watchers::watch(Arc::clone(&recorder), start, number));
-    }
-    // An extra client watches all keys. The time at which it receives an event is an upper bound on
-    // the time at which the event's Raft entry was appended. The checker needs this bound to detect
-    // leases that expire early.
-    tasks.start(watchers::watch_everything(
-        Arc::clone(&recorder),
-        OBSERVER_CLIENT,
-    ));
-
+    let clients = start_clients(&config.doable.crowd, &recorder, &mut tasks);
+    let duration = Duration::from_nanos(config.doable.options.safety_ns);
     let mut faults = FaultInjector::new(
         config.seed,
-        options,
+        config.doable.clone(),
+        duration.min(config.safety_max.unwrap_or(duration)),
         Rc::clone(&cluster),
         Rc::clone(&journal),
         poller,
     );
-    let fault_phase = Duration::from_nanos(options.safety_ns);
-    let fault_phase = config
-        .safety_max
-        .map_or(fault_phase, |limit| fault_phase.min(limit));
-    let mut outcome = inject_faults(&mut faults, fault_phase).await;
-    if options.final_power_loss && outcome.is_ok() {
-        faults.power_off_all(fault_phase);
-    }
-    if outcome.is_ok() {
-        outcome = faults.heal().await;
-    }
+    let mut upgrade = is_upgrade.then(|| {
+        let (cluster, journal) = (Rc::clone(&cluster), Rc::clone(&journal));
+        Upgrade::new(cluster, journal, Arc::clone(&recorder))
+    });
+    let mut outcome = inject_and_heal(config.seed, &mut faults, upgrade.as_mut()).await;
     recorder.stop();
     for client in clients {
         client.await.map_err(|error| error.to_string())?;
@@ -243,20 +266,26 @@ async fn run_phases(config: &RunConfig) -> Result<RunResult, String> {
             .as_ref()
             .map_or_else(CheckCounts::default, |checker| checker.own.clone()),
         faults: std::mem::take(&mut faults.counts),
+        upgrade: upgrade.map(|upgrade| upgrade.stats),
         journal: journal.take(),
         client_history,
         checker,
     })
 }
 
-/// Drives the fault schedule for the duration of `fault_phase`.
-async fn inject_faults(faults: &mut FaultInjector, fault_phase: Duration) -> Result<(), Violation> {
-    let started = Instant::now();
-    while started.elapsed() < fault_phase {
-        faults.step(started.elapsed()).await?;
-        sleep(FAULT_POLL_INTERVAL).await;
-    }
-    Ok(())
+/// Injects the faults and heals them, and performs the upgrade if there is one.
+async fn inject_and_heal(
+    seed: u64,
+    faults: &mut FaultInjector,
+    upgrade: Option<&mut Upgrade>,
+) -> Result<(), Violation> {
+    let Some(upgrade) = upgrade else {
+        faults.inject_once().await?;
+        return faults.heal().await;
+    };
+    upgrade.roll(seed, faults).await?;
+    faults.heal().await?;
+    faults.supervise(upgrade.transfer_snapshot(seed)).await
 }
 
 /// Waits for the members to converge, then checks the client history against their Raft logs. Call
@@ -283,16 +312,8 @@ async fn converge_and_check(
     let size = cluster.borrow().size();
     let members: Vec<_> = (0..size).map(connect).collect();
     loop {
-        let applied = {
-            let settling = convergence::wait_for_convergence(&members, &timeouts);
-            tokio::pin!(settling);
-            loop {
-                tokio::select! {
-                    settled = &mut settling => break settled?,
-                    () = sleep(FAULT_POLL_INTERVAL * 10) => faults.restart_exited(Duration::ZERO)?,
-                }
-            }
-        };
+        let settling = convergence::wait_for_convergence(&members, &timeouts);
+        let applied = faults.supervise(settling).await?;
         let checker = checker_slot.insert(read_logs(config, recorder, &cluster.borrow(), applied)?);
         let verdict = convergence::check_final_state(checker, &members, recorder, &timeouts).await;
         // A request that a partition delayed can commit seconds after the partition heals. If the
@@ -313,7 +334,7 @@ fn read_logs(
     applied: u64,
 ) -> Result<LogChecker, Violation> {
     let read = |index: usize| {
-        let entries = logs::read(cluster.data(index));
+        let entries = logs::read_with_archive(cluster.data(index));
         let entries = entries.map_err(|error| Violation::new("durable.recovered", error))?;
         Ok((MemberId(index as u64 + 1), MemberLog::from_entries(entries)))
     };
