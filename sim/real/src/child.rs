@@ -1,5 +1,5 @@
-//! Runs one scenario with one seed in a child process. The child re-executes itself in private
-//! network and mount namespaces.
+//! Executes one run in a child process. The child re-executes itself in private network and mount
+//! namespaces.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,14 +8,17 @@ use std::time::Duration;
 
 use quorate_sim::history::write_line;
 use quorate_sim::page::{self, Findings, HtmlReport};
-use quorate_sim::scenario::{self, Scenario};
 use quorate_sim_real::network;
-use quorate_sim_real::world::{RunConfig, RunResult, SupportedScenario, resolve_scenario, run};
+use quorate_sim_real::world::{
+    RunConfig, RunResult, SupportedScenario, omissions, run, run_upgrade,
+};
 use serde_json::{Value, json};
+
+use crate::source::Source;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct SingleRun {
-    /// Scenario file.
+    /// Scenario file, or - for a random run.
     pub(crate) scenario: String,
     /// Seed to run.
     pub(crate) seed: u64,
@@ -26,6 +29,9 @@ pub(crate) struct SingleRun {
     /// Maximum duration of the workload and faults, in seconds.
     #[arg(long)]
     pub(crate) cut: Option<u64>,
+    /// Server binary to upgrade from and to roll back to.
+    #[arg(long)]
+    pub(crate) upgrade_from: Option<PathBuf>,
 }
 
 /// Executes the run in a child process and returns the child's JSON report.
@@ -44,6 +50,9 @@ pub(crate) fn run_child(single_run: &SingleRun) -> Value {
     if let Some(cut) = single_run.cut {
         command.args(["--cut", &cut.to_string()]);
     }
+    if let Some(old_binary) = &single_run.upgrade_from {
+        command.arg("--upgrade-from").arg(old_binary);
+    }
     let output = match command.output() {
         Ok(output) => output,
         Err(error) => return failed(error.to_string()),
@@ -58,11 +67,8 @@ impl SingleRun {
     /// Executes the run in this process. Returns `true` if no property was violated.
     pub(crate) fn run(&self) -> Result<bool, String> {
         network::enter()?;
-        let found = scenario::find(&self.scenario).map_err(|error| error.to_string())?;
-        let [scenario] = &found[..] else {
-            return Err(format!("{}: expected one scenario", self.scenario));
-        };
-        let scenario_setup = resolve_scenario(scenario, self.seed)?;
+        let source = Source::from_file(&self.scenario)?;
+        let scenario_setup = source.resolve(self.seed)?;
         let fail = |error: std::io::Error| format!("{}: {error}", self.out.display());
         let directory = tempfile::Builder::new()
             .prefix("quorate-real-")
@@ -79,13 +85,16 @@ impl SingleRun {
             .enable_all()
             .build()
             .map_err(fail)?;
-        let result = runtime.block_on(run(&config));
+        let result = match &self.upgrade_from {
+            Some(old_binary) => runtime.block_on(run_upgrade(&config, old_binary)),
+            None => runtime.block_on(run(&config)),
+        };
         fs::create_dir_all(&self.out).map_err(fail)?;
         // Save the server logs even if the run failed to produce a result.
         copy_logs(directory.path(), &self.out).map_err(fail)?;
         let result = result?;
         let page = self
-            .write_artifacts(scenario, &config.doable, &result)
+            .write_artifacts(&source, &config.doable, &result)
             .map_err(fail)?;
         println!("{}", summary_json(&result, &config.doable, &page));
         Ok(result.violation.is_none())
@@ -94,7 +103,7 @@ impl SingleRun {
     /// Writes the client history and the HTML report, and returns the report's path.
     fn write_artifacts(
         &self,
-        scenario: &Scenario,
+        source: &Source,
         scenario_setup: &SupportedScenario,
         result: &RunResult,
     ) -> Result<PathBuf, std::io::Error> {
@@ -108,20 +117,28 @@ impl SingleRun {
             .iter()
             .map(|fault| format!("  {fault}\n"));
         let faults: String = faults.collect();
-        let remarks: String = scenario_setup
-            .remarks
-            .iter()
-            .map(|it| format!("  {it}\n"))
-            .collect();
+        let remarks = scenario_setup.remarks.iter().map(|it| format!("  {it}\n"));
+        let omitted = omissions(&source.case(self.seed)).into_iter();
+        let omitted = omitted.map(|it| format!("  omitted: {it}\n"));
+        let remarks: String = remarks.chain(omitted).collect();
+        let about = source.scenario().map_or("", |it| &it.about);
+        let mut command = format!(
+            "quorate-sim run --real{} --seed {} --binary {binary}",
+            source.argument(),
+            self.seed
+        );
+        if let Some(cut) = self.cut {
+            command += &format!(" --cut {cut}s");
+        }
+        if let Some(old_binary) = &self.upgrade_from {
+            command += &format!(" --upgrade-from {}", old_binary.display());
+        }
         page::write(
             &file,
             &HtmlReport {
-                title: &format!("{}, seed {}, on {binary}", scenario.name, self.seed),
-                command: &format!(
-                    "quorate-sim run --real {} --seed {} --binary {binary}",
-                    scenario.file, self.seed
-                ),
-                schedule: &format!("{}\n{faults}{remarks}", scenario.about),
+                title: &format!("{}, seed {}, on {binary}", source.name(), self.seed),
+                command: &command,
+                schedule: &format!("{about}\n{faults}{remarks}"),
                 record: &result.record(),
                 failure: result.failure().as_ref(),
                 findings: Findings::default(),
@@ -148,6 +165,9 @@ fn summary_json(result: &RunResult, scenario_setup: &SupportedScenario, page: &P
     let facts = result.facts.iter().filter(|(_, count)| *count > 0);
     let counts = result.own.0.iter().map(|(name, count)| (*name, *count));
     let facts: std::collections::BTreeMap<_, _> = facts.chain(counts).collect();
+    let upgrade = result.upgrade.map(|it| {
+        json!({"switches": it.switches, "mixed_probes": it.mixed_probes, "snapshot": it.snapshot})
+    });
     json!({
         "verdict": if violation.is_none() { "pass" } else { "fail" },
         "checker": violation.map(|violation| violation.property),
@@ -158,6 +178,7 @@ fn summary_json(result: &RunResult, scenario_setup: &SupportedScenario, page: &P
         "judged_from_outside": result.compared.map(|compared| compared.writes + compared.reads),
         "facts": facts,
         "faults": result.faults,
+        "upgrade": upgrade,
         "remarks": scenario_setup.remarks,
         "page": page,
     })

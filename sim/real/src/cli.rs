@@ -3,28 +3,30 @@
 //! Exit codes: 0 if all runs pass, 1 if a property is violated, and 2 for a usage error or a
 //! machine that cannot run the scenarios.
 
-use std::ops::Range;
-use std::path::PathBuf;
+use std::ops::{Range, RangeInclusive};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand};
-use quorate_sim::run::{catch_panics, run_scenario};
-use quorate_sim::scenario::{self, Scenario};
+use quorate_sim::run::{catch_panics, run_at_most};
 use quorate_sim_real::network;
 use quorate_sim_real::server::Server;
-use quorate_sim_real::world::resolve_scenario;
+use quorate_sim_real::world::{check_upgrade, omissions};
 use serde_json::{Value, json};
 
 use crate::child::{SingleRun, run_child};
+use crate::source::Source;
 use crate::table::{Cell, Row, describe, print};
 
 /// The seeds to try, in order, if the user specifies none. A seed determines a scenario's faults,
 /// and not every fault can be injected into real processes. The run uses the first seed that yields
 /// only injectable faults.
 const CANDIDATE_SEEDS: Range<u64> = 0..20;
+/// The default seeds without a scenario. There are few, because each runs in real time.
+const RANDOM_SEEDS: Range<u64> = 0..5;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -49,14 +51,24 @@ enum CliCommand {
 #[derive(Debug, clap::Args)]
 struct Run {
     /// Scenarios to run: files, directories, or names of files in scenarios/.
-    #[arg(value_name = "SCENARIO|DIR", required = true)]
+    ///
+    /// Without a scenario, each seed runs the simulator's random cluster, workload and faults,
+    /// except for the parts that real processes cannot reproduce.
+    #[arg(value_name = "SCENARIO|DIR")]
     scenarios: Vec<String>,
     /// Seed to run [default: the scenario's own seed, or the first that real processes support].
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
+    /// Run the seeds from A up to but not including B [default without a scenario: 0..5].
+    #[arg(long, value_name = "A..B", value_parser = parse_seeds, conflicts_with = "seed")]
+    seeds: Option<Range<u64>>,
     /// Server binary to test. It must accept etcd's flags. Repeat the flag to compare servers.
     #[arg(long, value_name = "PATH", required = true)]
     binary: Vec<PathBuf>,
+    /// Start the members on this older Quorate binary, and do a rolling upgrade and a rollback
+    /// during the faults. The faults repeat until the rollback is complete.
+    #[arg(long, value_name = "PATH")]
+    upgrade_from: Option<PathBuf>,
     /// Stop the workload and faults after this many seconds.
     #[arg(long, value_name = "SECONDS")]
     cut: Option<u64>,
@@ -88,13 +100,20 @@ pub(crate) fn main() -> ExitCode {
 
 impl Run {
     fn run(&self) -> Result<bool, String> {
-        let mut scenarios = Vec::new();
-        for path in &self.scenarios {
-            scenarios.extend(scenario::find(path).map_err(|error| error.to_string())?);
-        }
+        let sources = Source::find_all(&self.scenarios)?;
         let servers = self.binary.iter().map(|binary| Server::new(binary, &[]));
         let servers = servers.collect::<Result<Vec<_>, _>>()?;
-        let mut rows: Vec<_> = scenarios.iter().map(|it| self.row(it)).collect();
+        if let Some(old_binary) = &self.upgrade_from {
+            check_differs(old_binary, &servers)?;
+        }
+        let cases: Vec<_> = sources
+            .iter()
+            .flat_map(|source| self.seeds(source).map(move |seed| (source, seed)))
+            .collect();
+        let mut rows: Vec<_> = cases
+            .iter()
+            .map(|(source, seed)| self.row(source, *seed))
+            .collect();
         if rows.iter().any(|row| row.skipped.is_none()) {
             network::check().map_err(|error| {
                 format!(
@@ -102,6 +121,12 @@ impl Run {
                      unprivileged user namespaces: {error}"
                 )
             })?;
+        } else if let (Some(_), Some(row)) = (&self.upgrade_from, rows.first()) {
+            let (name, seed) = (&row.name, row.seed);
+            let reason = row.skipped.as_deref().unwrap_or_default();
+            return Err(format!(
+                "no run can test the upgrade; choose another scenario or seed ({name}, seed {seed}: {reason})"
+            ));
         }
         let runs_of_row = |row| (0..servers.len()).map(move |server| (row, server));
         let is_run = |row: &usize| rows[*row].skipped.is_none();
@@ -110,9 +135,9 @@ impl Run {
             .flat_map(runs_of_row)
             .collect();
         catch_panics();
-        for (row, scenario) in rows.iter_mut().zip(&scenarios) {
+        for (row, (source, seed)) in rows.iter_mut().zip(&cases) {
             if row.skipped.is_none() {
-                row.cells.push(simulate(scenario, row.seed));
+                row.cells.push(simulate(source, *seed));
             }
         }
         let started = Instant::now();
@@ -124,8 +149,8 @@ impl Run {
                     let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
                     for index in indexes.take_while(|index| *index < runs.len()) {
                         let (row, server) = &runs[index];
-                        let (scenario, server) = (&scenarios[*row], &servers[*server]);
-                        let report = self.run_on_server(scenario, rows[*row].seed, server);
+                        let report =
+                            self.run_on_server(cases[*row].0, &rows[*row], &servers[*server]);
                         let count = finished.fetch_add(1, Ordering::Relaxed) + 1;
                         print_progress(&report, count, runs.len(), started.elapsed());
                         if self.json {
@@ -142,8 +167,7 @@ impl Run {
         let names: Vec<_> = servers.iter().map(|server| &*server.name).collect();
         if self.json {
             for row in rows.iter().filter(|row| row.skipped.is_some()) {
-                let line =
-                    json!({"scenario": row.name, "verdict": "skipped", "message": row.skipped});
+                let line = json!({"scenario": row.name, "seed": row.seed, "verdict": "skipped", "message": row.skipped});
                 println!("{line}");
             }
         } else {
@@ -153,35 +177,60 @@ impl Run {
         Ok(cells.all(|cell| cell.failure.is_none()))
     }
 
-    /// Chooses the seed with which to run `scenario`. Returns the scenario's row of the results
-    /// table, with no results filled in yet.
-    fn row(&self, scenario: &Scenario) -> Row {
-        let requested = self.seed.or(scenario.seed);
-        let seeds = requested.map_or(CANDIDATE_SEEDS, |seed| seed..seed.saturating_add(1));
-        let supported = seeds
-            .clone()
-            .find(|seed| resolve_scenario(scenario, *seed).is_ok());
-        let seed = supported.unwrap_or(seeds.start);
+    /// Chooses the seeds with which to run `source`.
+    fn seeds(&self, source: &Source) -> RangeInclusive<u64> {
+        let seeds = match (&self.seeds, self.seed, source) {
+            (Some(seeds), ..) => seeds.clone(),
+            (None, Some(seed), _) => return seed..=seed,
+            (None, None, Source::Random) => RANDOM_SEEDS,
+            (None, None, Source::Scenario(scenario)) => {
+                let is_supported = |seed: &u64| self.check_supported(source, *seed).is_ok();
+                let seed = scenario
+                    .seed
+                    .or_else(|| CANDIDATE_SEEDS.into_iter().find(is_supported));
+                let seed = seed.unwrap_or(CANDIDATE_SEEDS.start);
+                return seed..=seed;
+            }
+        };
+        seeds.start..=seeds.end - 1
+    }
+
+    /// Fails with the reason if this seed of `source` must be skipped.
+    fn check_supported(&self, source: &Source, seed: u64) -> Result<(), String> {
+        let scenario = source.resolve(seed)?;
+        match self.upgrade_from {
+            Some(_) => check_upgrade(&scenario),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns a row of the results table, with no results filled in yet.
+    fn row(&self, source: &Source, seed: u64) -> Row {
         Row {
-            name: scenario.name.clone(),
+            name: source.name().to_owned(),
             seed,
-            skipped: resolve_scenario(scenario, seed).err(),
+            skipped: self.check_supported(source, seed).err(),
+            omitted: omissions(&source.case(seed)),
             cells: Vec::new(),
         }
     }
 
-    fn run_on_server(&self, scenario: &Scenario, seed: u64, server: &Server) -> Value {
-        let directory = format!("{}-{seed}-on-{}", scenario.name, server.name);
+    fn run_on_server(&self, source: &Source, row: &Row, server: &Server) -> Value {
+        let seed = row.seed;
+        let suffix = self.upgrade_from.as_ref().map_or("", |_| "-upgrade");
+        let directory = format!("{}-{seed}-on-{}{suffix}", row.name, server.name);
         let single_run = SingleRun {
-            scenario: scenario.file.clone(),
+            scenario: source.file().to_owned(),
             seed,
             binary: server.binary.clone(),
             cut: self.cut,
+            upgrade_from: self.upgrade_from.clone(),
             out: self.out.join(directory),
         };
         let started = Instant::now();
         let mut report = run_child(&single_run);
-        report["scenario"] = json!(scenario.name);
+        report["scenario"] = json!(row.name);
+        report["omitted"] = json!(row.omitted);
         report["seed"] = json!(seed);
         report["server"] = json!(server.name);
         report["seconds"] = json!(started.elapsed().as_secs_f64());
@@ -189,14 +238,41 @@ impl Run {
     }
 }
 
-/// Runs the scenario with the same seed in the deterministic simulator. The results table shows
-/// this outcome next to the outcomes from real server processes.
-fn simulate(scenario: &Scenario, seed: u64) -> Cell {
-    if let Some(reason) = &scenario.skipped_in_simulation {
+/// Fails if a server is a copy of `old_binary`, because the upgrade would test only one version.
+fn check_differs(old_binary: &Path, servers: &[Server]) -> Result<(), String> {
+    let read = |path: &Path| {
+        std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+    };
+    let old = read(old_binary)?;
+    for server in servers {
+        if read(&server.binary)? == old {
+            let (old, new) = (old_binary.display(), server.binary.display());
+            return Err(format!(
+                "{old} and {new} are identical; give --upgrade-from a different version"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+    let bounds = text.split_once("..");
+    let seeds = bounds.and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
+    let seeds = seeds.filter(|seeds: &Range<u64>| !seeds.is_empty());
+    seeds.ok_or_else(|| "expected A..B with B greater than A, such as 0..5".to_owned())
+}
+
+/// Runs the same seed in the deterministic simulator. The results table shows this outcome next to
+/// the outcomes from real server processes.
+fn simulate(source: &Source, seed: u64) -> Cell {
+    if let Some(reason) = source
+        .scenario()
+        .and_then(|it| it.skipped_in_simulation.as_ref())
+    {
         return Cell::skipped(reason);
     }
-    let failure = run_scenario(scenario, seed, false).failure;
-    let command = format!("quorate-sim repro {seed} {}", scenario.file);
+    let failure = run_at_most(source.case(seed), false, u64::MAX).failure;
+    let command = format!("quorate-sim repro {seed}{}", source.argument());
     Cell {
         verdict: failure.as_ref().map_or_else(
             || "passed".to_owned(),
@@ -208,6 +284,7 @@ fn simulate(scenario: &Scenario, seed: u64) -> Cell {
                 describe(&failure.checker, &failure.message)
             )
         }),
+        notes: Vec::new(),
     }
 }
 
@@ -219,8 +296,9 @@ fn print_progress(report: &Value, count: usize, total: usize, elapsed: Duration)
         _ => format!("FAILED {}", text("checker")),
     };
     eprintln!(
-        "{count}/{total} {} on {}: {verdict}, {} requests in {:.1} s ({:.0} s elapsed)",
+        "{count}/{total} {}, seed {}, on {}: {verdict}, {} requests in {:.1} s ({:.0} s elapsed)",
         text("scenario"),
+        report["seed"],
         text("server"),
         report["calls"],
         report["seconds"].as_f64().unwrap_or_default(),

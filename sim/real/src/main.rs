@@ -3,6 +3,7 @@
 
 mod child;
 mod cli;
+mod source;
 mod table;
 
 fn main() -> std::process::ExitCode {

@@ -1,5 +1,7 @@
 //! Prints the results table: one row per scenario, with columns for the simulator and each server.
 
+use std::collections::BTreeMap;
+
 use quorate_sim::check::Property;
 use serde_json::Value;
 
@@ -9,6 +11,8 @@ pub(crate) struct Row {
     pub(crate) seed: u64,
     /// The reason why the scenario was skipped, if it was.
     pub(crate) skipped: Option<String>,
+    /// The parts of the simulated run that the real processes did not reproduce.
+    pub(crate) omitted: Vec<String>,
     /// The scenario's results. The first is from the simulator. Each of the others is from one real
     /// server binary.
     pub(crate) cells: Vec<Cell>,
@@ -19,15 +23,19 @@ pub(crate) struct Cell {
     pub(crate) verdict: String,
     /// The violated property and its evidence, if the run failed.
     pub(crate) failure: Option<String>,
+    /// The faults that a real run injected, and the work of its upgrade.
+    pub(crate) notes: Vec<String>,
 }
 
 impl Cell {
     pub(crate) fn from_report(report: &Value) -> Self {
         let text = |name: &str| report[name].as_str().unwrap_or_default();
+        let notes = notes(report);
         if report["verdict"] == "pass" {
             return Self {
                 verdict: "passed".to_owned(),
                 failure: None,
+                notes,
             };
         }
         let (server, checker) = (text("server"), text("checker"));
@@ -42,6 +50,7 @@ impl Cell {
                 "on {server}: {}{report}",
                 describe(checker, message)
             )),
+            notes,
         }
     }
 
@@ -49,8 +58,30 @@ impl Cell {
         Self {
             verdict: format!("skipped: {reason}"),
             failure: None,
+            notes: Vec::new(),
         }
     }
+}
+
+fn notes(report: &Value) -> Vec<String> {
+    let (mut notes, server) = (Vec::new(), report["server"].as_str().unwrap_or_default());
+    if let Some(faults) = report["faults"].as_object() {
+        let counts = faults.iter().map(|(kind, count)| format!("{count} {kind}"));
+        let counts = match faults.is_empty() {
+            true => "no faults".to_owned(),
+            false => counts.collect::<Vec<_>>().join(", "),
+        };
+        notes.push(format!("injected on {server}: {counts}"));
+    }
+    if let Some(upgrade) = report["upgrade"].as_object() {
+        let (switches, probes) = (&upgrade["switches"], &upgrade["mixed_probes"]);
+        let snapshot = upgrade["snapshot"].as_str().unwrap_or("none");
+        notes.push(format!(
+            "upgrade and rollback: {switches} binary switches, {probes} checks of an old and a new member serving \
+             together, snapshot: {snapshot}"
+        ));
+    }
+    notes
 }
 
 /// Formats a failure. If `checker` names a checked property, the text starts with the usual name of
@@ -72,10 +103,11 @@ pub(crate) fn print(rows: &[Row], servers: &[&str]) {
         let cells = row.cells.iter().map(|cell| format!("{:<20}", cell.verdict));
         let cells = cells.collect::<Vec<_>>().join(" ");
         println!("{:<36} {:>5}  {}", row.name, row.seed, cells.trim_end());
+        print_notes(row);
     }
     for row in &skipped {
         let reason = row.skipped.as_deref().unwrap_or_default();
-        println!("{:<36}        skipped: {reason}", row.name);
+        println!("{:<36} {:>5}  skipped: {reason}", row.name, row.seed);
     }
     for row in &run {
         for failure in row.cells.iter().filter_map(|cell| cell.failure.as_ref()) {
@@ -95,4 +127,18 @@ pub(crate) fn print(rows: &[Row], servers: &[&str]) {
         sums.replace("on simulation", "in simulation"),
         skipped.len()
     );
+}
+
+/// Prints the parts of the plan that ran, and those that were omitted.
+fn print_notes(row: &Row) {
+    for note in row.cells.iter().flat_map(|cell| &cell.notes) {
+        println!("  {note}");
+    }
+    let mut omitted = BTreeMap::new();
+    for reason in &row.omitted {
+        *omitted.entry(reason).or_insert(0) += 1;
+    }
+    for (reason, count) in omitted {
+        println!("  omitted ({count}): {reason}");
+    }
 }

@@ -37,3 +37,26 @@ fn missing_binary_or_scenario_is_named_in_the_error() {
         assert!(text.contains(named), "{text}");
     }
 }
+
+#[test]
+fn upgrade_that_cannot_run_two_versions_together_is_an_error() {
+    let other = env!("CARGO_MANIFEST_PATH");
+    for (scenario, old_binary, reason) in [
+        ("leader-isolated", "/no/release", "cannot read /no/release"),
+        ("leader-isolated", "/bin/sh", "are identical"),
+        ("torn-wal-tail", other, "no run can test the upgrade"),
+    ] {
+        let output = run(&[scenario, "--binary=/bin/sh", "--upgrade-from", old_binary]);
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(text.contains(reason), "{text}");
+    }
+}
+
+#[test]
+fn invalid_seed_ranges_are_rejected() {
+    for seeds in ["3", "3..3", "9..3", "a..b"] {
+        let output = run(&["--seeds", seeds, "--binary", "/bin/sh"]);
+        assert_eq!(output.status.code(), Some(2), "{seeds}");
+    }
+}

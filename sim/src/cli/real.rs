@@ -15,8 +15,9 @@ const SERVER: &str = "quorate";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Real {
-    /// Run one seed of each scenario against real server processes in network namespaces.
-    #[arg(long, requires = "scenarios", conflicts_with_all = ["seeds", "standard", "time_limit", "fail_fast"])]
+    /// Run one seed of each scenario, or random seeds [default: 0..5], against real server
+    /// processes in network namespaces.
+    #[arg(long, conflicts_with_all = ["standard", "time_limit", "fail_fast"])]
     real: bool,
     /// With --real: a server binary that accepts etcd's flags; repeat to compare several [default:
     /// quorate in the same directory as this binary].
@@ -26,6 +27,10 @@ pub(super) struct Real {
     /// duration.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "real")]
     cut: Option<Duration>,
+    /// With --real: start the members on this older Quorate binary, and do a rolling upgrade and a
+    /// rollback during the faults.
+    #[arg(long, value_name = "PATH", requires = "real")]
+    upgrade_from: Option<PathBuf>,
 }
 
 impl Real {
@@ -48,6 +53,12 @@ impl Real {
         }
         if let Some(seed) = runs.seed {
             command.args(["--seed", &seed.to_string()]);
+        }
+        if let Some(seeds) = &runs.seeds {
+            command.args(["--seeds", &format!("{}..{}", seeds.start, seeds.end)]);
+        }
+        if let Some(old_binary) = &self.upgrade_from {
+            command.arg("--upgrade-from").arg(old_binary);
         }
         if let Some(cut) = self.cut {
             command.args(["--cut", &cut.as_secs().to_string()]);
