@@ -32,7 +32,7 @@ use super::supported::SupportedScenario;
 use super::upgrade::{Upgrade, UpgradeStats, check_upgrade};
 use crate::cluster::Cluster;
 use crate::logs;
-use crate::network::Network;
+use crate::network::{LinkQuality, Network};
 use crate::operator;
 use crate::server::Server;
 
@@ -130,7 +130,8 @@ async fn start_cluster(
     let options = &config.doable.options;
     let server = Server::new(&config.binary, &config.doable.flags())?;
     let members = options.members as usize;
-    let quality = config.doable.quality();
+    // The scenario's latency and loss begin with its faults. They could prevent the first election.
+    let quality = LinkQuality::default();
     let mut cluster = Cluster::new(network, server, &config.directory, members, quality)?;
     let fills_disk = |fault: &quorate_sim::plan::Fault| fault.kind.name() == "full-disk";
     if options.plan.iter().any(fills_disk) {

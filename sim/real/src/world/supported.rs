@@ -13,6 +13,9 @@ use crate::network::LinkQuality;
 
 /// etcd rejects an election timeout that is shorter than this many heartbeat intervals.
 const ELECTION_TICKS_MIN: u32 = 5;
+/// The shortest election timeout of a random case, which is etcd's default. The simulator goes down
+/// to 50 ms, with which real servers on a busy machine never keep a leader.
+const ELECTION_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// A scenario that can run against real server processes. Its random choices have already been
 /// resolved for one seed.
@@ -34,7 +37,7 @@ pub fn resolve_scenario(scenario: &Scenario, seed: u64) -> Result<SupportedScena
     let case = scenario.case(seed);
     match omissions(&case).into_iter().next() {
         Some(reason) => Err(reason),
-        None => resolve_case(&case),
+        None => resolve_options(case.options),
     }
 }
 
@@ -47,11 +50,44 @@ pub fn omissions(case: &Case) -> Vec<String> {
     settings.chain(faults).chain(groups).collect()
 }
 
-/// Prepares `case` for real processes. The run uses the simulator's fault plan, and ignores the
-/// parts that [`omissions`] lists. Fails if no client that reads or writes remains.
+/// Prepares a random `case` for real processes. The run uses the simulator's fault plan, slowed down
+/// until the election timeout is at least a second, and ignores the parts that [`omissions`] lists.
+/// Fails if no client that reads or writes remains.
 pub fn resolve_case(case: &Case) -> Result<SupportedScenario, String> {
     let mut options = case.options.clone();
     options.election_ticks = options.election_ticks.max(ELECTION_TICKS_MIN);
+    let factor = ELECTION_TIMEOUT_MIN.div_duration_f64(options.election());
+    slow_down(&mut options, factor.ceil() as u32);
+    let mut resolved = resolve_options(options)?;
+    if factor > 1.0 {
+        let remark =
+            "heartbeats and faults are slowed down for an election timeout of at least 1 s";
+        resolved.remarks.push(remark);
+    }
+    Ok(resolved)
+}
+
+/// Multiplies the heartbeat interval and the times of the plan by `factor`, so that each fault still
+/// spans the same number of election timeouts.
+fn slow_down(options: &mut Options, factor: u32) {
+    let scale = |time_ns: &mut u64| *time_ns = time_ns.saturating_mul(factor.into());
+    options.tick *= factor;
+    scale(&mut options.safety_ns);
+    scale(&mut options.restart_ns);
+    for fault in &mut options.plan {
+        for trigger in [&mut fault.from, &mut fault.until] {
+            match trigger {
+                Trigger::At(time_ns) => scale(time_ns),
+                Trigger::When { at_most_ns, .. } => scale(at_most_ns),
+            }
+        }
+        if let Kind::Flap(.., period_ns) = &mut fault.kind {
+            scale(period_ns);
+        }
+    }
+}
+
+fn resolve_options(mut options: Options) -> Result<SupportedScenario, String> {
     options.load.groups.retain(|it| check_group(it).is_ok());
     let workload = ClientWorkload::from_groups(&options.load.groups)?;
     if workload.callers.is_empty() && workload.holders.is_empty() {
@@ -263,11 +299,26 @@ mod tests {
     }
 
     #[test]
-    fn random_seeds_keep_their_plan_and_report_each_omitted_fault() {
+    fn random_seeds_keep_their_plan_relative_to_a_realistic_election_timeout() {
+        let in_ticks = |options: &Options| {
+            let ticks = |time_ns| time_ns / options.tick.as_nanos() as u64;
+            let faults = options.plan.iter().map(|it| {
+                let times = [&it.from, &it.until].map(|trigger| ticks(trigger.latest_ns()));
+                (it.kind_name(), it.target.clone(), times)
+            });
+            (ticks(options.safety_ns), faults.collect::<Vec<_>>())
+        };
+        for case in (0..300).map(Case::sample) {
+            let options = resolve_case(&case).unwrap().options;
+            assert!(options.election() >= ELECTION_TIMEOUT_MIN);
+            assert_eq!(in_ticks(&options), in_ticks(&case.options));
+        }
+    }
+
+    #[test]
+    fn random_seeds_report_each_omitted_fault() {
         let mut seen = BTreeSet::new();
         for case in (0..300).map(Case::sample) {
-            let resolved = resolve_case(&case).unwrap();
-            assert_eq!(resolved.options.plan, case.options.plan);
             let mut omissions = omissions(&case);
             for fault in &case.options.plan {
                 let is_timed = matches!(fault.from, Trigger::At(_));

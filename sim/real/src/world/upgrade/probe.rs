@@ -100,7 +100,7 @@ mod tests {
         let recorder = HistoryRecorder::new(0, [], TIMEOUT, |_| {});
         let members = members.map(|member| MemberClient {
             name: member.name.clone(),
-            client: member_client(&member.client_url, TIMEOUT),
+            client: member_client(&member.client_url, timeout),
         });
         let result = run(&recorder, &members, Instant::now() + timeout).await;
         (result, recorder.history().calls.len())
@@ -114,7 +114,7 @@ mod tests {
         assert!(recorded >= 5, "{recorded}");
 
         cluster[1].kill();
-        let (result, _) = probe([&cluster[1], &cluster[0]], Duration::ZERO).await;
+        let (result, _) = probe([&cluster[1], &cluster[0]], RETRY_DELAY).await;
         let violation = result.unwrap_err();
         assert_eq!(violation.property, "converge.live");
         assert_contains(&violation.detail, "last attempt: m1");
