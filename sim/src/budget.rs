@@ -55,7 +55,12 @@ impl<'a> Budget<'a> {
 
     /// Returns whether no further run may start.
     pub fn is_spent(self) -> bool {
-        self.remaining() == 0 || (self.is_stopped)()
+        self.remaining() == 0 || self.is_stopped()
+    }
+
+    /// Returns whether even a run that has started should end early.
+    pub fn is_stopped(self) -> bool {
+        (self.is_stopped)()
     }
 
     /// Returns a budget of `percent` percent of the remaining events.
@@ -106,7 +111,7 @@ impl<'a> Budget<'a> {
             // have used up the budget, a sequential loop would stop too.
             while total.load(Ordering::Acquire) < remaining
                 && next.load(Ordering::Relaxed) < end.load(Ordering::Relaxed)
-                && !(self.is_stopped)()
+                && !self.is_stopped()
             {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= end.load(Ordering::Relaxed) {

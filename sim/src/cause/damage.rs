@@ -1,21 +1,15 @@
 //! Finds the part of a member's state that differs from the reference model.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use quorate_core::boundary::Response;
 use quorate_core::node::Node;
 use quorate_core::types::{LeaseId, MemberId};
-use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_proto::{decode, etcdserverpb as pb};
 
+use super::tables::{Table, Tables};
 use crate::check::ledger::Ledger;
-use crate::check::members::{Members, MembershipHistory};
-use crate::check::snapshot::leases_at;
 use crate::check::source_hints::Module;
 use crate::check::source_hints::modules::CONSENSUS;
 use crate::check::{Facts, Violation, configuration, show, state};
 use crate::run::{Failure, PANICKED, failure_of};
-use crate::world::World;
+use crate::world::{Reference, World};
 
 /// A part of a member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,12 +22,10 @@ pub(super) enum Part {
     History,
     /// The store's key index. It is checked after the history, from which it is derived.
     Index,
-    Leases,
+    Table(Table),
     Auth,
-    Members,
     /// The voters and learners that Raft uses for quorums.
     Configuration,
-    Alarms,
     Watches,
     /// An internal invariant that this module asserts.
     Invariant(Module),
@@ -52,77 +44,74 @@ impl Damage {
     /// Checks a member's files and memory between two steps. The files come first, because an error
     /// in a file can cause an error in memory.
     pub(super) fn of_member(world: &mut World, member: MemberId) -> Option<Self> {
-        let in_memory = |world: &World| {
-            let node = world.node(member)?;
-            let term = || check_term(member, node, world.synced_term(member));
-            Self::from_check(Part::Term, term).or_else(|| {
-                let node = Some(node).filter(|_| world.must_match_model(member))?;
-                Self::of_node(member, node, world.committed())
+        let failure = failure_of(|| world.inspect(member).err());
+        let in_file = failure.as_ref().and_then(|_| {
+            Self::from_check(Part::Wal, || world.inspect_wal(member))
+                .or_else(|| Self::from_check(Part::Checkpoint, || world.inspect_checkpoint(member)))
+        });
+        in_file
+            .or_else(|| Self::from_check(Part::Checkpoint, || check_stored_tables(world, member)))
+            .or_else(|| Self::from_check(Part::Term, || check_term(world, member)))
+            .or_else(|| {
+                let node = world
+                    .node(member)
+                    .filter(|_| world.must_match_model(member));
+                Self::of_node(member, node?, world.reference())
             })
-        };
-        let Some(failure) = failure_of(|| world.inspect(member).err()) else {
-            return in_memory(world);
-        };
-        let found = Self::from_check(Part::Wal, || world.inspect_wal(member))
-            .or_else(|| Self::from_check(Part::Checkpoint, || world.inspect_checkpoint(member)))
-            .or_else(|| in_memory(world));
-        found.or_else(|| {
-            let part = match failure.checker.split('.').next() {
-                Some("watch") => Part::Watches,
-                Some("auth") => Part::Auth,
-                _ => panic_site(&failure).map_or(Part::Other, Part::Invariant),
-            };
-            Some(Self { part, failure })
-        })
+            .or_else(|| failure.map(Self::from_failure))
     }
 
     /// Checks a node's replicated state against the committed log at the node's applied index, and
     /// then the node's internal invariants.
-    pub(super) fn of_node(
-        member: MemberId,
-        node: &Node,
-        (ledger, history): (&Ledger, &MembershipHistory),
-    ) -> Option<Self> {
-        let (applied, view) = (node.applied().0, node.view());
+    pub(super) fn of_node(member: MemberId, node: &Node, reference: Reference<'_>) -> Option<Self> {
+        let (applied, view, ledger) = (node.applied().0, node.view(), reference.ledger);
         ledger.revisions_at(applied)?;
         let check = |part, check: &dyn Fn(&mut Facts) -> Result<(), Violation>| {
             Self::from_check(part, || check(&mut Facts::new()))
         };
-        let history_damage = check(Part::History, &|facts| {
+        let history = |facts: &mut Facts| {
             state::check_history(facts, ledger, member, applied, &view)?;
             state::check_revisions(facts, ledger, member, applied, &view)
-        });
-        history_damage
+        };
+        let content = |facts: &mut Facts| state::check_content(facts, ledger, member, &view);
+        let attachments = |facts: &mut Facts| check_attachments(facts, member, node, ledger);
+        let configuration = |facts: &mut Facts| {
+            let (found, expected) = (node.conf_state(), reference.history.known_at(applied));
+            match applied {
+                0 => Ok(()),
+                _ => configuration::check(facts, member, applied, &found, &expected),
+            }
+        };
+        check(Part::History, &history)
+            .or_else(|| check(Part::Index, &content))
             .or_else(|| {
-                let content = |facts: &mut _| state::check_content(facts, ledger, member, &view);
-                check(Part::Index, &content)
+                let (table, violation) = Tables::of_node(node).check(member, reference).err()?;
+                Self::from_check(Part::Table(table), || Err(violation))
             })
-            .or_else(|| check(Part::Leases, &|_| check_leases(member, node, ledger)))
-            .or_else(|| check(Part::Auth, &|_| check_auth(member, node, ledger)))
-            .or_else(|| {
-                let members = |facts: &mut _| history.check(facts, member, applied, &members(node));
-                check(Part::Members, &members)
-            })
-            .or_else(|| {
-                let (found, expected) = (node.conf_state(), history.known_at(applied));
-                check(Part::Configuration, &|facts| {
-                    configuration::check(facts, member, applied, &found, &expected)
-                })
-            })
-            .or_else(|| check(Part::Alarms, &|_| check_alarms(member, node, ledger)))
+            .or_else(|| check(Part::Table(Table::Leases), &attachments))
+            .or_else(|| check(Part::Auth, &|facts| check_auth(facts, member, node, ledger)))
+            .or_else(|| check(Part::Configuration, &configuration))
             .or_else(|| {
                 let failure = failure_of(|| {
                     node.check_content();
                     None
-                })?;
-                let part = panic_site(&failure).map_or(Part::Other, Part::Invariant);
-                Some(Self { part, failure })
+                });
+                failure.map(Self::from_failure)
             })
     }
 
     fn from_check(part: Part, check: impl FnOnce() -> Result<(), Violation>) -> Option<Self> {
         let failure = failure_of(|| check().err())?;
         Some(Self { part, failure })
+    }
+
+    fn from_failure(failure: Failure) -> Self {
+        let part = match failure.checker.split('.').next() {
+            Some("watch") => Part::Watches,
+            Some("auth") => Part::Auth,
+            _ => panic_site(&failure).map_or(Part::Other, Part::Invariant),
+        };
+        Self { part, failure }
     }
 }
 
@@ -133,36 +122,40 @@ pub(super) fn panic_site(failure: &Failure) -> Option<Module> {
     Module::of_file(&location).or_else(|| location.contains("/raft-").then_some(CONSENSUS))
 }
 
-fn check_term(member: MemberId, node: &Node, synced: u64) -> Result<(), Violation> {
-    let term = node.term().0;
+fn check_stored_tables(world: &World, member: MemberId) -> Result<(), Violation> {
+    let Some(contents) = world.checkpoint_contents(member) else {
+        return Ok(());
+    };
+    let checked = Tables::of_checkpoint(contents).check(member, world.reference());
+    checked.map_err(|(_, it)| Violation::new("snapshot.content", it.detail))
+}
+
+fn check_term(world: &World, member: MemberId) -> Result<(), Violation> {
+    let Some(node) = world.node(member) else {
+        return Ok(());
+    };
+    let (term, synced) = (node.term().0, world.synced_term(member));
     Facts::new().expect("raft.monotone", term >= synced, || {
         let member = show::member(member);
         format!("{member} is in term {term}, but its WAL has already synced term {synced}")
     })
 }
 
-fn check_leases(member: MemberId, node: &Node, ledger: &Ledger) -> Result<(), Violation> {
+fn check_attachments(
+    facts: &mut Facts,
+    member: MemberId,
+    node: &Node,
+    ledger: &Ledger,
+) -> Result<(), Violation> {
     if node.is_mid_request() {
         return Ok(());
     }
-    let (facts, applied) = (&mut Facts::new(), node.applied().0);
-    let found: BTreeMap<_, _> = node.leases().map(|it| (it.id, it.ttl)).collect();
-    let expected = leases_at(ledger, applied);
-    facts.expect("lease.known", found == expected, || {
-        let show_lease = |(id, ttl)| format!("lease {id} with TTL {ttl} s");
-        let [found, expected] = [&found, &expected].map(|it| show::list(it.iter().map(show_lease)));
-        format!(
-            "{} holds the wrong leases at index {applied}: {found}, but the committed log gives \
-             {expected}",
-            show::member(member)
-        )
-    })?;
-    let revision = node.view().revision().0;
-    expected.keys().try_for_each(|lease| {
-        let found: Vec<_> = node.leased_keys(LeaseId(*lease)).collect();
-        let keys = ledger.model().keys_at(revision);
-        let keys = keys.filter(|kv| kv.lease == *lease);
-        let expected: Vec<_> = keys.map(|kv| &kv.key[..]).collect();
+    let keys = ledger.model().keys_at(node.view().revision().0);
+    let leased: Vec<_> = keys.filter(|kv| kv.lease != 0).collect();
+    node.leases().map(|it| it.id).try_for_each(|lease| {
+        let found: Vec<_> = node.leased_keys(LeaseId(lease)).collect();
+        let expected = leased.iter().filter(|kv| kv.lease == lease);
+        let expected: Vec<_> = expected.map(|kv| &kv.key[..]).collect();
         facts.expect("lease.keys", found == expected, || {
             let [found, expected] =
                 [&found, &expected].map(|keys| show::list(keys.iter().map(|it| show::quoted(it))));
@@ -175,46 +168,17 @@ fn check_leases(member: MemberId, node: &Node, ledger: &Ledger) -> Result<(), Vi
     })
 }
 
-fn check_auth(member: MemberId, node: &Node, ledger: &Ledger) -> Result<(), Violation> {
+fn check_auth(
+    facts: &mut Facts,
+    member: MemberId,
+    node: &Node,
+    ledger: &Ledger,
+) -> Result<(), Violation> {
     let applied = node.applied().0;
     let expected = ledger.model().auth_at(applied);
     let is_equal = expected.matches_stored(&node.auth_contents());
-    Facts::new().expect("auth.decision", is_equal, || {
+    facts.expect("auth.decision", is_equal, || {
         let member = show::member(member);
         format!("{member} holds other users or roles than the committed log at index {applied}")
-    })
-}
-
-fn members(node: &Node) -> Members {
-    let listed = node.status().members;
-    let ids = |is_learner: bool| {
-        let chosen = listed.iter().filter(|it| it.is_learner == is_learner);
-        chosen.map(|it| MemberId(it.id)).collect()
-    };
-    Members::new(ids(false), ids(true))
-}
-
-fn check_alarms(member: MemberId, node: &Node, ledger: &Ledger) -> Result<(), Violation> {
-    let applied = node.applied().0;
-    let mut expected = BTreeSet::new();
-    for committed in (1..=applied).map_while(|index| ledger.get(index)) {
-        let Some((_, Ok(Response::Alarm(response)))) = &committed.applied else {
-            continue;
-        };
-        let request = decode::<pb::InternalRaftRequest>(committed.entry.payload()).ok();
-        let action = request.and_then(|it| it.alarm).map(|it| it.action());
-        for alarm in response.alarms.iter().map(|it| (it.member_id, it.alarm)) {
-            match action {
-                Some(AlarmAction::Activate) => _ = expected.insert(alarm),
-                Some(AlarmAction::Deactivate) => _ = expected.remove(&alarm),
-                _ => {}
-            }
-        }
-    }
-    let alarms = node.status().alarms;
-    let found: BTreeSet<_> = alarms.iter().map(|it| (it.member_id, it.alarm)).collect();
-    Facts::new().expect("converge.equal", found == expected, || {
-        let member = show::member(member);
-        format!("{member} holds other alarms than the committed log at index {applied}")
     })
 }

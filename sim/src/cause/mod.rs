@@ -10,8 +10,10 @@
 //! |---|---|
 //! | `origin.rs` | the step that first made a member's state invalid, and the check that shows it |
 //! | `damage.rs` | the part of a member's state that is invalid |
+//! | `tables.rs` | the comparison of leases, alarms and members with the committed log |
 //! | `phases.rs` | the phase of a node's step that made it invalid |
-//! | `attribution.rs` | the modules that can contain the bug |
+//! | `suspects.rs` | the modules that run in each phase |
+//! | `attribution.rs` | the strongest evidence for the phase and the modules that contain the bug |
 //! | `ablation.rs` | the faults that the failure needs, and whether their order matters |
 //! | `nearest.rs` | the failure probability over time, and the closest passing run |
 //! | `difference.rs` | the first event and member state in which a passing run differs |
@@ -30,6 +32,8 @@ mod labels;
 mod nearest;
 mod origin;
 mod phases;
+mod suspects;
+mod tables;
 #[cfg(test)]
 mod tests;
 pub mod text;

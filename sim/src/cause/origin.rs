@@ -11,9 +11,12 @@
 //! known to be damaged. Each further replay narrows this interval by checking the members at evenly
 //! spaced steps, until the two ends are adjacent.
 
+use std::rc::Rc;
+
 use quorate_core::types::MemberId;
 
 use super::damage::Damage;
+use crate::budget::Budget;
 use crate::options::Case;
 use crate::record::Record;
 use crate::run::{Failure, failure_of};
@@ -59,7 +62,7 @@ impl Origin {
     /// there is no such step, returns the point at which the failure was detected. Returns `None`
     /// if the run passes.
     pub fn find(case: &Case) -> Option<Self> {
-        locate(case).map(|it| it.origin)
+        locate(case, Budget::UNLIMITED).map(|it| it.origin)
     }
 
     /// Describes when and how the run first went wrong, using the member names in `record`.
@@ -88,41 +91,54 @@ pub(super) struct Located {
     pub(super) step: u64,
     /// The member that the step damaged, if the damage was latent.
     pub(super) member: Option<MemberId>,
+    /// The run at its failure, unless it failed during setup.
+    pub(super) finished: Option<Rc<World>>,
 }
 
-pub(super) fn locate(case: &Case) -> Option<Located> {
+/// Returns `None` if the run passes. If `budget` is stopped, the result is meaningless.
+pub(super) fn locate(case: &Case, budget: Budget<'_>) -> Option<Located> {
     let (mut steps, mut step_kind) = (0_u64, StepKind::Other);
-    let (failure, event) = run_while(case, |world| {
+    let (failure, finished) = run_while(case, |world| {
         (steps, step_kind) = (steps + 1, world.next_step_kind());
-        true
+        !budget.is_stopped()
     });
-    let at_failure = Located {
+    let mut located = Located {
         origin: Origin {
-            event,
+            event: finished.as_ref().map_or(0, World::events),
             occasion: step_kind,
             damage: failure?,
             is_latent: false,
         },
         step: steps,
         member: None,
+        finished: finished.map(Rc::new),
     };
-    let latent = steps
-        .checked_sub(1)
-        .and_then(|step| find_latent_damage(case, step));
-    Some(latent.unwrap_or(at_failure))
+    let before_failure = steps.checked_sub(1);
+    if let Some(mut earliest) = before_failure.and_then(|it| find_latent_damage(case, it, budget)) {
+        let (member, damage) = earliest.damaged.swap_remove(0);
+        (located.step, located.member) = (earliest.step, Some(member));
+        located.origin = Origin {
+            event: earliest.event,
+            occasion: earliest.step_kind,
+            damage,
+            is_latent: true,
+        };
+    }
+    Some(located)
 }
 
 /// Finds the simulation step at which a member's state first became invalid. Considers only the
 /// members whose state is still invalid after step number `step`. Returns `None` if there is no
 /// such member.
-fn find_latent_damage(case: &Case, step: u64) -> Option<Located> {
-    let last = inspect(case, &[step]).pop();
+fn find_latent_damage(case: &Case, step: u64, budget: Budget<'_>) -> Option<Inspection> {
+    let last = inspect(case, &[step], budget).pop();
     let mut earliest = last.filter(|it| !it.damaged.is_empty())?;
     let mut last_clean_step = 0;
-    while last_clean_step + 1 < earliest.step {
+    while last_clean_step + 1 < earliest.step && !budget.is_stopped() {
         let stride = (earliest.step - last_clean_step).div_ceil(INSPECTIONS);
         let steps = (last_clean_step + stride..earliest.step).step_by(stride as usize);
-        for mut earlier in inspect(case, &steps.collect::<Vec<_>>()).into_iter().rev() {
+        let steps: Vec<_> = steps.collect();
+        for mut earlier in inspect(case, &steps, budget).into_iter().rev() {
             // This loop walks backward in time. `earliest` is the earliest step found so far at
             // which some member's state is invalid, and `earlier` is a step before it. If a
             // member's state is invalid at `earlier` but valid again at `earliest`, ignore that
@@ -139,22 +155,12 @@ fn find_latent_damage(case: &Case, step: u64) -> Option<Located> {
             earliest = earlier;
         }
     }
-    let (member, damage) = earliest.damaged.swap_remove(0);
-    Some(Located {
-        origin: Origin {
-            event: earliest.event,
-            occasion: earliest.step_kind,
-            damage,
-            is_latent: true,
-        },
-        step: earliest.step,
-        member: Some(member),
-    })
+    Some(earliest)
 }
 
 /// Replays `case`, and checks the state of all members after each simulation step listed in
 /// `steps`. The step numbers must be in ascending order.
-fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspection> {
+fn inspect(case: &Case, steps: &[u64], budget: Budget<'_>) -> Vec<Inspection> {
     let mut inspected = Vec::new();
     let (mut step, mut event, mut step_kind) = (0, 0, StepKind::Other);
     run_while(case, |world| {
@@ -167,7 +173,7 @@ fn inspect(case: &Case, steps: &[u64]) -> Vec<Inspection> {
             });
         }
         (step, event, step_kind) = (step + 1, world.events() + 1, world.next_step_kind());
-        inspected.len() < steps.len()
+        inspected.len() < steps.len() && !budget.is_stopped()
     });
     inspected
 }
@@ -182,12 +188,12 @@ fn damaged_members(world: &mut World) -> Vec<(MemberId, Failure)> {
     damaged.collect()
 }
 
-/// Runs `case` while `should_continue` returns `true`. Returns the failure, if any, and the number
-/// of events.
+/// Runs `case` while `should_continue` returns `true`. Returns the failure, if any, and the world,
+/// unless its setup panicked.
 pub(super) fn run_while(
     case: &Case,
     should_continue: impl FnMut(&mut World) -> bool,
-) -> (Option<Failure>, u64) {
+) -> (Option<Failure>, Option<World>) {
     let mut world = None;
     let run = || {
         let new = World::new(case.seed, case.options.clone(), false);
@@ -196,9 +202,8 @@ pub(super) fn run_while(
             .run_while(should_continue)
     };
     let failure = decisions::with_random_sources(case.chance, || failure_of(run));
-    let events = world.map_or(0, |world| world.events());
-    budget::on_run(events);
-    (failure, events)
+    budget::on_run(world.as_ref().map_or(0, World::events));
+    (failure, world)
 }
 
 #[cfg(test)]
@@ -218,8 +223,9 @@ mod tests {
     #[test]
     fn inspections_of_correct_runs_find_no_damage_and_keep_the_trace() {
         for seed in 0..20 {
-            let case = Case::new(seed, Options::sample(seed));
-            let mut world = World::new(seed, case.options.clone(), false);
+            let case = Case::sample(seed);
+            let world = World::new(seed, case.options.clone(), false);
+            let mut world = world.with_policies(case.policies);
             let mut steps = 0_u64;
             let violation = world.run_while(|world| {
                 steps += 1;

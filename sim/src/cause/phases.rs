@@ -1,11 +1,11 @@
 //! Checks a node's state after each phase of one simulation step, to find the phase that damaged
 //! it.
 //!
-//! The world's reference model cannot be used here, because it learns of newly committed entries
-//! only after the step. The probe keeps a copy, and extends it with each entry that the node
-//! applies.
+//! A run's reference model learns of newly committed entries only after the step. The probe
+//! therefore uses the model of an earlier, complete replay of the same run.
 
 use std::cell::RefCell;
+use std::rc::Rc;
 
 use quorate_core::boundary::Output;
 use quorate_core::error::RequestError;
@@ -16,8 +16,6 @@ use quorate_proto::{decode, etcdserverpb as pb};
 
 use super::damage::{Damage, Part};
 use crate::check::auth::is_auth_error;
-use crate::check::ledger::Ledger;
-use crate::check::members::MembershipHistory;
 use crate::run::start_panic_capture;
 use crate::world::World;
 
@@ -27,8 +25,7 @@ thread_local! {
 }
 
 struct Probe {
-    ledger: Ledger,
-    history: MembershipHistory,
+    finished: Rc<World>,
     /// The members whose memory must match the reference model.
     comparable: Vec<MemberId>,
     /// The store's revision when the latest phase started.
@@ -43,6 +40,7 @@ pub(super) struct ObservedPhase {
     pub(super) phase: Phase,
     /// The entry that the phase applied.
     pub(super) entry: Option<AppliedEntry>,
+    applied_before: u64,
     /// The damage that the node's state already had when the phase started.
     damage_before: Option<Damage>,
 }
@@ -52,9 +50,11 @@ pub(super) struct ObservedPhase {
 pub(super) struct AppliedEntry {
     pub(super) index: u64,
     pub(super) kind: EntryKind,
-    /// The reason for which only one of the two rejected the request, if any.
-    pub(super) dispute: Option<Dispute>,
-    pub(super) has_wrong_response: bool,
+    /// The reason for which the node or the model rejected the request, if any.
+    pub(super) rejection: Option<Rejection>,
+    /// Whether the node spread the request over several steps.
+    pub(super) is_split: bool,
+    has_wrong_response: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,27 +65,31 @@ pub(super) enum EntryKind {
     Auth,
     Alarm,
     Membership,
+    /// A member's attributes or the cluster's version.
+    Cluster,
     Empty,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Dispute {
+pub(super) enum Rejection {
     Permission,
+    /// The request had no effect on a member that builds no response, so it may have been denied.
+    PossiblyPermission,
     Lease,
+    Quota,
 }
 
 /// The phases of one simulation step, in order. Empty if no node ran in the step.
 #[derive(Debug, Default)]
 pub(super) struct Phases(Vec<ObservedPhase>);
 
-/// Starts observing the nodes of `world` on this thread, until [`end`] is called.
-pub(super) fn begin(world: &mut World) {
-    let (ledger, history) = world.copy_committed();
+/// Starts observing the nodes of `world` on this thread, until [`end`] is called. `finished` is the
+/// same run at a later step.
+pub(super) fn begin(world: &mut World, finished: &Rc<World>) {
     let mut comparable = world.members();
     comparable.retain(|member| world.must_match_model(*member));
     PROBE.set(Some(Probe {
-        ledger,
-        history,
+        finished: Rc::clone(finished),
         comparable,
         revision: 0,
         phases: Vec::new(),
@@ -112,19 +116,26 @@ impl Phases {
     pub(super) fn damaging(&self) -> Option<(&ObservedPhase, &Damage)> {
         let last = self.0.last()?.damage_before.as_ref()?;
         // These parts may be inconsistent in the middle of a step.
-        let is_transient = matches!(last.part, Part::Configuration | Part::Invariant(_));
-        if is_transient && self.interrupted().is_some() {
+        let is_transient = |part| matches!(part, Part::Configuration | Part::Invariant(_));
+        if is_transient(last.part) && self.interrupted().is_some() {
             return None;
         }
-        let has_it = |it: &ObservedPhase| {
-            let damage = it.damage_before.as_ref();
-            damage.is_some_and(|damage| damage.part == last.part)
+        // Damage to one part can spread to another, so any lasting damage counts.
+        let is_damaged = |it: &ObservedPhase| {
+            let part = it.damage_before.as_ref().map(|damage| damage.part);
+            part.is_some_and(|part| part == last.part || !is_transient(part))
         };
-        let culprit = self.0.iter().rposition(|it| !has_it(it))?;
-        Some((
-            &self.0[culprit],
-            self.0[culprit + 1].damage_before.as_ref()?,
-        ))
+        let culprit = self.0.iter().rposition(|it| !is_damaged(it))?;
+        let damage = self.0[culprit + 1].damage_before.as_ref()?;
+        Some((&self.0[culprit], damage))
+    }
+
+    /// Returns the last phase that applied an entry of this kind or installed a snapshot.
+    pub(super) fn last_to_change(&self, kind: EntryKind) -> Option<&ObservedPhase> {
+        let pairs = self.0.windows(2).rev();
+        let advanced = pairs.filter(|pair| pair[0].applied_before != pair[1].applied_before);
+        let mut phases = advanced.map(|pair| &pair[0]);
+        phases.find(|it| it.entry.as_ref().is_none_or(|entry| entry.kind == kind))
     }
 
     /// Returns the first phase that applied an entry and responded differently from the model.
@@ -144,34 +155,29 @@ impl Probe {
         if is_comparable {
             self.compare_last_entry(node, start.outputs);
         }
-        let committed = (&self.ledger, &self.history);
-        let damage = || Damage::of_node(start.member, node, committed);
+        let reference = self.finished.reference();
+        let damage = || Damage::of_node(start.member, node, reference);
         let damage_before = is_comparable.then(damage).flatten();
-        let entry = start.entry.as_ref().and_then(|entry| self.on_entry(entry));
+        if let Some(entry) = &start.entry
+            && reference.ledger.get(entry.index).map(|it| &it.entry) != Some(entry)
+        {
+            // The model has not applied this entry, so it proves nothing about the apply code.
+            self.comparable.clear();
+        }
         self.revision = node.view().revision().0;
         self.phases.push(ObservedPhase {
             member: start.member,
             phase: start.phase,
-            entry,
+            entry: start.entry.as_ref().map(|entry| AppliedEntry {
+                index: entry.index,
+                kind: EntryKind::of(entry),
+                rejection: None,
+                is_split: node.is_mid_request(),
+                has_wrong_response: false,
+            }),
+            applied_before: node.applied().0,
             damage_before,
         });
-    }
-
-    fn on_entry(&mut self, entry: &Entry) -> Option<AppliedEntry> {
-        if entry.index == self.ledger.last() + 1 {
-            self.history.push(entry);
-            self.ledger.push(entry.clone());
-        }
-        if self.ledger.get(entry.index)?.entry != *entry {
-            // Raft delivered the wrong entry, so applying it proves nothing about the apply code.
-            self.comparable.clear();
-        }
-        Some(AppliedEntry {
-            index: entry.index,
-            kind: EntryKind::of(entry),
-            dispute: None,
-            has_wrong_response: false,
-        })
     }
 
     /// If the previous phase applied a request, compares its outcome with the model's.
@@ -179,7 +185,8 @@ impl Probe {
         let Some(entry) = self.phases.last_mut().and_then(|it| it.entry.as_mut()) else {
             return;
         };
-        let committed = self.ledger.get(entry.index);
+        entry.is_split |= node.is_mid_request();
+        let committed = self.finished.reference().ledger.get(entry.index);
         let Some((id, expected)) = committed.and_then(|it| it.applied.as_ref()) else {
             return;
         };
@@ -190,23 +197,21 @@ impl Probe {
         // The model has no quota, so a member may always report that it is out of space.
         let differs = |it: &&_| *it != expected && **it != Err(RequestError::NoSpace);
         entry.has_wrong_response = response.as_ref().is_some_and(differs);
-        let errors = response.into_iter().chain([expected]);
-        let mut disputes = errors.filter_map(|it| Dispute::of(it.as_ref().err()?));
-        // Only the proposer builds a response. On another member, a write without any effect is the
-        // only sign of a denial.
+        let mut results = response.into_iter().chain([expected]);
         let may_be_denied = response.is_none()
             && node.view().revision().0 == self.revision
             && node.auth().is_enabled();
-        entry.dispute = disputes
-            .next()
-            .or(may_be_denied.then_some(Dispute::Permission));
+        entry.rejection = results
+            .find_map(|it| Rejection::of(it.as_ref().err()?))
+            .or(may_be_denied.then_some(Rejection::PossiblyPermission));
     }
 }
 
-impl Dispute {
+impl Rejection {
     fn of(error: &RequestError) -> Option<Self> {
         match error {
             RequestError::LeaseNotFound | RequestError::LeaseExist => Some(Self::Lease),
+            RequestError::NoSpace => Some(Self::Quota),
             error => is_auth_error(error).then_some(Self::Permission),
         }
     }
@@ -235,9 +240,45 @@ impl EntryKind {
         } else if is_lease {
             Self::Lease
         } else if is_cluster {
-            Self::Membership
+            Self::Cluster
         } else {
             Self::Auth
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cause::origin::run_while;
+    use crate::options::Case;
+    use crate::run::catch_panics;
+
+    #[test]
+    fn no_phase_of_a_correct_run_is_blamed() {
+        catch_panics();
+        let mut entries = 0;
+        for case in (0..20).map(Case::sample) {
+            let is_short = |world: &World| world.events() < 10_000;
+            let finished = run_while(&case, |world| is_short(world)).1;
+            let (finished, mut steps) = (Rc::new(finished.unwrap()), 0_u64);
+            let (failure, _) = run_while(&case, |world| {
+                let phases = end();
+                let blamed = phases
+                    .damaging()
+                    .map(|(phase, damage)| (phase, Some(damage)));
+                let blamed = blamed.or(phases.with_wrong_response().map(|phase| (phase, None)));
+                assert!(blamed.is_none(), "{blamed:?}");
+                entries += phases.0.iter().filter(|it| it.entry.is_some()).count();
+                steps += 1;
+                if steps.is_multiple_of(61) {
+                    begin(world, &finished);
+                }
+                is_short(world)
+            });
+            end();
+            assert_eq!(failure, None, "seed {}", case.seed);
+        }
+        assert!(entries > 100, "only {entries} entries were observed");
     }
 }

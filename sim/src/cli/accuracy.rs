@@ -165,38 +165,47 @@ fn summarize(rows: &[Row<'_>]) -> bool {
 /// report is wrong, or if too few are right.
 pub(super) fn check_modules(targets: &[BugTarget], seeds_max: u64, jobs: usize) -> ExitCode {
     emit(format_args!(
-        "bug  verdict  {:<36}  {:<21}  phase (evidence)",
+        "bug  verdict  {:<36}  {:<27}  phase (evidence)",
         "actual file", "named modules"
     ));
-    let verdicts = parallel_map(jobs, targets.len() as u64, |index| {
+    let results = parallel_map(jobs, targets.len() as u64, |index| {
         let target = &targets[index as usize];
         let (id, bug) = (target.exhibit.id, target.exhibit.bug);
         let detection = target.find_failure(SEARCH_SEED_STRIDE, seeds_max);
         let events_max = budget::events_in(MODULES_SHRINK_LIMIT);
         let Some(both) = detection.and_then(|it| target.attribute(&it, events_max)) else {
             emit(format_args!("{id}  no reproducible failure found"));
-            return Verdict::Unknown;
+            return (Verdict::Unknown, 0);
         };
         let worse = both.iter().max_by_key(|it| Verdict::of(it, bug));
         let worse = worse.expect("there are two attributions");
         let verdict = Verdict::of(worse, bug);
         let modules: Vec<_> = worse.modules.iter().map(|it| it.name()).collect();
         emit(format_args!(
-            "{id}  {:<7}  {:<36}  {:<21}  {} ({})",
+            "{id}  {:<7}  {:<36}  {:<27}  {} ({}: {})",
             format!("{verdict:?}").to_lowercase(),
             site(bug),
             modules.join(", "),
             worse.phase.unwrap_or("unknown"),
             worse.basis,
+            worse.origin.damage.checker,
         ));
-        verdict
+        (verdict, modules.len())
     });
-    let [right, unknown, wrong] = [Verdict::Right, Verdict::Unknown, Verdict::Wrong]
-        .map(|verdict| verdicts.iter().filter(|it| **it == verdict).count());
+    let count = |verdict| results.iter().filter(|it| it.0 == verdict).count();
+    let (first, named) = (count(Verdict::First), count(Verdict::Named));
+    let (right, unknown, wrong) = (
+        first + named,
+        count(Verdict::Unknown),
+        count(Verdict::Wrong),
+    );
+    let modules: usize = results.iter().map(|it| it.1).sum();
     emit(format_args!(
-        "{right} right, {unknown} unknown, {wrong} wrong"
+        "{right} right ({first} named first), {unknown} unknown, {wrong} wrong; {:.1} modules per \
+         answer",
+        modules as f64 / (right + wrong).max(1) as f64
     ));
-    exit_code(wrong == 0 && right * 100 >= verdicts.len() * RIGHT_PERCENT_MIN)
+    exit_code(wrong == 0 && right * 100 >= results.len() * RIGHT_PERCENT_MIN)
 }
 
 /// Tests the grouping of failures by cause. Injects each bug in `targets` to collect failing runs,

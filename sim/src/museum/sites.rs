@@ -9,8 +9,10 @@ use crate::cause::Attribution;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Verdict {
-    /// A named module contains the bug.
-    Right,
+    /// The first named module contains the bug.
+    First,
+    /// Another named module contains the bug.
+    Named,
     /// No module was named.
     Unknown,
     /// No named module contains the bug.
@@ -21,12 +23,11 @@ impl Verdict {
     /// Judges the attribution of a failure that `bug` caused.
     pub fn of(attribution: &Attribution, bug: Bug) -> Self {
         let modules = &attribution.modules;
-        if modules.is_empty() {
-            Self::Unknown
-        } else if modules.iter().any(|it| it.contains(site(bug))) {
-            Self::Right
-        } else {
-            Self::Wrong
+        match modules.iter().position(|it| it.contains(site(bug))) {
+            Some(0) => Self::First,
+            Some(_) => Self::Named,
+            None if modules.is_empty() => Self::Unknown,
+            None => Self::Wrong,
         }
     }
 }

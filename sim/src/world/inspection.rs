@@ -1,19 +1,37 @@
 //! Gives failure analysis access to the members and the reference model during a replay. Nothing
 //! here changes the course of the run.
 
+use quorate_core::checkpoint::{self, Contents, DATABASE};
 use quorate_core::node::{Node, PhaseStart};
 use quorate_core::types::MemberId;
 
 use super::World;
+use super::event::Event;
 use crate::check::Violation;
+use crate::check::addresses::Addresses;
 use crate::check::ledger::Ledger;
 use crate::check::members::MembershipHistory;
-use crate::model::Model;
+
+/// The committed log, and the state that it produces at each of its indexes.
+#[derive(Clone, Copy)]
+pub(crate) struct Reference<'w> {
+    pub(crate) ledger: &'w Ledger,
+    pub(crate) history: &'w MembershipHistory,
+    pub(crate) addresses: &'w Addresses,
+}
 
 impl World {
+    pub(crate) fn reference(&self) -> Reference<'_> {
+        Reference {
+            ledger: &self.checks.ledger,
+            history: &self.checks.raft.history,
+            addresses: &self.checks.raft.addresses,
+        }
+    }
+
     /// Returns the member's node, or `None` if the member is not running.
     pub(crate) fn node(&self, member: MemberId) -> Option<&Node> {
-        Some(&self.machines[&member].process.as_ref()?.node)
+        Some(&self.machines.get(&member)?.process.as_ref()?.node)
     }
 
     /// Returns whether the member's memory must match the reference model, because no injected
@@ -32,27 +50,24 @@ impl World {
         }
     }
 
-    /// Returns the committed log and the membership at each of its indexes.
-    pub(crate) fn committed(&self) -> (&Ledger, &MembershipHistory) {
-        (&self.checks.ledger, &self.checks.raft.history)
-    }
-
-    /// Returns a copy of [`Self::committed`].
-    pub(crate) fn copy_committed(&self) -> (Ledger, MembershipHistory) {
-        let (ledger, history) = self.committed();
-        let initial: Vec<_> = history.at(0).voters.iter().copied().collect();
-        let mut history = MembershipHistory::new(&initial);
-        let mut copy = Ledger::new(Model::new(self.setup.lease_config().ttl_min));
-        for committed in (1..).map_while(|index| ledger.get(index)) {
-            history.push(&committed.entry);
-            copy.push(committed.entry.clone());
-        }
-        (copy, history)
+    /// Returns whether the next step runs the offline tools on a copy of a disk.
+    pub(crate) fn is_drill_next(&self) -> bool {
+        matches!(self.queue.peek(), Some(Event::Drill))
     }
 
     /// Returns the newest term that the member has synced to its WAL.
     pub(crate) fn synced_term(&self, member: MemberId) -> u64 {
         self.checks.raft.shadow(member).hard_state.term
+    }
+
+    /// Returns the metadata in the member's durable checkpoint, if there is one that no injected
+    /// fault can have altered.
+    pub(crate) fn checkpoint_contents(&self, member: MemberId) -> Option<Contents> {
+        if self.checks.corruption.any_altered() {
+            return None;
+        }
+        let disk = self.machines[&member].disk.durable_copy_of(DATABASE);
+        Some(checkpoint::load(disk.read_file(DATABASE)?).ok()?.contents)
     }
 
     /// Runs the part of [`Self::inspect`] that checks the member's WAL.

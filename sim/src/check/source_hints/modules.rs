@@ -1,154 +1,120 @@
-//! The modules that a failure report can name, and their source files.
+//! The modules that a failure report can name.
 
 use std::fmt;
 
-const CORE: &str = "core/src/";
-
-/// A directory of the core, together with the files elsewhere that do the same job.
+/// A top-level module of the core, and optionally the file in it that is most likely involved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Module {
-    name: &'static str,
-    paths: &'static [&'static str],
+    pub(super) path: &'static str,
+    file: Option<&'static str>,
 }
 
-const fn module(name: &'static str, paths: &'static [&'static str]) -> Module {
-    Module { name, paths }
+const fn module(path: &'static str) -> Module {
+    Module { path, file: None }
 }
 
-pub(crate) const APPLY: Module = module(
-    "apply",
-    &[
-        "core/src/apply",
-        "core/src/node/applying.rs",
-        "core/src/node/backlog.rs",
-    ],
-);
-pub(crate) const AUTH: Module = module("auth", &["core/src/auth"]);
-pub(crate) const BACKUP: Module = module("backup", &["lib/backup"]);
-pub(crate) const CHECKPOINT: Module = module(
-    "checkpoint",
-    &[
-        "core/src/checkpoint",
-        "core/src/node/checkpoints.rs",
-        "core/src/node/snapshots.rs",
-        "core/src/apply/restore.rs",
-    ],
-);
-pub(crate) const CONSENSUS: Module = module(
-    "consensus",
-    &["core/src/consensus", "core/src/node/leadership.rs"],
-);
-pub(crate) const CORRUPTION: Module = module(
-    "corruption",
-    &["core/src/corruption.rs", "core/src/node/corruption.rs"],
-);
-pub(crate) const LEASE: Module = module(
-    "lease",
-    &[
-        "core/src/lease",
-        "core/src/node/leases.rs",
-        "core/src/node/queries.rs",
-    ],
-);
-pub(crate) const MEMBER: Module = module(
-    "member",
-    &[
-        "core/src/member",
-        "core/src/node/membership.rs",
-        "core/src/node/announcer.rs",
-    ],
-);
-pub(crate) const MVCC: Module = module("mvcc", &["core/src/mvcc"]);
-pub(crate) const NODE: Module = module("node", &["core/src/node"]);
-pub(crate) const OFFLINE: Module = module(
-    "offline",
-    &["core/src/offline", "core/src/node/force_new_cluster.rs"],
-);
-pub(crate) const POLICY: Module =
-    module("policy", &["core/src/policy", "core/src/node/policies.rs"]);
-pub(crate) const READS: Module = module("reads", &["core/src/node/reads.rs"]);
-pub(crate) const REPLICA: Module =
-    module("replica", &["core/src/replica", "core/src/node/recover.rs"]);
-pub(crate) const REQUEST: Module =
-    module("request", &["core/src/request", "core/src/request_ids.rs"]);
-pub(crate) const WAL: Module = module("wal", &["core/src/wal"]);
-pub(crate) const WATCH: Module = module("watch", &["core/src/watch"]);
+pub(crate) const APPLY: Module = module("core/src/apply");
+pub(crate) const AUTH: Module = module("core/src/auth");
+pub(crate) const CHECKPOINT: Module = module("core/src/checkpoint");
+pub(crate) const CONSENSUS: Module = module("core/src/consensus");
+pub(crate) const CORRUPTION: Module = module("core/src/corruption.rs");
+pub(crate) const LEASE: Module = module("core/src/lease");
+pub(crate) const MEMBER: Module = module("core/src/member");
+pub(crate) const MVCC: Module = module("core/src/mvcc");
+pub(crate) const NODE: Module = module("core/src/node");
+pub(crate) const OFFLINE: Module = module("core/src/offline");
+pub(crate) const POLICY: Module = module("core/src/policy");
+pub(crate) const REPLICA: Module = module("core/src/replica");
+pub(crate) const REQUEST: Module = module("core/src/request");
+pub(crate) const REQUEST_IDS: Module = module("core/src/request_ids.rs");
+pub(crate) const WAL: Module = module("core/src/wal");
+pub(crate) const WATCH: Module = module("core/src/watch");
 
-const ALL: [Module; 17] = [
-    APPLY, AUTH, BACKUP, CHECKPOINT, CONSENSUS, CORRUPTION, LEASE, MEMBER, MVCC, NODE, OFFLINE,
-    POLICY, READS, REPLICA, REQUEST, WAL, WATCH,
+#[rustfmt::skip]
+const ALL: [Module; 16] = [
+    APPLY, AUTH, CHECKPOINT, CONSENSUS, CORRUPTION, LEASE, MEMBER, MVCC, NODE, OFFLINE, POLICY,
+    REPLICA, REQUEST, REQUEST_IDS, WAL, WATCH,
 ];
 
+// Every feature has a part in the node, and some have a distinct part in another module.
+pub(crate) const APPLY_RECONCILE: Module = APPLY.at("reconcile.rs");
+pub(crate) const APPLY_RESTORE: Module = APPLY.at("restore.rs");
+pub(crate) const NODE_ANNOUNCER: Module = NODE.at("announcer.rs");
+pub(crate) const NODE_APPLYING: Module = NODE.at("applying.rs");
+pub(crate) const NODE_BATCHING: Module = NODE.at("batching.rs");
+pub(crate) const NODE_CHECKPOINTS: Module = NODE.at("checkpoints.rs");
+pub(crate) const NODE_CORRUPTION: Module = NODE.at("corruption.rs");
+pub(crate) const NODE_FORCE_NEW_CLUSTER: Module = NODE.at("force_new_cluster.rs");
+pub(crate) const NODE_LEADERSHIP: Module = NODE.at("leadership.rs");
+pub(crate) const NODE_LEASES: Module = NODE.at("leases.rs");
+pub(crate) const NODE_LIFECYCLE: Module = NODE.at("lifecycle.rs");
+pub(crate) const NODE_MEMBERSHIP: Module = NODE.at("membership.rs");
+pub(crate) const NODE_POLICIES: Module = NODE.at("policies.rs");
+pub(crate) const NODE_PROPOSALS: Module = NODE.at("proposals.rs");
+pub(crate) const NODE_QUERIES: Module = NODE.at("queries.rs");
+pub(crate) const NODE_READS: Module = NODE.at("reads.rs");
+pub(crate) const NODE_RECOVER: Module = NODE.at("recover.rs");
+pub(crate) const NODE_SNAPSHOTS: Module = NODE.at("snapshots.rs");
+pub(crate) const NODE_UPKEEP: Module = NODE.at("upkeep.rs");
+pub(crate) const REPLICA_OFFLOAD: Module = REPLICA.at("offload");
+
 impl Module {
-    /// Returns the module with the most specific path that covers `file`, which is relative to the
-    /// repository's root.
-    pub fn of_file(file: &str) -> Option<Self> {
-        let covering = ALL.into_iter().filter_map(|module| {
-            let path = module.paths.iter().find(|path| file.starts_with(**path))?;
-            Some((path.len(), module))
-        });
-        covering.max_by_key(|(length, _)| *length).map(|it| it.1)
-    }
+    /// A report names at most this many modules. A longer list would not narrow the search.
+    pub const NAMED_MAX: usize = 3;
 
-    /// A short name, such as `wal`.
-    pub fn name(self) -> &'static str {
-        self.name
-    }
-
-    /// The module's directories and files, relative to the repository's root.
-    pub fn paths(self) -> &'static [&'static str] {
-        self.paths
-    }
-
-    /// Returns whether `file` is under one of [`Self::paths`].
-    pub fn contains(self, file: &str) -> bool {
-        self.paths.iter().any(|path| file.starts_with(path))
-    }
-
-    /// Returns the module that supplies most of this module's input. Bad input from that module can
-    /// fail an assertion in this one.
-    pub(crate) fn supplier(self) -> Self {
-        match self.name {
-            "auth" | "lease" | "member" | "mvcc" => APPLY,
-            "apply" | "checkpoint" | "watch" => MVCC,
-            "offline" | "wal" => REPLICA,
-            "replica" => WAL,
-            "node" | "reads" => CONSENSUS,
-            _ => NODE,
+    const fn at(self, file: &'static str) -> Self {
+        Self {
+            file: Some(file),
+            ..self
         }
+    }
+
+    /// Returns the module that contains `file`, a path relative to the repository's root.
+    pub(crate) fn of_file(file: &str) -> Option<Self> {
+        ALL.into_iter().find(|module| module.contains(file))
+    }
+
+    /// The module's name, such as `wal`.
+    pub fn name(self) -> &'static str {
+        let name = self.path.trim_start_matches("core/src/");
+        name.trim_end_matches(".rs")
+    }
+
+    /// The most specific path that is known, relative to the repository's root.
+    pub fn path(self) -> String {
+        match self.file {
+            Some(file) => format!("{}/{file}", self.path),
+            None => self.path.to_owned(),
+        }
+    }
+
+    /// Returns whether `file`, a path relative to the repository's root, is in this module. The path
+    /// may end in a line number.
+    pub fn contains(self, file: &str) -> bool {
+        let rest = file.strip_prefix(self.path);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', ':']))
     }
 }
 
-/// Prints the paths, as in "core/src/lease (with node/leases.rs)".
+/// Prints the module, as in "core/src/node (leases.rs)".
 impl fmt::Display for Module {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.paths[0])?;
-        let others = self.paths[1..].iter().map(|it| it.trim_start_matches(CORE));
-        match others.collect::<Vec<_>>().join(", ").as_str() {
-            "" => Ok(()),
-            others => write!(f, " (with {others})"),
+        match self.file {
+            Some(file) => write!(f, "{} ({file})", self.path),
+            None => f.write_str(self.path),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
     #[test]
-    fn all_paths_exist() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        for path in ALL.iter().flat_map(|module| module.paths) {
-            assert!(root.join(path).exists(), "{path} does not exist");
-        }
-    }
-
-    #[test]
-    fn a_file_belongs_to_its_most_specific_module() {
-        assert_eq!(Module::of_file("core/src/node/leases.rs"), Some(LEASE));
-        assert_eq!(Module::of_file("core/src/node/mod.rs"), Some(NODE));
+    fn a_file_belongs_to_its_top_level_module() {
+        assert_eq!(Module::of_file("core/src/node/leases.rs:1:2"), Some(NODE));
+        let ids = Module::of_file("core/src/request_ids.rs:1:2");
+        assert_eq!(ids.map(Module::name), Some("request_ids"));
         assert_eq!(Module::of_file("sim/src/run.rs"), None);
     }
 }
