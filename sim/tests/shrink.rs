@@ -2,13 +2,14 @@
 #![cfg(feature = "museum")]
 
 use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_core::museum::{Bug, find, inject, with_trigger_limit};
-use quorate_sim::budget::events_in;
-use quorate_sim::cause::{Cause, Origin};
+use quorate_sim::budget::{self, Budget, events_in};
+use quorate_sim::cause::{Attribution, Cause, Origin};
 use quorate_sim::check::Property;
-use quorate_sim::museum::{BugTarget, Grouping, SEARCH_SEED_STRIDE};
+use quorate_sim::museum::{BugTarget, Grouping, SEARCH_SEED_STRIDE, site};
 use quorate_sim::options::{Case, Options};
 use quorate_sim::run::{catch_panics, run_scenario};
 use quorate_sim::scenario::{Scenario, write};
@@ -153,6 +154,49 @@ fn inspections_detect_damage_in_wal_rows_indexes_and_watches() {
 }
 
 #[test]
+fn attribution_names_the_phase_and_the_module_of_a_bug() {
+    catch_panics();
+    for (bug, phase, basis) in [
+        ("B04", "read index", "elimination"),
+        ("B17", "WAL write", "damage"),
+        ("B28", "apply of a lease entry", "damage"),
+        ("B32", "compaction", "damage"),
+    ] {
+        let search = bug_searches(&[bug]).remove(0);
+        let find = |seed| search.with_bug(|| Attribution::find(&search.case(seed)));
+        let found = (0..500).find_map(find).expect(bug);
+        assert_eq!((found.phase, found.basis), (Some(phase), basis), "{bug}");
+        let file = site(search.exhibit.bug);
+        assert!(found.modules.iter().any(|it| it.contains(file)), "{found}");
+    }
+}
+
+#[test]
+fn a_bug_outside_the_core_is_attributed_to_no_module() {
+    catch_panics();
+    let search = bug_searches(&["B39"]).remove(0);
+    let find = |seed| search.with_bug(|| Attribution::find(&search.case(seed)));
+    let found = (0..500).find_map(find).unwrap();
+    assert!(
+        found.to_string().ends_with("the module is unknown"),
+        "{found}"
+    );
+}
+
+#[test]
+fn attribution_stops_in_the_middle_of_a_replay() {
+    catch_panics();
+    let search = bug_searches(&["B17"]).remove(0);
+    let catch = search.find_failure(0, 50).unwrap();
+    let (polls, before) = (AtomicU64::new(0), budget::spent());
+    let is_stopped = || polls.fetch_add(1, Ordering::Relaxed) >= 10;
+    let budget = Budget::new(u64::MAX, &is_stopped);
+    let found = search.with_bug(|| Attribution::find_within(&search.case(catch.seed), budget));
+    assert!(found.is_none());
+    assert!(budget::spent() - before < catch.events, "{catch:?}");
+}
+
+#[test]
 fn unwritable_output_directory_is_reported() {
     let out = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml/not-a-directory");
     let (code, text) = simulate("run --museum B06 --seed 0 --json --shrink-limit 1s", out);
@@ -260,12 +304,20 @@ fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
 #[test]
 fn many_unanalyzed_failures_share_one_report_that_says_so() {
     let out = concat!(env!("CARGO_TARGET_TMPDIR"), "/unanalyzed-failures");
-    let run = "run --museum B11 --seeds 0..16 --no-shrink";
+    let run = "run --museum B11 --seeds 0..16 --no-shrink --jobs 1";
     let (code, text) = simulate(run, out);
     assert_eq!(code, Some(1), "{text}");
     let [anomaly, evidence, faults, hint, command] = headline(&text);
     assert!(faults.starts_with("unknown"), "{text}");
-    assert!(hint.contains("a hint"), "{text}");
+    assert!(
+        hint.contains("recovery: core/src/node (recover.rs)"),
+        "{text}"
+    );
+    let build = detail(&text, "Simulator:");
+    assert!(
+        command.ends_with(&format!("--found-with {build}")),
+        "{text}"
+    );
     let seeds = detail(&text, "Failing seeds:");
     assert!(seeds.split(", ").count() > 4, "{text}");
     assert_eq!(text.matches(anomaly).count(), 1, "{text}");
@@ -277,9 +329,14 @@ fn many_unanalyzed_failures_share_one_report_that_says_so() {
     let mut lines = json
         .lines()
         .map(|line| serde_json::from_str(line).expect(line));
-    let first = lines.find_map(|line: serde_json::Value| line.get("headline").cloned());
+    let first = lines.find(|line: &serde_json::Value| line.get("headline").is_some());
     let first = first.unwrap();
-    assert!(text.contains(first.as_str().unwrap()), "{first}");
+    assert!(
+        text.contains(first["headline"].as_str().unwrap()),
+        "{first}"
+    );
+    assert_eq!(first["diagnosis"]["module"], "node", "{first}");
+    assert_eq!(first["simulator"], build, "{first}");
 }
 
 #[test]

@@ -18,7 +18,6 @@ use quorate_sim::version;
 
 use super::case_source::CaseSource;
 use super::explain::explain;
-use super::failures::Failed;
 use super::limit::Limit;
 use super::output::{ProgressTimer, count, emit_field};
 
@@ -41,28 +40,27 @@ pub(super) fn directory(out: &Path, source: &CaseSource, seed: u64) -> PathBuf {
     out.join(format!("{}-{seed}", source.name()))
 }
 
-/// Reruns a failing seed and writes its text and HTML reports, without minimizing the run or
-/// analyzing its cause. Returns the summary that starts the report, and either the directory of the
-/// reports or the reason why they could not be written.
-pub(super) fn write_initial_report(
-    out: &Path,
-    failed: &Failed<'_>,
-) -> (Headline, Result<PathBuf, String>) {
-    write_unminimized(out, failed, None)
+/// The report of a run that has not been minimized.
+#[derive(Clone)]
+pub(super) struct InitialReport {
+    pub(super) headline: Headline,
+    pub(super) attribution: Option<Attribution>,
+    /// The directory of the report's files, or the reason why they were not written.
+    pub(super) directory: Result<PathBuf, String>,
 }
 
-/// Like [`write_initial_report`], but includes the attribution of the failure, if there is one.
-pub(super) fn write_unminimized(
+/// Reruns a failing seed and writes its text and HTML reports, without minimizing the run.
+pub(super) fn write_initial_report(
     out: &Path,
-    failed: &Failed<'_>,
-    attribution: Option<&Attribution>,
-) -> (Headline, Result<PathBuf, String>) {
-    let (source, seed, failure) = (failed.source, failed.seed, &failed.failure);
+    (source, seed): (&CaseSource, u64),
+    failure: &Failure,
+    attribution: Option<Attribution>,
+) -> InitialReport {
     let (report, record) = record(|| source.run(seed, false));
     let command = source.repro(seed);
     let headline = Headline::new(failure, &record, &command);
     let headline = attribution
-        .into_iter()
+        .iter()
         .fold(headline, Headline::with_attribution);
     let directory = directory(out, source, seed);
     let write = || {
@@ -70,7 +68,7 @@ pub(super) fn write_unminimized(
             return Err(io::Error::other("the seed passed when it was rerun"));
         }
         fs::create_dir_all(&directory)?;
-        let details = preamble(attribution) + &text::first_look(failure, &record);
+        let details = preamble(attribution.as_ref()) + &text::first_look(failure, &record);
         let schedule = explain(source, seed);
         let shrink = source.command(&format!("shrink {seed}"));
         let report = format!(
@@ -90,7 +88,11 @@ pub(super) fn write_unminimized(
         page::write_with_headline(&directory.join(HTML_REPORT), &html, &headline)
     };
     let written = write().map_err(|error| write_error(&directory, &error));
-    (headline, written.map(|()| directory))
+    InitialReport {
+        directory: written.map(|()| directory),
+        headline,
+        attribution,
+    }
 }
 
 /// Returns the lines of a text report that directly follow its summary.
@@ -145,13 +147,17 @@ pub(super) fn headline_of(minimized: &Failing, file: &Path) -> Headline {
 }
 
 /// Attributes the failure of a minimized run, and analyzes its cause as far as `limit` allows.
-pub(super) fn analyze(minimized: &Failing, jobs: usize, limit: Limit) -> (Cause, Attribution) {
-    let attribution = Attribution::find(&minimized.case);
-    let attribution = attribution.expect("a failing case fails again when it is replayed");
+/// Returns `None` if the time is too short even for the attribution.
+pub(super) fn analyze(
+    minimized: &Failing,
+    jobs: usize,
+    limit: Limit,
+) -> Option<(Cause, Attribution)> {
+    let attribution = limit.apply(|budget| Attribution::find_within(&minimized.case, budget))?;
     let origin = attribution.origin.clone();
     // Leave some of the limit for recording the run and writing its reports.
     let find = |budget: Budget<'_>| Cause::find_within(minimized, origin, jobs, budget);
-    (limit.share(80).apply(find), attribution)
+    Some((limit.share(80).apply(find), attribution))
 }
 
 /// Shrinks `failing` until `limit` is reached or the user presses Ctrl-C. Prints progress on stderr.

@@ -17,14 +17,16 @@ use super::{artifacts, emit, interrupt};
 
 /// The time allowed for minimizing one run, however large `--shrink-limit` is.
 const SHRINK_LIMIT_PER_GROUP: Duration = Duration::from_secs(60);
-/// The percentage of `--shrink-limit` that grouping may use.
+/// The percentage of `--shrink-limit` after which no further run starts. The rest is for the runs in
+/// progress and for writing reports.
+const ANALYSIS_PERCENT: u32 = 90;
+/// The percentage of the limit after which no further failure is grouped.
 const GROUPING_PERCENT: u32 = 25;
 /// The percentage of the remaining limit that a group may use if other groups follow it. The groups
 /// are analyzed from largest to smallest.
 const GROUP_PERCENT: u32 = 60;
 /// The percentage of a group's limit that minimizing may use.
 const SHRINK_PERCENT: u32 = 65;
-const LIMIT_REACHED: &str = "--shrink-limit was reached";
 
 /// Failures with the same origin.
 struct Group {
@@ -48,10 +50,9 @@ struct Analysis {
 }
 
 /// Groups the failures by cause, and writes a report for the first seed of each group. Failures that
-/// cannot be replayed within `time` belong to no group.
-fn analyze(failures: &[Failed<'_>], out: &Path, time: Duration) -> Vec<Group> {
-    let limit = Limit::new(time);
-    let attributions = attribute(failures, limit.share(GROUPING_PERCENT));
+/// cannot be replayed within `limit` belong to no group.
+fn analyze(failures: &[Failed<'_>], out: &Path, limit: Limit) -> Vec<Group> {
+    let attributions = attribute(failures, limit);
     let groups = group(
         attributions
             .iter()
@@ -67,9 +68,7 @@ fn analyze(failures: &[Failed<'_>], out: &Path, time: Duration) -> Vec<Group> {
             failures: group.failures,
         }
     });
-    let groups = groups.collect();
-    limit::report_timeout("--shrink-limit");
-    groups
+    groups.collect()
 }
 
 /// Groups the failures by cause, analyzes each group, and returns one printable [`Finding`] per
@@ -77,7 +76,8 @@ fn analyze(failures: &[Failed<'_>], out: &Path, time: Duration) -> Vec<Group> {
 pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, time: Duration) -> Vec<Finding<'a>> {
     let mut ungrouped: BTreeMap<_, _> = failed.iter().enumerate().collect();
     let mut findings = Vec::new();
-    for group in analyze(failed, out, time) {
+    let limit = Limit::new(time);
+    for group in analyze(failed, out, limit.share(ANALYSIS_PERCENT)) {
         let seeds = group.failures.iter().filter_map(|it| ungrouped.remove(it));
         let seeds: Vec<_> = seeds.collect();
         findings.push(match group.analysis {
@@ -93,37 +93,39 @@ pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, time: Duration) -> 
                 directory: Ok(it.file.parent().unwrap_or(out).to_owned()),
                 seeds,
             },
-            Err(reason) => Finding::unanalyzed(seeds, Some(group.attribution), out, &reason),
+            Err(reason) => limit.apply(|budget| {
+                Finding::unanalyzed(seeds, Some(group.attribution), out, &reason, budget)
+            }),
         });
     }
     let reason = match interrupt::is_requested() {
         true => "interrupted",
         false => "the seed passed when it was rerun, or --shrink-limit was reached",
     };
-    findings.extend(by_property(ungrouped.into_values(), out, reason));
+    findings
+        .extend(limit.apply(|budget| by_property(ungrouped.into_values(), out, reason, budget)));
+    limit::report_timeout("--shrink-limit");
     findings
 }
 
 /// Analyzes the failures and prints one JSON object per cause.
 pub(super) fn print_json(failures: &[Failed<'_>], out: &Path, time: Duration) {
-    for group in analyze(failures, out, time) {
+    for group in analyze(failures, out, Limit::new(time).share(ANALYSIS_PERCENT)) {
         emit(to_json(&group, failures));
     }
+    limit::report_timeout("--shrink-limit");
 }
 
-/// Replays the failures in order until `limit` is reached, to find where each first went wrong.
+/// Replays the failures in order until their share of `limit` is spent, to find where each first went wrong.
 /// The keys of the result are indexes into `failures`.
 fn attribute(failures: &[Failed<'_>], limit: Limit) -> BTreeMap<usize, Attribution> {
     if failures.len() > 1 {
         let count = failures.len();
         eprintln!("grouping {count} failures by cause (Ctrl-C to stop early)");
     }
-    let found = limit.apply(|budget| {
-        budget.map(cores(), failures.len() as u64, |number| {
-            let failed = &failures[number as usize];
-            Attribution::find(&failed.source.case(failed.seed))
-        })
-    });
+    let attribute = |number: u64| limit.apply(|budget| failures[number as usize].attribute(budget));
+    let share = limit.share(GROUPING_PERCENT);
+    let found = share.apply(|budget| budget.map(cores(), failures.len() as u64, attribute));
     let numbered = found.into_iter().enumerate();
     numbered
         .filter_map(|(number, it)| Some((number, it?)))
@@ -134,11 +136,8 @@ fn attribute(failures: &[Failed<'_>], limit: Limit) -> BTreeMap<usize, Attributi
 /// regression test, a text report and an HTML report to `out`.
 fn analyze_failure(failed: &Failed<'_>, out: &Path, limit: Limit) -> Result<Analysis, String> {
     let (source, seed) = (failed.source, failed.seed);
-    if interrupt::is_requested() {
-        return Err("interrupted".to_owned());
-    }
     if limit.apply(|budget| budget.is_spent()) {
-        return Err(LIMIT_REACHED.to_owned());
+        return Err(why_stopped().to_owned());
     }
     let name = source.describe(seed);
     eprintln!("minimizing {name} (Ctrl-C to stop early)");
@@ -148,7 +147,7 @@ fn analyze_failure(failed: &Failed<'_>, out: &Path, limit: Limit) -> Result<Anal
         Failing::find_within(source.case(seed), &failed.failure, budget).ok_or_else(|| match budget
             .is_spent()
         {
-            true => LIMIT_REACHED,
+            true => why_stopped(),
             false => "the failure does not recur when the run is written as a scenario",
         })
     })?;
@@ -156,14 +155,13 @@ fn analyze_failure(failed: &Failed<'_>, out: &Path, limit: Limit) -> Result<Anal
     let smallest = artifacts::shrink(failing, cores(), shrink_limit);
     let directory = artifacts::directory(out, source, seed);
     let write_error = |error| artifacts::write_error(&directory, &error);
-    if interrupt::is_requested() {
+    let Some((cause, attribution)) = artifacts::analyze(&smallest, cores(), limit) else {
         let file = artifacts::write_minimized(&directory, &smallest).map_err(write_error)?;
+        let (reason, file) = (why_stopped(), file.display());
         return Err(format!(
-            "interrupted; the smallest failing scenario so far is {}",
-            file.display()
+            "{reason}; the smallest failing scenario so far is {file}"
         ));
-    }
-    let (cause, attribution) = artifacts::analyze(&smallest, cores(), limit);
+    };
     let faults = source.resolve(seed).options.plan.len();
     let results = (&cause, &attribution);
     let written =
@@ -179,6 +177,13 @@ fn analyze_failure(failed: &Failed<'_>, out: &Path, limit: Limit) -> Result<Anal
     })
 }
 
+fn why_stopped() -> &'static str {
+    match interrupt::is_requested() {
+        true => "interrupted",
+        false => "--shrink-limit was reached",
+    }
+}
+
 fn to_json(group: &Group, failures: &[Failed<'_>]) -> Value {
     let seeds = group.failures.iter().map(|number| {
         let Failed { source, seed, .. } = &failures[*number];
@@ -190,7 +195,7 @@ fn to_json(group: &Group, failures: &[Failed<'_>]) -> Value {
     };
     line["failures"] = seeds.collect();
     line["origin"] = origin_to_json(&attribution.origin);
-    line["diagnosis"] = attribution_to_json(attribution);
+    line["diagnosis"] = super::json::diagnosis(attribution);
     line["simulator"] = version::current().into();
     line["timed_out"] = limit::has_timed_out().into();
     line
@@ -208,17 +213,6 @@ fn analysis_to_json(analysis: &Analysis) -> Value {
         "smallest": analysis.file.display().to_string(),
         "repro": analysis.headline.command,
         "headline": analysis.headline.to_string(),
-    })
-}
-
-fn attribution_to_json(attribution: &Attribution) -> Value {
-    let modules = attribution.modules.iter();
-    json!({
-        "phase": attribution.phase,
-        "modules": modules.clone().map(|it| it.name()).collect::<Vec<_>>(),
-        "paths": modules.flat_map(|it| it.paths()).collect::<Vec<_>>(),
-        "basis": attribution.basis,
-        "reason": attribution.reason,
     })
 }
 

@@ -3,9 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_sim::budget::Budget;
 use quorate_sim::cause::{Attribution, Headline, text};
+use quorate_sim::record::Record;
 use quorate_sim::run::Failure;
 
+use super::artifacts::InitialReport;
 use super::case_source::CaseSource;
 use super::output::{count, emit_field, list};
 use super::{artifacts, emit};
@@ -21,6 +24,44 @@ pub(super) struct Failed<'a> {
     pub(super) source: &'a CaseSource,
     pub(super) seed: u64,
     pub(super) failure: Failure,
+    /// The report that was written as soon as the seed failed, if any.
+    pub(super) report: Option<InitialReport>,
+}
+
+impl Failed<'_> {
+    /// Replays the run to find the phase and the modules that caused its failure.
+    pub(super) fn attribute(&self, budget: Budget<'_>) -> Option<Attribution> {
+        Attribution::find_within(&self.source.case(self.seed), budget)
+    }
+
+    pub(super) fn write_report(
+        &self,
+        out: &Path,
+        attribution: Option<Attribution>,
+    ) -> InitialReport {
+        artifacts::write_initial_report(out, (self.source, self.seed), &self.failure, attribution)
+    }
+
+    /// Returns the best report that is possible without running the seed again.
+    fn report_without_rerun(&self, attribution: Option<Attribution>) -> InitialReport {
+        let mut report = self.report.clone().unwrap_or_else(|| {
+            let command = self.source.repro(self.seed);
+            InitialReport {
+                headline: Headline::new(&self.failure, &Record::default(), command),
+                attribution: None,
+                directory: Err("not written, because the analysis was stopped".to_owned()),
+            }
+        });
+        if let Some(attribution) = attribution {
+            report.headline = report.headline.with_attribution(&attribution);
+            report.attribution = Some(attribution);
+        }
+        report
+    }
+
+    fn is_attributed(&self) -> bool {
+        self.report.iter().any(|it| it.attribution.is_some())
+    }
 }
 
 /// A group of failed runs that share one report, because they have the same cause or violate the
@@ -42,21 +83,33 @@ pub(super) struct Finding<'a> {
 impl<'a> Finding<'a> {
     /// Creates a `Finding` for `seeds`, a group of failing runs that share one report. Writes the
     /// report files for the first run as it is, without first reducing it to a minimal failing
-    /// case. `reason` tells the user why that step was skipped.
+    /// case. `reason` tells the user why that step was skipped. The run is not replayed once
+    /// `budget` is stopped.
     pub(super) fn unanalyzed(
         seeds: Vec<&'a Failed<'a>>,
         attribution: Option<Attribution>,
         out: &Path,
         reason: &str,
+        budget: Budget<'_>,
     ) -> Self {
-        let first = seeds[0];
-        let (headline, directory) = artifacts::write_unminimized(out, first, attribution.as_ref());
+        let mut first = seeds[0];
+        let attribution = attribution.or_else(|| {
+            let find = || first.attribute(budget);
+            (!first.is_attributed()).then(find).flatten()
+        });
+        if attribution.is_none() {
+            first = seeds.iter().find(|it| it.is_attributed()).unwrap_or(&first);
+        }
+        let report = match first.is_attributed() || budget.is_stopped() {
+            true => first.report_without_rerun(attribution),
+            false => first.write_report(out, attribution),
+        };
         Self {
-            headline,
-            attribution,
+            headline: report.headline,
+            attribution: report.attribution,
             rule: text::rule(&first.failure),
             minimized: format!("no ({reason})"),
-            directory,
+            directory: report.directory,
             seeds,
         }
     }
@@ -101,6 +154,7 @@ pub(super) fn by_property<'a>(
     failures: impl Iterator<Item = &'a Failed<'a>>,
     out: &Path,
     reason: &str,
+    budget: Budget<'_>,
 ) -> Vec<Finding<'a>> {
     let mut groups: Vec<Vec<&Failed<'_>>> = Vec::new();
     for failed in failures {
@@ -111,7 +165,7 @@ pub(super) fn by_property<'a>(
         }
     }
     groups.sort_by_key(|group| std::cmp::Reverse(group.len()));
-    let finding = |seeds| Finding::unanalyzed(seeds, None, out, reason);
+    let finding = |seeds| Finding::unanalyzed(seeds, None, out, reason, budget);
     groups.into_iter().map(finding).collect()
 }
 
@@ -137,7 +191,12 @@ pub(super) fn print(findings: &[Finding<'_>], is_verbose: bool) {
             Err(_) => finding.headline.command.clone(),
         };
         let anomaly = &finding.headline.anomaly;
-        emit(format_args!("  {anomaly}, {seeds}: {report}"));
+        let modules = finding.attribution.iter().flat_map(|it| &it.modules);
+        let modules = match modules.map(|it| it.name()).collect::<Vec<_>>() {
+            names if names.is_empty() => "module unknown".to_owned(),
+            names => format!("in {}", names.join(" or ")),
+        };
+        emit(format_args!("  {anomaly}, {modules}, {seeds}: {report}"));
     }
     emit("");
 }

@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use quorate_sim::cause::Headline;
+use quorate_sim::cause::Attribution;
 use quorate_sim::plan::KINDS;
 use quorate_sim::{points, version};
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::artifacts::InitialReport;
 use super::batch::FinishedRun;
 use super::case_source::CaseSource;
 use super::report::Summary;
 
-/// Returns the JSON line for one seed. `headline` is the summary from the seed's failure report, or
-/// `None` if no such report was written.
+/// Returns the JSON line for one seed. `initial` is the seed's failure report, if one was written.
 pub(crate) fn seed_line(
     source: &CaseSource,
     finished: &FinishedRun,
-    headline: Option<&Headline>,
+    initial: Option<&InitialReport>,
 ) -> String {
     let report = &finished.report;
     let failure = report.failure.as_ref();
@@ -43,10 +43,25 @@ pub(crate) fn seed_line(
     if failure.is_some() {
         line["simulator"] = version::current().into();
     }
-    if let Some(headline) = headline {
-        line["headline"] = headline.to_string().into();
+    if let Some(initial) = initial {
+        line["headline"] = initial.headline.to_string().into();
+        line["diagnosis"] = initial.attribution.as_ref().map(diagnosis).into();
     }
     line.to_string()
+}
+
+/// Returns the phase and the modules that caused a failure. `module` is the most likely one, or
+/// "unknown".
+pub(super) fn diagnosis(attribution: &Attribution) -> Value {
+    let modules = attribution.modules.iter();
+    json!({
+        "module": modules.clone().next().map_or("unknown", |it| it.name()),
+        "modules": modules.clone().map(|it| it.name()).collect::<Vec<_>>(),
+        "paths": modules.map(|it| it.path()).collect::<Vec<_>>(),
+        "phase": attribution.phase.unwrap_or("unknown"),
+        "basis": attribution.basis,
+        "reason": attribution.reason,
+    })
 }
 
 /// Returns one line of JSON that summarizes all runs from `source`. A source is a scenario file,

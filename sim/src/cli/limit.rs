@@ -11,6 +11,9 @@ use quorate_sim::budget::{self, Budget};
 
 use super::interrupt;
 
+/// A longer limit could overflow the clock.
+const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
 /// Whether a deadline has stopped any work in this process.
 static HAS_TIMED_OUT: AtomicBool = AtomicBool::new(false);
 
@@ -27,7 +30,7 @@ impl Limit {
     pub(super) fn new(time: Duration) -> Self {
         Self {
             events_end: budget::spent().saturating_add(budget::events_in(time)),
-            deadline: Instant::now() + time,
+            deadline: Instant::now() + time.min(TIME_MAX),
         }
     }
 

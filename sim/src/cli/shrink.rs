@@ -11,7 +11,7 @@ use quorate_sim::shrink::Failing;
 use super::arguments::{SeedArguments, cores, parse_duration};
 use super::limit::{self, Limit};
 use super::output::emit_field;
-use super::{CommandResult, artifacts, emit, interrupt};
+use super::{CommandResult, artifacts, emit};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Shrink {
@@ -53,6 +53,7 @@ impl Shrink {
         let faults_before = failing.case.options.plan.len();
         let smallest = artifacts::shrink(failing, jobs, shrink_limit);
         eprintln!("minimized in {:.1} s", start.elapsed().as_secs_f64());
+        let start = Instant::now();
         let directory = artifacts::directory(&artifacts::root(&self.out), &source, seed);
         let unanalyzed = |file: PathBuf| {
             let headline = artifacts::headline_of(&smallest, &file);
@@ -62,11 +63,7 @@ impl Shrink {
             let stem = file.file_stem().unwrap_or_default().to_string_lossy();
             let written = std::fs::write(file, artifacts::to_scenario(&stem, &smallest));
             written.map(|()| unanalyzed(file.clone()))
-        } else if interrupt::is_requested() {
-            artifacts::write_minimized(&directory, &smallest).map(unanalyzed)
-        } else {
-            let start = Instant::now();
-            let (cause, attribution) = artifacts::analyze(&smallest, jobs, limit);
+        } else if let Some((cause, attribution)) = artifacts::analyze(&smallest, jobs, limit) {
             eprintln!("analyzed in {:.1} s", start.elapsed().as_secs_f64());
             let original = source.repro(seed);
             let saved = artifacts::write_analysis(
@@ -77,6 +74,8 @@ impl Shrink {
                 &original,
             );
             saved.map(|(file, headline)| (file, headline, Some((cause, attribution))))
+        } else {
+            artifacts::write_minimized(&directory, &smallest).map(unanalyzed)
         };
         let path = self.output.as_ref().unwrap_or(&directory).display();
         let (file, headline, cause) =
