@@ -319,6 +319,38 @@ fn an_addition_is_lost() {
     });
 }
 
+/// Fails on purpose: a client repeats an increment whose outcome it did not learn.
+/// `report_lists_the_ambiguous_put_that_was_retried` runs this test.
+#[test]
+#[ignore = "fails on purpose"]
+fn an_addition_is_repeated() {
+    const ROUNDS: u64 = 10;
+    embedded::check("repeated addition", 0..500, |cluster| {
+        cluster.inject_crashes(SECOND / 50);
+        let client = cluster.client();
+        cluster.block_on(async move {
+            let mut added = 0;
+            while added < ROUNDS {
+                let Ok(kv) = client.get("count").await else {
+                    continue;
+                };
+                let next = kv.as_ref().map_or(0, counter_value) + 1;
+                added += u64::from(client.put("count", next.to_string()).await.is_ok());
+            }
+        });
+        cluster.end_faults();
+        let client = cluster.client();
+        let count = cluster.block_on(async move {
+            // These reads push every put out of the report's list of recent operations.
+            for _ in 0..20 {
+                read_counter(&client).await;
+            }
+            read_counter(&client).await
+        });
+        assert!(count <= ROUNDS, "an addition was repeated");
+    });
+}
+
 fn counter_value(kv: &KeyValue) -> u64 {
     str::from_utf8(&kv.value).unwrap().parse().unwrap()
 }
@@ -365,6 +397,25 @@ fn text_after<'t>(lines: &'t [String], marker: &str) -> &'t str {
         .1
 }
 
+/// Returns the part of a reproduce command that follows `QUORATE_CASE`.
+fn rerun_command(test: &str) -> String {
+    let build = quorate_sim::version::current();
+    format!("QUORATE_FOUND_WITH={build} cargo test -p quorate-sim {test}")
+}
+
+#[test]
+fn report_lists_the_ambiguous_put_that_was_retried() {
+    let text = run_failing_test("an_addition_is_repeated", None).join("\n");
+    let (_, affected) = text
+        .split_once("Operations that the faults affected:")
+        .expect(&text);
+    let (affected, recent) = affected.split_once("Last client operations").expect(&text);
+    let is_ambiguous_put =
+        |line: &str| line.contains("put count = ") && line.contains("but committed at index");
+    assert!(affected.lines().any(is_ambiguous_put), "{text}");
+    assert!(!recent.contains("put count = "), "{text}");
+}
+
 #[test]
 fn failing_check_reports_a_minimized_reproducible_case() {
     let lines = run_failing_test("an_addition_is_lost", None);
@@ -373,7 +424,7 @@ fn failing_check_reports_a_minimized_reproducible_case() {
     let last = lines.last().unwrap();
     let rest = last.strip_prefix("QUORATE_CASE='").unwrap();
     let (case, command) = rest.split_once("' ").unwrap();
-    assert_eq!(command, "cargo test -p quorate-sim an_addition_is_lost");
+    assert_eq!(command, rerun_command("an_addition_is_lost"));
     // Two unsynchronized increments are enough to lose an update. The shrinker must therefore
     // remove all faults and all network and disk randomness, and leave one round per task.
     let (_, overrides) = case.split_once(',').unwrap();
@@ -404,7 +455,7 @@ fn failing_check_reports_a_minimized_reproducible_case() {
 #[test]
 fn standalone_cluster_prints_its_seed_and_writes_a_report_on_request() {
     let lines = run_failing_test("a_lone_cluster_fails", None);
-    let command = "QUORATE_CASE=11 cargo test -p quorate-sim a_lone_cluster_fails";
+    let command = &format!("QUORATE_CASE=11 {}", rerun_command("a_lone_cluster_fails"));
     assert_eq!(lines.last().unwrap(), command);
     let again = run_failing_test("a_lone_cluster_fails", Some("11"));
     assert_eq!(again.last().unwrap(), command);

@@ -186,7 +186,7 @@ fn affected_operations(record: &Record) -> String {
         let answer = operation.answer.as_deref().unwrap_or("no response yet");
         let outcome = match effect {
             Effect::CommittedUnacknowledged(index) => {
-                format!("outcome unknown to the client, but COMMITTED at index {index}")
+                format!("outcome unknown to the client, but committed at index {index}")
             }
             Effect::Unacknowledged => "outcome unknown to the client; not committed".to_owned(),
             Effect::InFlight => format!("{answer}; in flight when a fault began"),
