@@ -47,7 +47,9 @@ fn without_unset(text: &str) -> String {
             true => field.split_at(field.rfind(']').map_or(field.len(), |end| end + 1)),
             false => field.split_at(name.len()),
         };
-        let is_unset = UNSET.iter().any(|unset| name.ends_with(unset)) && !name.contains('{');
+        // A clause of a sentence can end in the same way as a field.
+        let mut labels = UNSET.iter().filter_map(|unset| name.strip_suffix(unset));
+        let is_unset = labels.any(|label| !label.contains([' ', '{']));
         match is_unset {
             true if end.is_empty() => None,
             true => Some(format!("\u{0}{end}")),
@@ -136,6 +138,7 @@ mod tests {
                 "put: Put { key: \"kb\", lease: 0 }",
             ),
             ("nothing of that", "nothing of that"),
+            ("its leases: [], but not [1]", "its leases: [], but not [1]"),
         ] {
             assert_eq!(record.simplify(text), simplified);
         }
