@@ -21,7 +21,7 @@ use super::phases::{self, EntryKind, Phases};
 use super::suspects::Suspects;
 use super::tables::Table;
 use crate::budget::Budget;
-use crate::check::source_hints::modules::{NODE_FORCE_NEW_CLUSTER, NODE_READS, OFFLINE, REQUEST};
+use crate::check::source_hints::modules::*;
 use crate::check::source_hints::{Module, by_elimination};
 use crate::initial_members::name;
 use crate::options::Case;
@@ -54,6 +54,8 @@ struct Replay {
     /// Whether that member's process started in the step.
     has_started: bool,
     is_drill: bool,
+    /// Whether any member was the leader before the step.
+    has_leader: bool,
 }
 
 /// The kind of evidence, the suspects that it leaves, and a sentence that states it.
@@ -112,6 +114,7 @@ impl Replay {
             let is_running = member.is_some_and(|it| world.node(it).is_some());
             if done + 1 == step {
                 (was_running, replay.is_drill) = (is_running, world.is_drill_next());
+                replay.has_leader = world.has_leader();
                 if let Some(finished) = &located.finished {
                     phases::begin(world, finished);
                 }
@@ -158,14 +161,14 @@ impl Replay {
         let in_file = |it: &Damage| matches!(it.part, Part::Wal | Part::Checkpoint);
         let is_in_file = self.damaged.iter().any(|(_, it)| in_file(it));
         if let Some((phase, damage)) = self.phases.damaging().filter(|_| !is_in_file) {
-            let suspects = Suspects::of_damage_in_node(phase, damage.part);
+            let suspects = Suspects::of_damage_in_node(phase, damage);
             return Some((phase.member, damage.part, suspects));
         }
         let (member, damage) = self.damaged.as_ref()?;
         // Permission decisions are checked only between steps.
         let phase = self.phases.last_to_change(EntryKind::Auth);
         let suspects = match phase.filter(|_| damage.part == Part::Auth) {
-            Some(phase) => Suspects::of_damage_in_node(phase, damage.part),
+            Some(phase) => Suspects::of_damage_in_node(phase, damage),
             None => Suspects::of_damage_outside_node(damage, origin.occasion, self.has_started)?,
         };
         Some((*member, damage.part, suspects))
@@ -190,6 +193,10 @@ impl Replay {
 
     /// Returns the suspects that remain if all stored state is correct.
     fn remaining(&self, failure: &Failure) -> Option<Suspects> {
+        if failure.checker == "converge.live" && !self.has_leader {
+            // Every other condition for convergence depends on a leader.
+            return Some(Suspects::new("election", &[CONSENSUS, NODE, REPLICA]));
+        }
         let (phase, modules) = by_elimination(&failure.checker, &failure.message)?;
         // A stale read in a step without any node work never waited for a read index.
         let is_stale_read = failure.checker == "linearizable.read" && modules[0] == NODE_READS;

@@ -2,7 +2,7 @@
 
 use quorate_core::node::Phase;
 
-use super::damage::{Damage, Part};
+use super::damage::{Damage, Part, panic_site};
 use super::phases::{AppliedEntry, EntryKind, ObservedPhase, Rejection};
 use super::tables::Table;
 use crate::check::source_hints::modules::*;
@@ -78,12 +78,15 @@ impl Suspects {
     }
 
     /// Returns the suspects for damage that a phase of the node caused.
-    pub(super) fn of_damage_in_node(phase: &ObservedPhase, part: Part) -> Self {
-        let suspects = Self::of_phase(phase);
+    pub(super) fn of_damage_in_node(phase: &ObservedPhase, damage: &Damage) -> Self {
+        let (suspects, part) = (Self::of_phase(phase), damage.part);
         let is_rejected = phase.entry.iter().any(|it| it.rejection.is_some());
         match (part, owner(part)) {
             // The history is right, so the store was given the right changes.
             (Part::Index, _) => Self::new(suspects.phase, &[MVCC]),
+            (Part::History, _) if panic_site(&damage.failure) == Some(MVCC) => {
+                suspects.led_by(MVCC)
+            }
             // The store only records the changes that an entry's own module decides on.
             (Part::History, _) if phase.entry.is_some() => suspects,
             (_, Some(owner)) if is_rejected => suspects.then(owner),
@@ -130,8 +133,8 @@ impl Suspects {
         })
     }
 
-    /// Returns the suspects for a panic in `site`: that module, the code that was running, and the
-    /// module that supplies most of the site's input.
+    /// Returns the suspects for a panic in `site`: that module and its callers. If those are
+    /// unknown, the module that supplies most of the site's input takes their place.
     pub(super) fn of_panic(site: Module, running: Option<Self>) -> Self {
         let running = running.unwrap_or_else(|| Self::new("call from the server", &[]));
         let supplier = match site {
@@ -143,7 +146,11 @@ impl Suspects {
             NODE => CONSENSUS,
             _ => NODE,
         };
-        running.led_by(site).then(supplier)
+        let suspects = running.led_by(site);
+        match suspects.modules.len() {
+            1 => suspects.then(supplier),
+            _ => suspects,
+        }
     }
 
     /// Makes `module` the first suspect.
@@ -193,7 +200,7 @@ mod tests {
     fn a_panic_names_its_site_first_and_each_module_once() {
         let running = Suspects::new("lease timer", &[LEASE, NODE_LEASES]);
         let suspects = Suspects::of_panic(NODE, Some(running));
-        assert_eq!(suspects.modules, [NODE_LEASES, LEASE, CONSENSUS]);
+        assert_eq!(suspects.modules, [NODE_LEASES, LEASE]);
         assert_eq!(Suspects::of_panic(WAL, None).modules, [WAL, REPLICA]);
     }
 }

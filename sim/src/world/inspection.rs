@@ -50,6 +50,10 @@ impl World {
         }
     }
 
+    pub(crate) fn has_leader(&self) -> bool {
+        self.leader().is_some()
+    }
+
     /// Returns whether the next step runs the offline tools on a copy of a disk.
     pub(crate) fn is_drill_next(&self) -> bool {
         matches!(self.queue.peek(), Some(Event::Drill))
