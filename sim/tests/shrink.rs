@@ -222,7 +222,7 @@ fn simulate(arguments: &str, out: &str) -> (Option<i32>, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_quorate-sim"))
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .args(arguments.split(' '))
-        .args(["--out", out])
+        .args(["--no-deadline", "--out", out])
         .output()
         .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();

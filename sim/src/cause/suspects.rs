@@ -87,6 +87,10 @@ impl Suspects {
             (Part::History, _) if panic_site(&damage.failure) == Some(MVCC) => {
                 suspects.led_by(MVCC)
             }
+            // `apply` deletes the keys of a lease, and the lease listed the right ones.
+            (Part::History, _) if phase.entry.iter().any(|it| it.kind == EntryKind::Lease) => {
+                suspects.led_by(APPLY)
+            }
             // The store only records the changes that an entry's own module decides on.
             (Part::History, _) if phase.entry.is_some() => suspects,
             (_, Some(owner)) if is_rejected => suspects.then(owner),

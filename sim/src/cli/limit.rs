@@ -16,6 +16,8 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Whether a deadline has stopped any work in this process.
 static HAS_TIMED_OUT: AtomicBool = AtomicBool::new(false);
+/// Whether `--no-deadline` was given.
+static IGNORES_CLOCK: AtomicBool = AtomicBool::new(false);
 
 /// An event budget and a wall-clock deadline.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +60,7 @@ impl Limit {
 
     /// Returns whether the deadline has passed or the user has pressed Ctrl-C.
     pub(super) fn is_stopped(self) -> bool {
-        let is_late = Instant::now() >= self.deadline;
+        let is_late = !IGNORES_CLOCK.load(Ordering::Relaxed) && Instant::now() >= self.deadline;
         HAS_TIMED_OUT.fetch_or(is_late, Ordering::Relaxed);
         is_late || interrupt::is_requested()
     }
@@ -67,6 +69,11 @@ impl Limit {
     pub(super) fn apply<T>(self, work: impl FnOnce(Budget<'_>) -> T) -> T {
         work(Budget::new(self.events(), &|| self.is_stopped()))
     }
+}
+
+/// Makes every limit depend only on its event budget.
+pub(super) fn ignore_clock() {
+    IGNORES_CLOCK.store(true, Ordering::Relaxed);
 }
 
 /// Returns whether the clock has stopped any work, in which case the results depend on the machine.
@@ -78,8 +85,8 @@ pub(super) fn has_timed_out() -> bool {
 pub(super) fn report_timeout(flag: &str) {
     if has_timed_out() {
         eprintln!(
-            "note: {flag} ran out on the clock before the event budget did, so another run may \
-             minimize differently; the reproduce command is still exact"
+            "note: {flag} ran out before the analysis finished, so another run may minimize \
+             differently; add --no-deadline for the same result on every machine"
         );
     }
 }
