@@ -25,7 +25,7 @@ use crate::check::source_hints::modules::*;
 use crate::check::source_hints::{Module, by_elimination};
 use crate::initial_members::name;
 use crate::options::Case;
-use crate::run::{Failure, PANICKED};
+use crate::run::{Failure, PANICKED, start_panic_capture};
 
 const ELIMINATION: &str = "elimination";
 
@@ -49,7 +49,8 @@ pub struct Attribution {
 #[derive(Default)]
 struct Replay {
     phases: Phases,
-    /// A member that was damaged after the step. `None` if the run failed during the step.
+    /// A member that was damaged after the step. If the run failed during the step, this is only
+    /// known for the restart in a drill.
     damaged: Option<(MemberId, Damage)>,
     /// Whether that member's process started in the step.
     has_started: bool,
@@ -115,6 +116,14 @@ impl Replay {
             if done + 1 == step {
                 (was_running, replay.is_drill) = (is_running, world.is_drill_next());
                 replay.has_leader = world.has_leader();
+                if replay.is_drill {
+                    // A drill restarts a member, so it also trips over bugs in a plain restart.
+                    let damage = |it| Some((it, Damage::after_restart(world, it)?));
+                    replay.damaged = world.members().into_iter().find_map(damage);
+                    replay.has_started = true;
+                    // The checks have ended the capture of panics for the enclosing run.
+                    start_panic_capture(true);
+                }
                 if let Some(finished) = &located.finished {
                     phases::begin(world, finished);
                 }

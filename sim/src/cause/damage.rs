@@ -8,7 +8,7 @@ use crate::check::ledger::Ledger;
 use crate::check::source_hints::Module;
 use crate::check::source_hints::modules::CONSENSUS;
 use crate::check::{Facts, Violation, configuration, show, state};
-use crate::run::{Failure, PANICKED, failure_of};
+use crate::run::{Failure, PANICKED, failure_of, with_panic_capture};
 use crate::world::{Reference, World};
 
 /// A part of a member's state.
@@ -51,14 +51,21 @@ impl Damage {
         });
         in_file
             .or_else(|| Self::from_check(Part::Checkpoint, || check_stored_tables(world, member)))
-            .or_else(|| Self::from_check(Part::Term, || check_term(world, member)))
-            .or_else(|| {
-                let node = world
-                    .node(member)
-                    .filter(|_| world.must_match_model(member));
-                Self::of_node(member, node?, world.reference())
-            })
+            .or_else(|| Self::in_memory(world, member, world.node(member)?))
             .or_else(|| failure.map(Self::from_failure))
+    }
+
+    /// Checks the memory that a member would have after a restart.
+    pub(super) fn after_restart(world: &World, member: MemberId) -> Option<Self> {
+        let node = with_panic_capture(true, || world.restart_copy(member)).ok()??;
+        Self::in_memory(world, member, &node)
+    }
+
+    fn in_memory(world: &World, member: MemberId, node: &Node) -> Option<Self> {
+        Self::from_check(Part::Term, || check_term(world, member, node)).or_else(|| {
+            let node = Some(node).filter(|_| world.must_match_model(member))?;
+            Self::of_node(member, node, world.reference())
+        })
     }
 
     /// Checks a node's replicated state against the committed log at the node's applied index, and
@@ -130,10 +137,7 @@ fn check_stored_tables(world: &World, member: MemberId) -> Result<(), Violation>
     checked.map_err(|(_, it)| Violation::new("snapshot.content", it.detail))
 }
 
-fn check_term(world: &World, member: MemberId) -> Result<(), Violation> {
-    let Some(node) = world.node(member) else {
-        return Ok(());
-    };
+fn check_term(world: &World, member: MemberId, node: &Node) -> Result<(), Violation> {
     let (term, synced) = (node.term().0, world.synced_term(member));
     Facts::new().expect("raft.monotone", term >= synced, || {
         let member = show::member(member);

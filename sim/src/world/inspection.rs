@@ -11,6 +11,7 @@ use crate::check::Violation;
 use crate::check::addresses::Addresses;
 use crate::check::ledger::Ledger;
 use crate::check::members::MembershipHistory;
+use crate::machine::{Machine, Task};
 
 /// The committed log, and the state that it produces at each of its indexes.
 #[derive(Clone, Copy)]
@@ -57,6 +58,19 @@ impl World {
     /// Returns whether the next step runs the offline tools on a copy of a disk.
     pub(crate) fn is_drill_next(&self) -> bool {
         matches!(self.queue.peek(), Some(Event::Drill))
+    }
+
+    /// Returns the node with which the member would restart after a power loss, if its disk is
+    /// intact and startup succeeds.
+    pub(crate) fn restart_copy(&self, member: MemberId) -> Option<Node> {
+        let original = Some(&self.machines[&member]).filter(|it| !it.may_see_corruption())?;
+        let (settings, stream) = (original.settings.clone(), original.choices.clone());
+        let mut copy = Machine::<(), Task>::new(member, original.number, settings, stream);
+        (copy.disk, copy.joins) = (original.disk.durable_copy(), original.joins);
+        let config = self.setup.node_config(member, original, 0);
+        let startup = copy.open(config, &self.setup.initial_members).ok()?;
+        copy.start(0, startup, ());
+        Some(copy.process?.node)
     }
 
     /// Returns the newest term that the member has synced to its WAL.
