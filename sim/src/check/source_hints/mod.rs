@@ -6,6 +6,8 @@
 //!
 //! A row must list every module that remains possible, the most likely first. If there are more
 //! than [`Module::NAMED_MAX`], leave the row out, and the report says that the module is unknown.
+//! An action that is late can be waiting for a commit or a read index, so its row includes
+//! `consensus`.
 
 pub(crate) mod modules;
 
@@ -117,11 +119,12 @@ const ROWS: &[Row] = &[
     ("timely.progress", "", "watch delivery", &[WATCH]),
 
     ("lease.never-early", "", "lease timer", &[LEASE, NODE_LEASES]),
-    ("lease.ends", "", "lease timer", &[LEASE, NODE_LEASES]),
+    ("lease.ends", "", "lease timer", &[LEASE, NODE_LEASES, CONSENSUS]),
     ("lease.noted", "", "lease timer", &[LEASE]),
     ("lease.renewal", "", "lease renewal", &[LEASE, NODE_LEASES]),
     ("lease.known", "when the request arrived", "lease query", &[NODE_QUERIES, LEASE, CONSENSUS]),
     ("lease.known", "", "lease query", &[LEASE, NODE_LEASES]),
+    ("timely.lease", "is late", "lease timer", &[LEASE, NODE_LEASES, CONSENSUS]),
     ("timely.lease", "", "lease timer", &[LEASE, NODE_LEASES]),
 
     ("auth.decision", "lease access", "permission check", &[AUTH, NODE]),
@@ -140,6 +143,8 @@ const ROWS: &[Row] = &[
     ("corruption.start", "", "corruption check", &[CORRUPTION]),
     ("corruption.asked", "", "corruption check", &[CORRUPTION, NODE_CORRUPTION]),
     ("corruption.refusal", "", "alarm handling", &[APPLY, NODE_ANNOUNCER]),
+    // A full check first waits for a read index.
+    ("timely.hash-check", "overdue for a full", "corruption check", &[CORRUPTION, NODE_CORRUPTION, CONSENSUS]),
     ("timely.hash-check", "", "corruption check", &[CORRUPTION, NODE_CORRUPTION]),
 
     (ANY, "proposal batching", "proposal batching", &[NODE_BATCHING]),
@@ -164,8 +169,9 @@ const ROWS: &[Row] = &[
     ("timely.request", "", "request handling", &[NODE, CONSENSUS]),
     ("timely.checkpoint", "", "checkpoint scheduling", &[NODE_CHECKPOINTS, CONSENSUS]),
     ("timely.purge", "", "WAL purge", &[NODE_SNAPSHOTS, CONSENSUS]),
+    ("timely.policy", "overdue", "membership policy", &[POLICY, NODE_POLICIES, CONSENSUS]),
     ("timely.policy", "", "membership policy", &[POLICY, NODE_POLICIES]),
-    ("timely.lifecycle", "publish", "member startup", &[NODE_UPKEEP]),
+    ("timely.lifecycle", "publish", "member startup", &[NODE_UPKEEP, CONSENSUS]),
     ("timely.lifecycle", "", "member exit", &[NODE_LIFECYCLE]),
 
     // These messages give the first unmet condition for convergence. A condition that is tested
@@ -179,7 +185,7 @@ const ROWS: &[Row] = &[
     ("converge.live", "commit index", "replication", &[CONSENSUS, NODE, REPLICA]),
     ("converge.live", "(compact", "compaction", &[MVCC, NODE_UPKEEP]),
     ("converge.live", "has not responded", "request handling", &[NODE, CONSENSUS]),
-    ("converge.live", "has not expired", "lease timer", &[LEASE, NODE_LEASES]),
+    ("converge.live", "has not expired", "lease timer", &[LEASE, NODE_LEASES, CONSENSUS]),
     ("converge.live", "watch", "watch delivery", &[WATCH, NODE_ANNOUNCER, MVCC]),
     ("converge.live", "final checkpoint", "checkpoint scheduling", &[NODE_CHECKPOINTS, CONSENSUS, CHECKPOINT]),
     ("converge.live", "while CORRUPT was raised", "alarm handling", &[APPLY, NODE]),
