@@ -21,6 +21,8 @@ use super::phases::{self, EntryKind, Phases};
 use super::suspects::Suspects;
 use super::tables::Table;
 use crate::budget::Budget;
+use crate::check::auth::is_auth_error;
+use crate::check::ledger::Ledger;
 use crate::check::source_hints::modules::*;
 use crate::check::source_hints::{Module, by_elimination};
 use crate::initial_members::name;
@@ -57,6 +59,8 @@ struct Replay {
     is_drill: bool,
     /// Whether any member was the leader before the step.
     has_leader: bool,
+    /// Whether the latest committed lease revocation was denied.
+    is_revocation_denied: bool,
 }
 
 /// The kind of evidence, the suspects that it leaves, and a sentence that states it.
@@ -116,6 +120,7 @@ impl Replay {
             if done + 1 == step {
                 (was_running, replay.is_drill) = (is_running, world.is_drill_next());
                 replay.has_leader = world.has_leader();
+                replay.is_revocation_denied = is_revocation_denied(world.reference().ledger);
                 if replay.is_drill {
                     // A drill restarts a member, so it also trips over bugs in a plain restart.
                     let damage = |it| Some((it, Damage::after_restart(world, it)?));
@@ -209,11 +214,23 @@ impl Replay {
         let (phase, modules) = by_elimination(&failure.checker, &failure.message)?;
         // A stale read in a step without any node work never waited for a read index.
         let is_stale_read = failure.checker == "linearizable.read" && modules[0] == NODE_READS;
-        Some(match is_stale_read && self.phases.is_empty() {
-            true => Suspects::new("choice of read consistency", &[REQUEST]),
-            false => Suspects::new(phase, modules),
+        let suspects = Suspects::new(phase, modules);
+        Some(if is_stale_read && self.phases.is_empty() {
+            Suspects::new("choice of read consistency", &[REQUEST])
+        } else if phase == "lease timer" && self.is_revocation_denied {
+            // The leader revokes an expired lease with credentials that `auth` supplies.
+            suspects.led_by(AUTH)
+        } else {
+            suspects
         })
     }
+}
+
+fn is_revocation_denied(ledger: &Ledger) -> bool {
+    let mut entries = (1..=ledger.last()).rev().filter_map(|it| ledger.get(it));
+    let latest = entries.find(|it| it.applied.is_some() && it.revoked().is_some());
+    let result = latest.and_then(|it| it.applied.as_ref());
+    matches!(result, Some((_, Err(error))) if is_auth_error(error))
 }
 
 fn why_unknown(origin: &Origin) -> &'static str {

@@ -29,7 +29,7 @@ impl Suspects {
         }
         match phase.phase {
             Phase::Raft => Self::new("Raft step", &[CONSENSUS, NODE]),
-            Phase::Request => Self::new("request handling", &[NODE]),
+            Phase::Request => Self::new("request handling", &[NODE, REQUEST_IDS]),
             Phase::ReadIndex => Self::new("read index", &[NODE_READS]),
             Phase::Compaction => Self::new("compaction", &[MVCC]),
             Phase::Checkpoint => Self::new("checkpoint scheduling", &[NODE_CHECKPOINTS]),
@@ -158,7 +158,7 @@ impl Suspects {
     }
 
     /// Makes `module` the first suspect.
-    fn led_by(mut self, module: Module) -> Self {
+    pub(super) fn led_by(mut self, module: Module) -> Self {
         let known = self
             .modules
             .iter()
