@@ -120,7 +120,8 @@ fn latent_damage_is_traced_to_the_step_that_caused_it() {
         let (case, origin) = latent.unwrap();
         let (_, trigger_events) =
             search.with_bug(|| with_trigger_limit(usize::MAX, || run_case(&case, u64::MAX)));
-        let is_near = |event: &u64| event.abs_diff(origin.event) <= 1;
+        // A new WAL segment loses data only once a write to it completes, a few events later.
+        let is_near = |event: &u64| (*event..=event + 10).contains(&origin.event);
         assert!(
             trigger_events.iter().any(is_near),
             "{origin:?}: {trigger_events:?}"
