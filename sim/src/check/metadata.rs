@@ -20,11 +20,18 @@ use super::{Facts, Violation, show};
 pub(crate) struct Metadata {
     /// The last entry that the other fields reflect.
     index: u64,
-    leases: BTreeMap<i64, Lease>,
-    attributes: BTreeMap<u64, Attributes>,
+    pub(crate) leases: BTreeMap<i64, Lease>,
+    pub(crate) attributes: BTreeMap<u64, Attributes>,
 }
 
 impl Metadata {
+    /// Returns the state after the committed entry at `index`.
+    pub(crate) fn at(ledger: &Ledger, index: u64) -> Self {
+        let mut metadata = Self::default();
+        metadata.follow(ledger, index);
+        metadata
+    }
+
     /// Checks the lease table of a member that has applied all committed entries.
     pub(crate) fn check_leases(
         &mut self,
@@ -33,7 +40,7 @@ impl Metadata {
         member: MemberId,
         leases: &[Lease],
     ) -> Result<(), Violation> {
-        self.follow(ledger);
+        self.follow(ledger, ledger.last());
         let expected: Vec<_> = self.leases.values().cloned().collect();
         compare(facts, member, "lease table", leases, &expected)
     }
@@ -46,7 +53,7 @@ impl Metadata {
         member: MemberId,
         status: &Status,
     ) -> Result<(), Violation> {
-        self.follow(ledger);
+        self.follow(ledger, ledger.last());
         let alarms = ledger.model().alarms();
         compare(facts, member, "alarms", &*status.alarms, &alarms)?;
         let removed: Vec<_> = members.removed().collect();
@@ -74,8 +81,8 @@ impl Metadata {
         Ok(())
     }
 
-    fn follow(&mut self, ledger: &Ledger) {
-        while let Some(committed) = ledger.get(self.index + 1) {
+    fn follow(&mut self, ledger: &Ledger, last: u64) {
+        while let Some(committed) = ledger.get(self.index + 1).filter(|_| self.index < last) {
             self.index += 1;
             match committed.response() {
                 Some(Response::LeaseGrant(granted)) => {

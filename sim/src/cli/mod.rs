@@ -66,6 +66,10 @@ struct Arguments {
     /// The simulator build that found the failure; a warning is printed if this build differs.
     #[arg(long, global = true, value_name = "VERSION")]
     found_with: Option<String>,
+    /// Let the analysis of a failure overrun its time limit, so that the result is the same on every
+    /// machine.
+    #[arg(long, global = true)]
+    no_deadline: bool,
     /// Inject a known bug, such as B07, to see how the simulator catches it.
     #[cfg(feature = "museum")]
     #[arg(long = "museum", visible_alias = "inject-bug", global = true, value_name = "BUG", value_parser = quorate_sim::museum::parse)]
@@ -138,6 +142,9 @@ pub(crate) fn main() -> ExitCode {
         .and_then(quorate_sim::version::mismatch)
     {
         eprintln!("{warning}");
+    }
+    if arguments.no_deadline {
+        limit::ignore_clock();
     }
     catch_panics();
     let result = match arguments.command {

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quorate_sim::cause::Headline;
+use quorate_sim::budget::Budget;
 
 use super::arguments::parse_duration;
+use super::artifacts::InitialReport;
 use super::batch::{Batch, FinishedRun};
 use super::case_source::CaseSource;
 use super::failures::{self, Failed};
@@ -32,7 +33,7 @@ pub(super) struct Run {
     /// target directory].
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Report failures as they are, without minimizing them or analyzing their causes.
+    /// Report failures as they are, without minimizing them or finding the faults that they need.
     #[arg(long)]
     no_shrink: bool,
     /// Time limit for all work after the search: grouping, minimizing and analyzing failures.
@@ -94,7 +95,10 @@ impl Run {
         } else {
             let findings = match self.shrink_budget() {
                 Some(time) => causes::find(&failed, &out, time),
-                None => failures::by_property(failed.iter(), &out, "--no-shrink was given"),
+                None => {
+                    let reason = "--no-shrink was given";
+                    failures::by_property(failed.iter(), &out, reason, Budget::UNLIMITED)
+                }
             };
             failures::print(&findings, self.verbose);
             report.print_failed(elapsed);
@@ -120,21 +124,23 @@ impl Run {
         let mut violated = BTreeSet::new();
         batch.run(|finished| {
             let (source, seed) = (&batch.sources[finished.source], finished.report.seed);
-            let mut headline = None;
+            let mut initial = None;
             if let Some(failure) = finished.report.failure.clone() {
                 let is_new = violated.insert(failure.checker.clone());
-                let it = Failed {
+                let mut it = Failed {
                     source,
                     seed,
                     failure,
+                    report: None,
                 };
                 if is_new || failed.len() < REPORTS_MAX {
-                    headline = Some(report_immediately(out, &it, is_new));
+                    initial = Some(report_immediately(out, &it, is_new));
+                    it.report = initial.clone();
                 }
                 failed.insert((finished.source, seed), it);
             }
             if self.runs.json {
-                emit(json::seed_line(source, &finished, headline.as_ref()));
+                emit(json::seed_line(source, &finished, initial.as_ref()));
             }
             report.add(finished);
             if progress.is_due() {
@@ -148,8 +154,10 @@ impl Run {
 /// Writes the report files for one failed seed right away, so that they exist even if the remaining
 /// seeds are interrupted. If `is_announced` is true, also prints a one-line notice. The notice goes
 /// to stderr, because nothing may precede the final report on stdout.
-fn report_immediately(out: &Path, failed: &Failed<'_>, is_announced: bool) -> Headline {
-    let (headline, directory) = artifacts::write_initial_report(out, failed);
+fn report_immediately(out: &Path, failed: &Failed<'_>, is_announced: bool) -> InitialReport {
+    let attribution = is_announced.then(|| failed.attribute(Budget::UNLIMITED));
+    let report = failed.write_report(out, attribution.flatten());
+    let (headline, directory) = (&report.headline, &report.directory);
     let seed = failed.source.describe(failed.seed);
     match directory {
         Ok(directory) if is_announced => eprintln!(
@@ -160,7 +168,7 @@ fn report_immediately(out: &Path, failed: &Failed<'_>, is_announced: bool) -> He
         Ok(_) => {}
         Err(error) => eprintln!("{seed} failed: {}; {error}", headline.anomaly),
     }
-    headline
+    report
 }
 
 fn print_details(report: &Report<'_>, skipped: &[(String, String)]) {
