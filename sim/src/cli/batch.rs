@@ -17,6 +17,9 @@ use super::case_source::CaseSource;
 /// The CPU time after which a run is reported as hung. Even on a slow machine, a run that is not
 /// hung finishes sooner.
 const HANG_TIMEOUT: Duration = Duration::from_secs(600);
+/// The same limit for a random run in an optimized build. Unlike a scenario's, its workload is
+/// bounded, and takes a few seconds at most.
+const RANDOM_HANG_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the watchdog checks for hung runs.
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -139,6 +142,7 @@ impl Batch<'_> {
             }
             drop(sender);
             loop {
+                self.exit_if_hung(&running);
                 match receiver.recv_timeout(WATCHDOG_INTERVAL) {
                     Ok(finished) => {
                         let is_last = self.fail_fast && finished.report.failure.is_some();
@@ -147,23 +151,28 @@ impl Batch<'_> {
                             break;
                         }
                     }
-                    Err(RecvTimeoutError::Timeout) => self.exit_if_hung(&running),
+                    Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => break,
                 }
             }
         });
     }
 
-    /// If a run has exceeded `HANG_TIMEOUT`, reports it and exits the whole process, because a
+    /// If a run has exceeded its time limit, reports it and exits the whole process, because a
     /// spinning thread cannot be canceled.
     fn exit_if_hung(&self, running: &Running) {
         let running = lock(running);
         let mut runs = running.iter().flatten();
-        let Some(&(source, seed, _)) = runs.find(|(.., timer)| timer.elapsed() > HANG_TIMEOUT)
+        let timeout = |source: usize| match self.sources[source].scenario() {
+            None if !cfg!(debug_assertions) => RANDOM_HANG_TIMEOUT,
+            _ => HANG_TIMEOUT,
+        };
+        let Some(&(source, seed, _)) =
+            runs.find(|(source, _, timer)| timer.elapsed() > timeout(*source))
         else {
             return;
         };
-        let (source, seconds) = (&self.sources[source], HANG_TIMEOUT.as_secs());
+        let (source, seconds) = (&self.sources[source], timeout(source).as_secs());
         let name = source.describe(seed);
         let failure = Failure {
             checker: "Simulation hang".to_owned(),
