@@ -9,8 +9,16 @@ use std::time::Duration;
 use super::{Cluster, Event, State, trial};
 use crate::cause::fault_label;
 use crate::machine::Exit;
+use crate::plan::{Direction, Kind, Shape};
 use crate::record::{EventKind, EventLocation};
 
+/// The kinds of random fault that target a member.
+const MEMBER_FAULTS: [Kind; 4] = [
+    Kind::Crash,
+    Kind::PowerLoss,
+    Kind::Pause,
+    Kind::Partition(Shape::Isolate, Direction::Both),
+];
 /// Mean duration of a fault that targets a member.
 const MEAN_DURATION_NS: u64 = 500_000_000;
 /// The duration of a pause of one of the test's async tasks, as a multiple of the duration of a
@@ -23,32 +31,19 @@ const TASK_PAUSE_FACTOR: u64 = 4;
 const SCRIPTED_FAULT_ID_MAX: usize = usize::MAX;
 
 /// A random fault and its target.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Fault {
-    kind: Kind,
-    /// Index of the affected member, or of the affected task for `Kind::TaskPause`.
-    target: usize,
+#[derive(Clone, Debug)]
+pub(super) enum Fault {
+    /// A fault on the member with this index.
+    Member(Kind, usize),
+    /// A pause of the task with this index.
+    TaskPause(usize),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Crash,
-    PowerLoss,
-    Pause,
-    Partition,
-    TaskPause,
-}
-
-impl Kind {
-    /// Returns the name of this fault kind. If scenario files support the same kind of fault, this
-    /// is the name that they use.
-    fn name(self) -> &'static str {
+impl Fault {
+    fn name(&self) -> &'static str {
         match self {
-            Self::Crash => "crash",
-            Self::PowerLoss => "power-loss",
-            Self::Pause => "pause",
-            Self::Partition => "partition",
-            Self::TaskPause => "pause of a task",
+            Self::Member(kind, _) => kind.name(),
+            Self::TaskPause(_) => "pause of a task",
         }
     }
 }
@@ -139,7 +134,7 @@ impl State {
         let (fault, duration_ns) = self.sample_fault();
         let number = self.next_fault;
         self.next_fault += 1;
-        if trial::allows(number) && self.can_inject(fault) {
+        if trial::allows(number) && self.can_inject(&fault) {
             self.begin_fault(number, fault, duration_ns);
         }
         self.schedule_next_fault();
@@ -153,63 +148,59 @@ impl State {
                 false => Kind::Crash,
             };
             let duration_ns = self.faults.with_tail(MEAN_DURATION_NS);
-            return (Fault { kind, target }, duration_ns);
+            return (Fault::Member(kind, target), duration_ns);
         }
-        let kinds = [
-            Kind::Crash,
-            Kind::PowerLoss,
-            Kind::Pause,
-            Kind::Partition,
-            Kind::TaskPause,
-        ];
-        let kind = *self.faults.pick(&kinds);
+        // The position after the last kind stands for a pause of a task.
+        let position = self.faults.below(MEMBER_FAULTS.len() as u64 + 1) as usize;
         let task = self.faults.next_u64();
         let duration_ns = self.faults.with_tail(MEAN_DURATION_NS);
-        if kind != Kind::TaskPause {
-            return (Fault { kind, target }, duration_ns);
+        if let Some(kind) = MEMBER_FAULTS.get(position) {
+            return (Fault::Member(kind.clone(), target), duration_ns);
         }
         let running = self.tasks.iter().enumerate();
         let running = running.filter(|(_, task)| !task.is_finished.get());
         let running: Vec<_> = running.map(|(index, _)| index).collect();
         let target = running.get((task % running.len().max(1) as u64) as usize);
         let target = target.copied().unwrap_or(usize::MAX);
-        (Fault { kind, target }, TASK_PAUSE_FACTOR * duration_ns)
+        (Fault::TaskPause(target), TASK_PAUSE_FACTOR * duration_ns)
     }
 
-    fn can_inject(&self, fault: Fault) -> bool {
-        if fault.kind == Kind::TaskPause {
-            let task = self.tasks.get(fault.target);
-            return task.is_some_and(|task| !task.is_stalled.get());
-        }
+    fn can_inject(&self, fault: &Fault) -> bool {
+        let target = match *fault {
+            Fault::Member(_, target) => target,
+            Fault::TaskPause(task) => {
+                return self.tasks.get(task).is_some_and(|it| !it.is_stalled.get());
+            }
+        };
         let is_healthy = |index: usize| {
             let member = &self.members[index];
             member.is_up() && !member.is_paused && !self.isolated.contains(&index)
         };
         let present = (0..self.members.len()).filter(|it| !self.members[*it].is_lost);
         let unhealthy = present.clone().filter(|it| !is_healthy(*it)).count();
-        is_healthy(fault.target) && (unhealthy + 1) * 2 < present.count()
+        is_healthy(target) && (unhealthy + 1) * 2 < present.count()
     }
 
     fn begin_fault(&mut self, number: u64, fault: Fault, duration_ns: u64) {
-        let Fault { kind, target } = fault;
         if trial::is_active() {
             let seconds = |ns: u64| ns as f64 / 1e9;
             let (at, duration) = (seconds(self.now_ns), seconds(duration_ns));
-            let (label, target) = match kind {
-                Kind::TaskPause => ("pause", format!("task {}", target + 1)),
-                _ => (fault_label(kind.name()), format!("m{}", target + 1)),
+            let (label, target) = match fault {
+                Fault::TaskPause(task) => ("pause", format!("task {}", task + 1)),
+                Fault::Member(_, member) => (fault_label(fault.name()), format!("m{}", member + 1)),
             };
             let description = format!("{label} of {target} at {at:.2} s for {duration:.2} s");
             trial::on_fault(number, description);
         }
-        let begins = EventKind::FaultBegins(number as usize, kind.name());
-        self.record_event(self.location_of(fault), || begins);
-        match kind {
-            Kind::Crash => self.end_process(target, Exit::Crash),
-            Kind::PowerLoss => self.end_process(target, Exit::PowerLoss),
-            Kind::Pause => self.pause(target),
-            Kind::Partition => _ = self.isolated.insert(target),
-            Kind::TaskPause => self.tasks[target].is_stalled.set(true),
+        let begins = EventKind::FaultBegins(number as usize, fault.name());
+        self.record_event(self.location_of(&fault), || begins);
+        match fault {
+            Fault::Member(Kind::Crash, member) => self.end_process(member, Exit::Crash),
+            Fault::Member(Kind::PowerLoss, member) => self.end_process(member, Exit::PowerLoss),
+            Fault::Member(Kind::Pause, member) => self.pause(member),
+            Fault::Member(Kind::Partition(..), member) => _ = self.isolated.insert(member),
+            Fault::Member(ref kind, _) => unreachable!("{kind:?} is not in `MEMBER_FAULTS`"),
+            Fault::TaskPause(task) => self.tasks[task].is_stalled.set(true),
         }
         self.active_faults.insert(number, fault);
         self.schedule(duration_ns, Event::FaultEnds(number));
@@ -220,25 +211,26 @@ impl State {
             return;
         };
         let ends = EventKind::FaultEnds(number as usize);
-        self.record_event(self.location_of(fault), || ends);
-        match fault.kind {
-            Kind::Crash | Kind::PowerLoss => self.boot(fault.target),
-            Kind::Pause => self.resume(fault.target),
-            Kind::Partition => _ = self.isolated.remove(&fault.target),
-            Kind::TaskPause => self.tasks[fault.target].is_stalled.set(false),
+        self.record_event(self.location_of(&fault), || ends);
+        match fault {
+            Fault::Member(Kind::Crash | Kind::PowerLoss, member) => self.boot(member),
+            Fault::Member(Kind::Pause, member) => self.resume(member),
+            Fault::Member(Kind::Partition(..), member) => _ = self.isolated.remove(&member),
+            Fault::Member(kind, _) => unreachable!("{kind:?} is not in `MEMBER_FAULTS`"),
+            Fault::TaskPause(task) => self.tasks[task].is_stalled.set(false),
         }
     }
 
     /// Returns the member or client to which a report attributes the fault. The pause of an async
     /// task is attributed to the client that the task used last, or to the whole cluster if the
     /// task has not used a client.
-    fn location_of(&self, fault: Fault) -> EventLocation {
-        match fault.kind {
-            Kind::TaskPause => {
-                let client = self.tasks[fault.target].client.get();
+    fn location_of(&self, fault: &Fault) -> EventLocation {
+        match *fault {
+            Fault::Member(_, member) => EventLocation::Member(self.members[member].id),
+            Fault::TaskPause(task) => {
+                let client = self.tasks[task].client.get();
                 client.map_or(EventLocation::Everywhere, EventLocation::Client)
             }
-            _ => EventLocation::Member(self.members[fault.target].id),
         }
     }
 }
