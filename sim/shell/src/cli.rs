@@ -14,9 +14,10 @@ use quorate_server::simulated::EXITED;
 use quorate_sim::parallel::{parallel_for_each, parallel_map};
 use serde_json::{Value, json};
 
-use crate::options::{FAULTS, Options};
+use crate::options::Options;
 use crate::run::{Report, run};
 use crate::run_list::RunList;
+use crate::support;
 
 /// The wall-clock time after which a run is reported as hung.
 const WALL_MAX: Duration = Duration::from_secs(300);
@@ -117,6 +118,7 @@ fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
         Ok(options) => options,
         Err(error) => return usage_error(&error),
     };
+    let skipped = support::skipped(&options.plan, options.safety);
     let panicked = catch_panics();
     if std::env::var_os("RUST_LOG").is_some() {
         // Interleave the servers' log output with the trace.
@@ -131,13 +133,14 @@ fn one(seed: u64, scenario: Option<&str>, verbose: bool) -> ExitCode {
     // Run on a new thread to make `HashMap` deterministic. `HashMap` fetches its random hasher
     // state once per thread, and a new thread fetches it from madsim's seeded random source.
     let result = std::thread::spawn(move || run(seed, options, verbose)).join();
-    let line = match &result {
+    let mut line = match &result {
         Ok(report) => describe(seed, report),
         Err(_) => {
             let what = panicked.lock().map(|text| text.clone()).unwrap_or_default();
             json!({"seed": seed, "verdict": "violated", "property": "panic", "detail": what})
         }
     };
+    line["faults_skipped"] = json!(skipped);
     println!("{line}");
     let passed = line["verdict"] == "ok";
     if !passed && verbose {
@@ -244,6 +247,8 @@ struct Totals {
     counts: BTreeMap<String, u64>,
     facts: BTreeMap<String, u64>,
     faults: BTreeMap<String, u64>,
+    /// The number of planned faults that were not applied, by reason and kind.
+    skipped: BTreeMap<String, u64>,
 }
 
 impl Totals {
@@ -254,7 +259,11 @@ impl Totals {
             let count = line[name].as_u64().unwrap_or_default();
             *self.counts.entry(name.to_owned()).or_default() += count;
         }
-        for (name, sums) in [("facts", &mut self.facts), ("faults", &mut self.faults)] {
+        for (name, sums) in [
+            ("facts", &mut self.facts),
+            ("faults", &mut self.faults),
+            ("faults_skipped", &mut self.skipped),
+        ] {
             for (name, count) in line[name].as_object().into_iter().flatten() {
                 *sums.entry(name.clone()).or_default() += count.as_u64().unwrap_or_default();
             }
@@ -296,10 +305,25 @@ impl Totals {
         };
         list("counts", &self.counts);
         list("faults", &self.faults);
+        self.print_skipped();
         list("checks", &self.facts);
         for (command, what) in &self.failed {
             let short: String = what.chars().take(200).collect();
             println!("FAILED {short}\n  {command}");
+        }
+    }
+
+    fn print_skipped(&self) {
+        let mut by_reason: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (key, count) in &self.skipped {
+            let (reason, kind) = key.split_once(": ").expect("a key is `reason: kind`");
+            by_reason
+                .entry(reason)
+                .or_default()
+                .push(format!("{kind} {count}"));
+        }
+        for (reason, kinds) in by_reason {
+            println!("faults skipped because {reason}: {}", kinds.join(", "));
         }
     }
 }
@@ -313,7 +337,8 @@ fn run_all(list: &RunList, jobs: usize, as_json: bool) -> ExitCode {
         sim_seconds: 0.0,
         counts: BTreeMap::new(),
         facts: BTreeMap::new(),
-        faults: FAULTS.iter().map(|it| (it.1.to_owned(), 0)).collect(),
+        faults: BTreeMap::new(),
+        skipped: BTreeMap::new(),
     };
     let run = |number: usize| {
         let (seed, file) = &list.runs[number];

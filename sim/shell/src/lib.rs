@@ -10,8 +10,8 @@
 //!
 //! `quorate-sim` drives only the sans-IO core. This crate also covers the code around the core (the
 //! *shell*): the production server and client library run unchanged, and only sockets, time,
-//! entropy and the disk are simulated. This crate is slower than `quorate-sim` and has fewer kinds
-//! of fault.
+//! entropy and the disk are simulated. This crate is slower than `quorate-sim`. It follows the same
+//! fault plans, and reports the faults that it cannot apply.
 //!
 //! [`run::run`] executes one seed. It starts a [`cluster::Cluster`] and its clients, injects
 //! [`faults`], heals the cluster, and checks the clients' history against the members' Raft logs.
@@ -35,9 +35,11 @@ mod compat;
 pub mod faults;
 mod machines;
 pub mod options;
+mod partitions;
 mod repairs;
 pub mod run;
 mod run_list;
 pub mod scenario;
 mod scheduled;
+mod support;
 pub mod world;

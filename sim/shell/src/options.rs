@@ -4,8 +4,15 @@ use std::time::Duration;
 
 use quorate_server::simulated::Tuning;
 use quorate_sim::load::WatchStart;
+use quorate_sim::options::Case;
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim_clients::workload::{ClientWorkload, RequestMix};
+
+pub use crate::compat::options::*;
+
+/// The longest fault phase of a random run. Some runs of `quorate-sim` last for minutes, which
+/// would take too long with whole servers.
+const SAFETY_MAX: Duration = Duration::from_secs(30);
 
 /// The cluster, workload and fault settings of one run.
 #[derive(Clone, Debug)]
@@ -36,71 +43,16 @@ pub struct Options {
     /// The probability that a power loss tears (partly writes) an unsynced disk sector instead of
     /// discarding it, in parts per million.
     pub torn_ppm: u32,
-    /// The mean time between random faults. `None` disables random faults.
+    /// If set, further faults are added to `plan` at this mean interval.
+    #[doc(hidden)]
     pub fault_every: Option<Duration>,
-    /// The enabled kinds of random fault, each with its relative weight.
+    /// The kinds of those further faults, each with its relative weight.
+    #[doc(hidden)]
     pub faults: Vec<(Fault, u64)>,
-    /// The fault schedule from the scenario file. Empty in a random run.
+    /// The fault plan. It can hold faults that this tier cannot apply, which are skipped.
     pub plan: Vec<quorate_sim::plan::Fault>,
     /// Whether all members lose power at the end of the workload.
     pub final_blackout: bool,
-}
-
-/// A kind of random fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
-    /// A process is killed and later restarted.
-    Kill,
-    /// A machine loses power without closing its connections, and later restarts.
-    PowerLoss,
-    /// All members lose power at once.
-    Blackout,
-    /// A process shuts down gracefully and is then restarted.
-    Stop,
-    /// A process is paused and later resumed.
-    Pause,
-    /// Members and clients are partitioned into two random groups.
-    Partition,
-    /// A one-way partition blocks all peer traffic either to or from one member.
-    OneWay,
-    /// The connections between two machines are reset.
-    Reset,
-    /// The connections between two machines stop delivering data, without being closed.
-    Silence,
-    /// Network latency rises on all links.
-    Slow,
-    /// A member's disk latency rises.
-    SlowDisk,
-    /// An fsync fails, so the process exits and is restarted.
-    SyncFails,
-    /// A machine loses power in the middle of a disk operation. The number of disk operations that
-    /// complete before the power loss is random.
-    Fuse,
-}
-
-/// Every kind of random fault, with its name in reports.
-pub const FAULTS: &[(Fault, &str)] = &[
-    (Fault::Kill, "kill"),
-    (Fault::PowerLoss, "power-loss"),
-    (Fault::Blackout, "blackout"),
-    (Fault::Stop, "stop"),
-    (Fault::Pause, "pause"),
-    (Fault::Partition, "partition"),
-    (Fault::OneWay, "one-way"),
-    (Fault::Reset, "reset"),
-    (Fault::Silence, "silence"),
-    (Fault::Slow, "slow"),
-    (Fault::SlowDisk, "slow-disk"),
-    (Fault::SyncFails, "sync-fails"),
-    (Fault::Fuse, "fuse"),
-];
-
-impl Fault {
-    /// Returns the name that reports use for this fault.
-    pub fn name(self) -> &'static str {
-        let known = FAULTS.iter().find(|(fault, _)| *fault == self);
-        known.map_or("?", |(_, name)| name)
-    }
 }
 
 impl Options {
@@ -109,26 +61,23 @@ impl Options {
         self.heartbeat * self.election_ticks
     }
 
-    /// Generates the options for `seed`.
+    /// Generates the options for `seed`. The fault plan is that of the same seed in `quorate-sim`,
+    /// and so are the cluster size and the timeouts that the plan was made for.
     pub fn sample(seed: u64) -> Self {
-        let mut stream = Stream::new(seed, Purpose::Options, 0);
+        let planned = Case::sample(seed).options;
+        // `Case::sample` uses the streams with small numbers.
+        let mut stream = Stream::new(seed, Purpose::Options, u64::MAX);
         let millis = Duration::from_millis;
-        let members = if stream.chance(150_000) { 1 } else { 3 };
-        let heartbeat = millis(*stream.pick(&[20, 50, 100]));
+        let heartbeat = planned.tick;
         let delay_min = *stream.pick(&[0, 1, 2]);
         let delay_max = delay_min + stream.between(1, heartbeat.as_millis() as u64 / 5);
         let clients = stream.between(1, 5);
         let think = millis(*stream.pick(&[5, 30, 150]));
-        let faults = FAULTS
-            .iter()
-            .map(|(fault, _)| (*fault, stream.between(0, 4)))
-            .filter(|(_, weight)| *weight > 1)
-            .collect();
         Self {
-            members,
+            members: planned.members as usize,
             cores: stream.between(1, 3) as usize,
             heartbeat,
-            election_ticks: 10,
+            election_ticks: planned.election_ticks,
             tuning: Tuning {
                 segment_bytes: *stream.pick(&[64 << 10, 256 << 10, 1 << 20]),
                 checkpoint_bytes_min: *stream.pick(&[16 << 10, 128 << 10, 1 << 20]),
@@ -146,15 +95,29 @@ impl Options {
             // In some runs, this exceeds the server's request timeout, so that clients receive the
             // server's "timed out" error instead of giving up first.
             call_timeout: millis(stream.between(500, 12_000)),
-            safety: Duration::from_secs(stream.between(5, 20)),
+            safety: Duration::from_nanos(planned.safety_ns).min(SAFETY_MAX),
             delay: (millis(delay_min), millis(delay_max)),
-            sync: Duration::from_micros(*stream.pick(&[0, 200, 2_000, 10_000])),
+            sync: Duration::from_micros(*stream.pick(&[0, 200, 2_000, 10_000])).min(heartbeat / 2),
             pieces: stream.chance(400_000),
-            torn_ppm: if stream.chance(300_000) { 500_000 } else { 0 },
-            fault_every: (!stream.chance(100_000)).then(|| millis(stream.between(300, 4_000))),
-            faults,
-            plan: Vec::new(),
-            final_blackout: false,
+            torn_ppm: planned.disk.torn_ppm,
+            fault_every: None,
+            faults: Vec::new(),
+            plan: planned.plan,
+            final_blackout: planned.final_power_loss,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn random_run_has_the_fault_plan_of_the_core_simulator() {
+        for seed in 0..100 {
+            let (options, planned) = (Options::sample(seed), Case::sample(seed).options);
+            assert_eq!(options.complete_plan(seed), planned.plan);
+            assert_eq!(options.members as u64, planned.members);
         }
     }
 }

@@ -17,14 +17,17 @@ use quorate_core::policy::Policies;
 use quorate_server::simulated::Tuning;
 use quorate_sim::load::{Group, WatchStart, Work};
 use quorate_sim::options::Options as CoreOptions;
-use quorate_sim::plan::{Fault, Field, Kind, Shape, Trigger};
+use quorate_sim::plan::Fault;
 use quorate_sim::scenario::Scenario;
 use quorate_sim_clients::workload::ClientWorkload;
 
 use crate::options::Options;
+use crate::support;
 
 /// The maximum number of key-value clients in a run. Lease clients and watchers do not count.
 const CLIENTS_MAX: usize = 19;
+/// The longest fault phase. The cluster must also converge within the time limit of a run.
+const SAFETY_MAX: Duration = Duration::from_secs(500);
 
 /// Returns the options for one seed of `scenario`, or the reason why that seed cannot run on
 /// madsim.
@@ -54,7 +57,6 @@ pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
     options.delay = (delay / 2, delay * 2);
     options.sync = Duration::from_nanos(requested.disk.sync_ns);
     options.torn_ppm = requested.disk.torn_ppm;
-    options.fault_every = None;
     options.plan = requested.plan;
     options.final_blackout = requested.final_power_loss;
     requested.load.groups.iter().try_for_each(check_group)?;
@@ -88,6 +90,8 @@ fn check_options(requested: &CoreOptions) -> Result<(), String> {
         "the shell tier cannot stall individual fsyncs"
     } else if requested.core_first {
         "the shell tier cannot heal only a quorum (`core_first`)"
+    } else if Duration::from_nanos(requested.safety_ns) > SAFETY_MAX {
+        "the shell tier limits a run to ten minutes"
     } else if !requested.pre_vote {
         "the shell tier cannot disable pre-vote"
     } else {
@@ -97,45 +101,12 @@ fn check_options(requested: &CoreOptions) -> Result<(), String> {
 }
 
 fn check_fault(fault: &Fault) -> Result<(), String> {
-    let name = &fault.name;
-    let is_supported = match &fault.kind {
-        Kind::Crash
-        | Kind::PowerLoss
-        | Kind::PowerLossAll
-        | Kind::RollingRestart
-        | Kind::Fuse(_)
-        | Kind::FailedSync
-        | Kind::SlowDisk(_)
-        | Kind::Pause
-        | Kind::Reset => true,
-        Kind::Partition(shape, _) => !matches!(shape, Shape::Bridge | Shape::Shatter),
-        _ => false,
-    };
-    if !is_supported {
-        return Err(format!(
-            "the shell tier does not support fault {name}: {:?}",
-            fault.kind
-        ));
-    }
-    if matches!(fault.until, Trigger::When { .. }) {
-        return Err(format!(
-            "the shell tier cannot evaluate the `until` condition of fault {name}"
-        ));
-    }
-    let Trigger::When { predicate, .. } = &fault.from else {
-        return Ok(());
-    };
-    let is_observable = predicate.comparisons.iter().all(|comparison| {
-        let shown = [comparison.left.shown, comparison.right.shown];
-        let mut shown = shown.into_iter().flatten();
-        shown.all(|(_, field)| matches!(field, Field::Begun | Field::Over))
-    });
-    match is_observable {
-        true => Ok(()),
-        false => Err(format!(
-            "the shell tier cannot evaluate the `from` condition of fault {name}"
-        )),
-    }
+    support::obstacle(fault).map_or(Ok(()), |reason| {
+        let (name, kind) = (&fault.name, fault.kind_name());
+        Err(format!(
+            "the shell tier cannot apply fault {name} ({kind}), because {reason}"
+        ))
+    })
 }
 
 fn check_group(group: &Group) -> Result<(), String> {

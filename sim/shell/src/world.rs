@@ -62,6 +62,8 @@ pub struct World {
     pub starts: Vec<u64>,
     /// The number of injected faults, by name.
     pub faults: BTreeMap<&'static str, u64>,
+    /// The simulated time until which each member's disk blocks all operations.
+    stalled_until: Vec<Duration>,
     violation: Option<Violation>,
     start: Instant,
     pieces: Stream,
@@ -93,6 +95,7 @@ impl World {
             disk_factor: vec![1; options.members],
             starts: vec![0; options.members],
             faults: BTreeMap::new(),
+            stalled_until: vec![Duration::ZERO; options.members],
             violation: None,
             start: Instant::now(),
             pieces: Stream::new(seed, Purpose::Network, 0),
@@ -105,6 +108,11 @@ impl World {
     /// Returns the simulated nanoseconds since the run started.
     pub fn now_ns(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)
+    }
+
+    /// Blocks the WAL writer and the checkpoint writer of a member for `length`.
+    pub(crate) fn stall_disk(&mut self, machine: usize, length: Duration) {
+        self.stalled_until[machine] = self.start.elapsed() + length;
     }
 
     /// Returns the first property violation, if any.
@@ -172,13 +180,14 @@ impl Director for Hooks {
             let machine = machines::current_machine();
             let factor = machine.map_or(1, |machine| world.disk_factor[machine]);
             let mean = world.options.sync * factor;
-            match thread {
-                "log" if !mean.is_zero() => {
-                    Duration::from_nanos(world.work.with_tail(mean.as_nanos() as u64))
-                }
-                "checkpoints" => Duration::from_nanos(world.work.with_tail(20_000_000)),
-                _ => Duration::ZERO,
-            }
+            let latency_ns = match thread {
+                "log" if mean.is_zero() => 0,
+                "log" => world.work.with_tail(mean.as_nanos() as u64),
+                "checkpoints" => world.work.with_tail(20_000_000),
+                _ => return Duration::ZERO,
+            };
+            let stalled_until = machine.map_or(Duration::ZERO, |it| world.stalled_until[it]);
+            stalled_until.saturating_sub(world.start.elapsed()) + Duration::from_nanos(latency_ns)
         })
     }
 
