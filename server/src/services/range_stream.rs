@@ -1,6 +1,7 @@
 //! `RangeStream`: returns a range as a stream of chunks, all read at the same revision.
 //!
-//! The core's [`RangeCursor`] splits the range. This module chooses the thread that reads each chunk.
+//! The core's [`RangeCursor`] splits the range. This module chooses the thread that reads each
+//! chunk.
 
 use std::sync::Arc;
 
