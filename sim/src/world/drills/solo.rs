@@ -1,0 +1,159 @@
+//! Runs one machine without a network, as the sole voter of its own cluster.
+
+use std::error::Error;
+
+use prost::Message as _;
+use quorate_core::boundary::{Input, Peer, Request, Response};
+use quorate_core::error::RequestError;
+use quorate_core::node::{ETCD_VERSION, Node, Status};
+use quorate_core::types::Ticket;
+use quorate_proto::etcdserverpb as pb;
+
+use super::Spare;
+use crate::machine::{Effect, Exit, StartupState, Task};
+use crate::queue::EventQueue;
+
+/// The number of tasks within which a sole voter must replay its log and elect itself, which is the
+/// longest wait of any drill. Applying an entry can take several tasks.
+const TASKS_MAX: u64 = 100_000;
+
+pub(super) type Reply = Result<Response, RequestError>;
+/// Fails if the member exits, or does not do what the caller waits for.
+pub(super) type Progress<T> = Result<T, Box<dyn Error>>;
+
+/// The host of a single machine.
+pub(super) struct Solo {
+    pub(super) machine: Spare,
+    queue: EventQueue<Task>,
+    now_ns: u64,
+    /// The response to the latest request.
+    reply: Option<Reply>,
+}
+
+impl Solo {
+    pub(super) fn new(mut machine: Spare) -> Self {
+        // A slow disk could make a request time out, and drills expect requests to succeed.
+        let disk = &mut machine.settings.disk;
+        (disk.sync_ns, disk.stall_ppm) = (disk.write_ns, 0);
+        Self {
+            machine,
+            queue: EventQueue::default(),
+            now_ns: 0,
+            reply: None,
+        }
+    }
+
+    pub(super) fn node(&self) -> &Node {
+        &self.machine.process().node
+    }
+
+    /// Starts the member, and runs it until it is the leader and has applied its whole log.
+    pub(super) fn start(&mut self, startup: StartupState) -> Progress<()> {
+        self.machine.start(self.now_ns, startup, ());
+        self.run_until("lead and apply its log", |solo| {
+            let node = solo.node();
+            node.is_leader() && node.applied() == node.status().last.0
+        })
+    }
+
+    /// Kills the member's process.
+    pub(super) fn stop(&mut self) {
+        self.machine.end_process(Exit::Crash);
+        self.queue = EventQueue::default();
+    }
+
+    pub(super) fn request(&mut self, request: Request) -> Progress<Reply> {
+        self.submit(|_| request)
+    }
+
+    /// Proposes the request that `fill` builds, as the root user.
+    pub(super) fn propose(
+        &mut self,
+        fill: impl FnOnce(&mut pb::InternalRaftRequest),
+    ) -> Progress<Reply> {
+        let mut request = pb::InternalRaftRequest::default();
+        let auth_revision = self.node().auth().rules().revision();
+        let header = request.header.insert(pb::RequestHeader::default());
+        (header.username, header.auth_revision) = ("root".to_owned(), auth_revision);
+        fill(&mut request);
+        self.submit(|ticket| {
+            request.header.get_or_insert_default().id = ticket.0;
+            Request::Propose(request.encode_to_vec().into())
+        })
+    }
+
+    fn submit(&mut self, request: impl FnOnce(Ticket) -> Request) -> Progress<Reply> {
+        let ticket = Ticket(self.machine.process_mut().ids.take());
+        let request = request(ticket);
+        let input = Input::Request { ticket, request };
+        self.machine.push_input(self.now_ns, input);
+        self.run_until("respond", |solo| solo.reply.is_some())?;
+        Ok(self.reply.take().expect("the member has responded"))
+    }
+
+    /// Runs the member until its status satisfies `holds`. `goal` completes "the member did not".
+    pub(super) fn wait_for(&mut self, goal: &str, holds: impl Fn(&Status) -> bool) -> Progress<()> {
+        self.run_until(goal, |solo| holds(&solo.node().status()))
+    }
+
+    fn run_until(&mut self, goal: &str, is_done: impl Fn(&Self) -> bool) -> Progress<()> {
+        for _ in 0..TASKS_MAX {
+            while let Some((at_ns, task)) = self.machine.next_scheduled() {
+                self.queue.push(at_ns, task);
+            }
+            if is_done(self) {
+                return Ok(());
+            }
+            let (now_ns, task) = self.queue.pop().ok_or("the member has no timer")?;
+            self.now_ns = now_ns;
+            self.run_task(task)?;
+        }
+        Err(format!("the member did not {goal}").into())
+    }
+
+    fn run_task(&mut self, task: Task) -> Progress<()> {
+        let (machine, now_ns) = (&mut self.machine, self.now_ns);
+        match task {
+            Task::NodeStep => self.step_node()?,
+            Task::AppendWal => machine.append_wal_batch(now_ns)?,
+            Task::FinishWal => {
+                let (completions, finished) = machine.finish_wal_batch(now_ns);
+                finished?;
+                for completion in completions {
+                    machine.push_input(now_ns, completion);
+                }
+            }
+            Task::PreallocateSegment(request) => _ = machine.preallocate_segment(&request),
+            Task::PurgeSegment => machine.purge_segment(now_ns)?,
+            Task::Checkpoint => {
+                let completion = machine.write_checkpoint().completion;
+                machine.push_input(now_ns, completion);
+            }
+        }
+        Ok(())
+    }
+
+    fn step_node(&mut self) -> Progress<()> {
+        let Some(mut outputs) = self.machine.step(self.now_ns, |(), _, _, _| {}) else {
+            return Ok(());
+        };
+        for output in outputs.drain(..) {
+            match self.machine.execute(self.now_ns, output) {
+                Some(Effect::Stop(reason)) => return Err(reason.into()),
+                Some(Effect::Reply(_, reply)) => self.reply = Some(reply),
+                // The cluster version rises only once the version of every member is known.
+                Some(Effect::Peers(peers)) => {
+                    for Peer { member, .. } in peers {
+                        let version = Some(ETCD_VERSION.to_owned());
+                        let input = Input::PeerVersion { member, version };
+                        self.machine.push_input(self.now_ns, input);
+                    }
+                }
+                // The other effects involve peers, and none is reachable.
+                _ => {}
+            }
+        }
+        self.machine.finish_step(self.now_ns, outputs);
+        Ok(())
+    }
+}
