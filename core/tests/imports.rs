@@ -4,12 +4,16 @@
 //! The sources are parsed as token streams, so comments, strings and line breaks are ignored and
 //! paths inside macros are found. Test-only code is skipped.
 
+mod tokens;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use cargo_metadata::TargetKind;
-use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use proc_macro2::TokenTree;
+use tokens::{
+    collect, follows_path_separator, is_ident, is_punct, is_test_only, item_length, parse,
+};
 
 /// The graph node for items that are defined in the crate root itself.
 const ROOT: &str = "(root)";
@@ -319,33 +323,9 @@ impl ImportGraph {
     }
 }
 
-fn parse(file: &Path) -> Vec<TokenTree> {
-    let text =
-        fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-    let tokens = text.parse::<TokenStream>();
-    collect(tokens.unwrap_or_else(|error| panic!("{}: {error}", file.display())))
-}
-
-fn collect(tokens: TokenStream) -> Vec<TokenTree> {
-    tokens.into_iter().collect()
-}
-
-fn is_ident(token: &TokenTree, name: &str) -> bool {
-    matches!(token, TokenTree::Ident(word) if word == name)
-}
-
-fn is_punct(token: &TokenTree, character: char) -> bool {
-    matches!(token, TokenTree::Punct(punct) if punct.as_char() == character)
-}
-
 /// Whether `tokens` starts with `::` followed by another token.
 fn starts_with_path_separator(tokens: &[TokenTree]) -> bool {
     tokens.len() > 2 && is_punct(&tokens[0], ':') && is_punct(&tokens[1], ':')
-}
-
-/// Whether the token at `position` is preceded by `::`.
-fn follows_path_separator(tokens: &[TokenTree], position: usize) -> bool {
-    position >= 2 && is_punct(&tokens[position - 1], ':') && is_punct(&tokens[position - 2], ':')
 }
 
 fn parent(module: &[String]) -> Vec<String> {
@@ -363,45 +343,4 @@ fn imported_names(path: &[TokenTree]) -> Vec<String> {
         Some(name) => vec![name.to_string()],
         None => Vec::new(),
     }
-}
-
-/// Whether an attribute, such as `cfg(all(test, unix))`, restricts its item to test builds.
-fn is_test_only(attribute: &[TokenTree]) -> bool {
-    let [TokenTree::Ident(cfg), TokenTree::Group(condition)] = attribute else {
-        return false;
-    };
-    cfg == "cfg" && requires_test(&collect(condition.stream()))
-}
-
-fn requires_test(condition: &[TokenTree]) -> bool {
-    let parts = |group: &TokenTree| match group {
-        TokenTree::Group(group) => collect(group.stream()),
-        _ => Vec::new(),
-    };
-    let comma = |token: &TokenTree| is_punct(token, ',');
-    match condition {
-        [word] => is_ident(word, "test"),
-        [word, group] if is_ident(word, "all") => parts(group).split(comma).any(requires_test),
-        [word, group] if is_ident(word, "any") => parts(group)
-            .split(comma)
-            .filter(|part| !part.is_empty())
-            .all(requires_test),
-        _ => false,
-    }
-}
-
-/// Returns the number of tokens in the item at the start of `tokens`.
-fn item_length(tokens: &[TokenTree]) -> usize {
-    let is_use = tokens
-        .iter()
-        .take_while(|token| !is_punct(token, ';'))
-        .any(|token| is_ident(token, "use"));
-    let is_end = |token: &TokenTree| match token {
-        TokenTree::Group(group) => !is_use && group.delimiter() == Delimiter::Brace,
-        _ => is_punct(token, ';'),
-    };
-    tokens
-        .iter()
-        .position(is_end)
-        .map_or(tokens.len(), |end| end + 1)
 }

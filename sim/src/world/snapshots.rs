@@ -234,6 +234,12 @@ impl World {
                 return Err(Violation::new("snapshot.content", detail));
             }
         };
+        let (found, expected) = (job.revision().0, self.checks.ledger.revisions_at(index));
+        let is_right =
+            expected.is_none_or(|it| it.0 == found) || self.checks.corruption.any_altered();
+        self.checks.expect("snapshot.content", is_right, || {
+            format!("a backup at index {index} reports the wrong revision {found}")
+        })?;
         let sent = snapshot.len() as u64;
         self.checks.expect("snapshot.content", sent == bytes, || {
             format!(

@@ -2,13 +2,22 @@
 //! run. The copy holds what a power loss would leave, and the cluster itself is not affected.
 //!
 //! A drill uses the offline tools on the checkpoint, makes it look like one from an old etcd, and
-//! then starts the member alone with `--force-new-cluster`.
+//! then starts the member alone with `--force-new-cluster`. Some drills also damage the copy, or go
+//! on to administer the new cluster.
+
+mod administration;
+mod damage;
+mod etcd_entries;
+mod etcd_files;
+mod peer_urls;
+mod solo;
+mod tampering;
+mod wal_damage;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use quorate_core::checkpoint::{self, Contents, DATABASE, MemberRecord};
-use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::offline::{self, Backup, Replay, RestoreObserver, RestorePlan};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::Metadata;
@@ -20,18 +29,17 @@ use super::event::Event;
 use super::setup::Setup;
 use crate::check::{Violation, show, state};
 use crate::disk::{DiskFaults, SimDisk};
-use crate::machine::{Effect, Machine, StartupState, Task};
-use crate::queue::EventQueue;
+use crate::machine::{Machine, StartupState, Task};
 use crate::random::{Purpose, Stream};
+use solo::Solo;
 
 /// The fraction of runs with a drill, in parts per million.
 const DRILL_PPM: u32 = 300_000;
 /// The numbers of the random streams that choose the drill's time and its member.
 const TIME_STREAM: u64 = 100;
 const MEMBER_STREAM: u64 = 101;
-/// The number of tasks within which a sole voter must replay its log and elect itself. Applying an
-/// entry can take several.
-const TASKS_MAX: u64 = 100_000;
+/// The fraction of drills that include each optional part, in parts per million.
+const PART_PPM: u32 = 400_000;
 
 /// A machine outside the simulated cluster.
 type Spare = Machine<(), Task>;
@@ -92,6 +100,9 @@ impl Drill<'_> {
         let log = startup.wal_contents.clone().unwrap_or_default();
         if !self.setup.is_bootstrapped_at(log.hard_state.commit) {
             return Ok(());
+        }
+        if self.stream.chance(PART_PPM) {
+            self.damage_files(&spare.disk)?;
         }
         let loaded = spare
             .disk
@@ -207,19 +218,10 @@ impl Drill<'_> {
         contents: &Contents,
     ) -> Result<StartupState, Violation> {
         let disk = &mut spare.disk;
-        let file = disk.read_file(DATABASE).unwrap_or_default();
-        let mut loaded = step("reading the checkpoint", checkpoint::load(file))?;
-        damage_members(&mut loaded.contents, &mut self.stream);
-        let rows = step(
-            "reading the checkpoint",
-            loaded.rows.collect::<Result<Vec<_>, _>>(),
-        )?;
-        let written = disk.create(DATABASE, 0).and_then(|file| {
-            let (mut file, _) =
-                checkpoint::write_database(file, &loaded.contents, rows.into_iter())?;
-            file.sync()
+        tampering::rewrite_as_etcd(disk, |it| {
+            it.storage_version.clone_from(&contents.storage_version);
+            damage_members(it, &mut self.stream);
         });
-        written.expect("a copy of a disk has no faults");
         step("migration", offline::set_storage_version(disk, None))?;
         let format = step("migration", offline::storage_format(disk))?;
         self.expect(
@@ -289,9 +291,15 @@ impl Drill<'_> {
             drop(startup);
             startup = self.open(&mut spare)?;
         }
-        spare.start(0, startup, ());
-        step("--force-new-cluster", run_until_leader(&mut spare))?;
-        let node = &spare.process().node;
+        let mut solo = Solo::new(spare);
+        step("--force-new-cluster", solo.start(startup))?;
+        self.check_forced(&solo, revision)?;
+        self.administer(&mut solo)
+    }
+
+    /// Checks that the member is alone, and has the committed data up to `revision`.
+    fn check_forced(&mut self, solo: &Solo, revision: i64) -> Result<(), Violation> {
+        let (member, node) = (solo.machine.id, solo.node());
         let members = node.conf_state();
         let is_alone = members.voters == [member.0] && members.learners.is_empty();
         self.expect(
@@ -319,6 +327,23 @@ impl Drill<'_> {
             .eq(self.checks.ledger.model().keys_at(revision));
         self.expect(is_same, "--force-new-cluster changed committed data")
     }
+
+    fn administer(&mut self, solo: &mut Solo) -> Result<(), Violation> {
+        if self.stream.chance(PART_PPM) {
+            self.downgrade(solo)?;
+        }
+        if self.stream.chance(PART_PPM) {
+            self.edit_permissions(solo)?;
+            self.renew_checkpointed_lease(solo)?;
+        }
+        if self.stream.chance(PART_PPM) {
+            self.add_learner(solo)?;
+            self.open_etcd_files(solo)?;
+            self.replay_v2_entries(solo)?;
+            self.skip_unsupported_entry(solo)?;
+        }
+        Ok(())
+    }
 }
 
 /// Turns the failure of a step that must succeed into a violation.
@@ -341,47 +366,4 @@ fn damage_members(contents: &mut Contents, stream: &mut Stream) {
             ..MemberRecord::default()
         }),
     }
-}
-
-/// Runs a machine without a network until it is the leader and has applied its whole log.
-fn run_until_leader(spare: &mut Spare) -> Result<(), Box<dyn std::error::Error>> {
-    let mut queue = EventQueue::default();
-    for _ in 0..TASKS_MAX {
-        while let Some((at_ns, task)) = spare.next_scheduled() {
-            queue.push(at_ns, task);
-        }
-        let node = &spare.process().node;
-        if node.is_leader() && node.applied() == node.status().last.0 {
-            return Ok(());
-        }
-        let (now_ns, task) = queue.pop().ok_or("the member has no timer")?;
-        match task {
-            Task::NodeStep => {
-                let Some(mut outputs) = spare.step(now_ns, |(), _, _, _| {}) else {
-                    continue;
-                };
-                for output in outputs.drain(..) {
-                    if let Some(Effect::Stop(reason)) = spare.execute(now_ns, output) {
-                        return Err(reason.into());
-                    }
-                }
-                spare.finish_step(now_ns, outputs);
-            }
-            Task::AppendWal => spare.append_wal_batch(now_ns)?,
-            Task::FinishWal => {
-                let (completions, finished) = spare.finish_wal_batch(now_ns);
-                finished?;
-                completions
-                    .into_iter()
-                    .for_each(|it| spare.push_input(now_ns, it));
-            }
-            Task::PreallocateSegment(request) => _ = spare.preallocate_segment(&request),
-            Task::PurgeSegment => spare.purge_segment(now_ns)?,
-            Task::Checkpoint => {
-                let completion = spare.write_checkpoint().completion;
-                spare.push_input(now_ns, completion);
-            }
-        }
-    }
-    Err("the member did not become the leader".into())
 }
