@@ -15,6 +15,7 @@
 //! [`Replay`] applies Raft entries to a checkpoint without running a Raft node. [`Survivor`] builds
 //! a new cluster from one member of a cluster that has lost its quorum.
 
+mod probe;
 mod recovery_check;
 mod replay;
 mod survivor;
@@ -38,6 +39,7 @@ use crate::types::{Index, MemberId, Revision, Term};
 use crate::wal::{self, Metadata, Wal, WalError};
 
 pub use crate::compat::offline::*;
+pub use probe::{AddressKind, PortState, ProbeResult};
 pub use recovery_check::{Evidence, PeerStatus, Refusal, check_recovery};
 pub use replay::Replay;
 pub use survivor::{DiskSummary, Survivor};

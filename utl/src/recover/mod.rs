@@ -19,13 +19,13 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::lease;
 use quorate_core::member::{cluster_id, member_id};
-use quorate_core::offline::{Evidence, RestorePlan, Survivor, check_recovery};
-use quorate_core::types::{MemberId, Revision};
+use quorate_core::offline::{ProbeResult, RestorePlan, Survivor, check_recovery};
+use quorate_core::types::Revision;
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
 use self::old_data::OldData;
-use self::probe::{ProbeResult, Prober};
+use self::probe::Prober;
 use crate::destination::for_new_wal;
 use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
@@ -160,29 +160,17 @@ fn probe(
     }
     let mut others = prober.probe(survivor.others());
     for given in arguments.list("assume-down") {
-        let id = u64::from_str_radix(&given, 16).ok().map(MemberId);
-        let is_named = |record: &MemberRecord| record.name == given || Some(record.id) == id;
-        let mut named = others.iter_mut().filter(|other| is_named(&other.record));
-        let (Some(other), None) = (named.next(), named.next()) else {
+        if !ProbeResult::assume_down(&mut others, &given) {
             return Err(Failure::arguments(format!(
                 "--assume-down: {given:?} is not the name or ID of exactly one other member"
             )));
-        };
-        // `--assume-down` never overrides a member that responded.
-        if other.evidence == Evidence::Unreachable {
-            other.evidence = Evidence::Down;
-            other.detail = format!("assumed ({})", other.detail);
         }
     }
     Ok(others)
 }
 
 fn check_safety(survivor: &Survivor, others: &[ProbeResult]) -> Result<(), Failure> {
-    let evidence: Vec<(MemberId, Evidence)> = others
-        .iter()
-        .map(|other| (other.record.id, other.evidence.clone()))
-        .collect();
-    check_recovery(survivor.summary(), &evidence)
+    check_recovery(survivor.summary(), &ProbeResult::evidence_of(others))
         .map_err(|refusal| Failure::general(report::refusal(&refusal, others)))
 }
 

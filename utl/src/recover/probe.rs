@@ -1,15 +1,12 @@
 //! Probes the members of the cluster that is being recovered, to find out which are still running.
-//!
-//! Each probe starts with a plain socket connection, which needs no credentials. A member that
-//! accepts the connection counts as running, even if its status cannot be read because of TLS,
-//! authentication or a stall.
+//! This module only performs the IO. The core decides what each result proves.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_core::checkpoint::MemberRecord;
-use quorate_core::offline::{Evidence, PeerStatus};
+use quorate_core::offline::{AddressKind, PeerStatus, PortState, ProbeResult};
 use quorate_core::types::{ClusterId, Index, MemberId, Revision, Term};
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::Arguments;
@@ -24,25 +21,6 @@ use crate::failure::Failure;
 
 /// The timeout for one connection attempt or request. A running member responds much sooner.
 const TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The result of probing one member.
-#[derive(Debug)]
-pub(super) struct ProbeResult {
-    pub(super) record: MemberRecord,
-    pub(super) evidence: Evidence,
-    /// The address that was probed and the error that occurred, which show the operator how
-    /// `evidence` was determined.
-    pub(super) detail: String,
-}
-
-/// The result of connecting to one URL.
-#[derive(Debug, PartialEq)]
-enum PortState {
-    Open,
-    /// The host is reachable, but no process listens at the address.
-    Closed,
-    Unreachable(String),
-}
 
 /// Checks whether members are running, by connecting to them. Uses the TLS settings that were given
 /// on the command line.
@@ -73,12 +51,18 @@ impl Prober {
     /// Probes the peer and client URLs of all `members` concurrently.
     pub(super) fn probe(&self, members: &[MemberRecord]) -> Vec<ProbeResult> {
         let probes = members.iter().map(async |record| {
-            let (evidence, detail) = self.evidence(record).await;
-            ProbeResult {
-                record: record.clone(),
-                evidence,
-                detail,
+            let (mut urls, peers) = tokio::join!(
+                connect_all(&record.client_urls),
+                connect_all(&record.peer_urls)
+            );
+            for (url, port) in urls.iter_mut().filter(|it| it.1 == PortState::Open) {
+                *port = PortState::Queried(self.status(url).await);
+                if matches!(port, PortState::Queried(Ok(_))) {
+                    break;
+                }
             }
+            urls.extend(peers);
+            ProbeResult::new(record.clone(), &urls)
         });
         self.runtime.block_on(join_all(probes))
     }
@@ -88,33 +72,6 @@ impl Prober {
         let ports = self.runtime.block_on(connect_all(urls));
         let open = ports.iter().find(|(_, port)| *port == PortState::Open);
         open.map(|(url, _)| *url)
-    }
-
-    async fn evidence(&self, record: &MemberRecord) -> (Evidence, String) {
-        let (clients, peers) = tokio::join!(
-            connect_all(&record.client_urls),
-            connect_all(&record.peer_urls)
-        );
-        let mut listening = None;
-        for (url, port) in &clients {
-            if matches!(port, PortState::Open) {
-                match self.status(url).await {
-                    Ok(status) => return (Evidence::Running(status), (*url).to_owned()),
-                    Err(error) => listening = Some(format!("{url}: {error}")),
-                }
-            }
-        }
-        let open_peer = peers.iter().find(|(_, port)| *port == PortState::Open);
-        let open_peer = open_peer.map(|(url, _)| format!("{url} accepts connections"));
-        if let Some(detail) = listening.or(open_peer) {
-            return (Evidence::Listening, detail);
-        }
-        for (url, port) in peers.iter().chain(&clients) {
-            if let PortState::Unreachable(error) = port {
-                return (Evidence::Unreachable, format!("{url}: {error}"));
-            }
-        }
-        (Evidence::Down, "connection refused".to_owned())
     }
 
     async fn status(&self, url: &str) -> Result<PeerStatus, String> {
@@ -156,39 +113,28 @@ async fn connect_all(urls: &[String]) -> Vec<(&str, PortState)> {
 async fn connect(url: &str) -> io::Result<PortState> {
     let url = Url::parse(url).map_err(io::Error::other)?;
     if url.scheme.is_unix() {
-        return match with_timeout(UnixStream::connect(url.address())).await {
-            Ok(_) => Ok(PortState::Open),
-            // A relative socket path is resolved against the member's working directory, which is
-            // unknown here. Failing to connect therefore does not prove that the member is down.
-            Err(error) if !url.address().starts_with('/') => Err(error),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(PortState::Closed),
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(PortState::Closed),
-            Err(error) => Err(error),
+        let kind = match url.address().starts_with('/') {
+            true => AddressKind::AbsolutePath,
+            false => AddressKind::RelativePath,
         };
+        return Ok(attempt(kind, UnixStream::connect(url.address())).await);
     }
     let addresses = with_timeout(tokio::net::lookup_host(url.address())).await?;
-    let attempts = addresses.map(async |address| {
-        match with_timeout(TcpStream::connect(address)).await {
-            Ok(_) => Ok(PortState::Open),
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(PortState::Closed),
-            // On a loopback address, any other error except a timeout also counts as a closed port.
-            // The reason is that `localhost` resolves to `::1` even if IPv6 is disabled. Connecting
-            // then fails, but nothing can be listening on that address either.
-            Err(error) if address.ip().is_loopback() && error.kind() != ErrorKind::TimedOut => {
-                Ok(PortState::Closed)
-            }
-            Err(error) => Err(error),
-        }
+    let attempts = addresses.map(|address| {
+        let kind = match address.ip().is_loopback() {
+            true => AddressKind::Loopback,
+            false => AddressKind::Remote,
+        };
+        attempt(kind, TcpStream::connect(address))
     });
-    let attempts = join_all(attempts).await;
-    if attempts
-        .iter()
-        .any(|port| matches!(port, Ok(PortState::Open)))
-    {
-        return Ok(PortState::Open);
+    Ok(PortState::combine(join_all(attempts).await))
+}
+
+async fn attempt<T>(kind: AddressKind, connect: impl Future<Output = io::Result<T>>) -> PortState {
+    match with_timeout(connect).await {
+        Ok(_) => PortState::Open,
+        Err(error) => PortState::from_error(kind, error.kind(), os_error(&error)),
     }
-    let failed = attempts.into_iter().find(Result::is_err);
-    failed.unwrap_or(Ok(PortState::Closed))
 }
 
 async fn with_timeout<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {

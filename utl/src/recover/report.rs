@@ -4,13 +4,11 @@
 use std::time::Duration;
 
 use quorate_core::checkpoint::MemberRecord;
-use quorate_core::offline::{DiskSummary, Evidence, Refusal, Survivor};
+use quorate_core::offline::{DiskSummary, Evidence, ProbeResult, Refusal, Survivor};
 use quorate_core::types::{Index, MemberId, Revision, Term};
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::go::duration;
 use quorate_etcd_cli::table::draw;
-
-use super::probe::ProbeResult;
 
 const COLUMNS: [&str; 8] = [
     "ID",
