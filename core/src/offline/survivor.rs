@@ -34,7 +34,8 @@ pub struct DiskSummary {
     /// The store's revision after applying all entries.
     pub revision: Revision,
     /// The members of the old cluster (the one that disaster recovery replaces), after applying all
-    /// entries on this disk.
+    /// entries on this disk. A member whose removal is not known to be committed is included,
+    /// because it still counts toward the quorum.
     pub members: Vec<MemberRecord>,
 }
 
@@ -92,6 +93,7 @@ impl Survivor {
         let Some(record) = latest else {
             return Err(OfflineError::NotAMember(identity.member));
         };
+        others.extend(replay.members().into_iter().map(|it| (it.id, it)));
         let summary = DiskSummary {
             own: identity,
             term: Term(hard_state.term),
@@ -99,9 +101,8 @@ impl Survivor {
             last: replay.index(),
             last_term: replay.state.term,
             revision: replay.revision(),
-            members: replay.members(),
+            members: others.values().cloned().collect(),
         };
-        others.extend(replay.members().into_iter().map(|it| (it.id, it)));
         others.remove(&identity.member);
         Ok(Self {
             summary,
