@@ -7,7 +7,7 @@ use quorate_proto::raftpb::{ConfChange, Entry, EntryType};
 use super::{OfflineError, RestoreObserver, RestorePlan, write_new_cluster};
 use crate::apply::kv::ResponseMode;
 use crate::apply::{self, ApplyError, State, entry};
-use crate::checkpoint::{CheckpointError, MemberRecord};
+use crate::checkpoint::{CheckpointError, Contents, Job, MemberRecord};
 use crate::consensus::JOINT_CONSENSUS_UNSUPPORTED;
 use crate::disk::{Content, Disk};
 use crate::lease::{self, Lessor};
@@ -77,6 +77,16 @@ impl Replay {
     /// Returns a read handle for the store.
     pub fn view(&self) -> View {
         self.state.store.view()
+    }
+
+    /// Returns everything except the key-value data, such as leases, alarms and users.
+    pub fn contents(&self) -> Contents {
+        self.state.checkpoint().contents().clone()
+    }
+
+    /// Captures the state, for writing a snapshot.
+    pub fn checkpoint(&self) -> Job {
+        self.state.checkpoint()
     }
 
     /// The store's compact revision.

@@ -6,6 +6,7 @@
 #[rustfmt::skip]
 pub(crate) mod root {
     #[doc(hidden)] pub use crate::snapshot_path as image_path;
+    #[cfg(feature = "storage")]
     #[doc(hidden)] pub use crate::BackupTarget as Place;
     #[doc(hidden)] pub use crate::BackupTargetError as PlaceError;
     #[doc(hidden)] pub use crate::RestoreError as Refusal;
@@ -24,6 +25,7 @@ impl crate::Timeline {
     #[doc(hidden)] pub fn begin(cluster: u64, member: u64, now: crate::Moment) -> String { Self::new_path(cluster, member, now) }
 }
 
+#[cfg(feature = "storage")]
 #[rustfmt::skip]
 impl crate::BackupTarget {
     #[doc(hidden)] pub fn begin(&self, path: &str, bytes: u64) -> Result<crate::Upload, crate::BackupTargetError> { self.start_upload(path, bytes) }

@@ -144,14 +144,18 @@ impl Inventory {
     /// Fails if the backup does not contain the requested state, or if the choice of timeline is
     /// ambiguous.
     pub fn plan(&self, point: RestorePoint, timeline: Option<&str>) -> Result<Plan, RestoreError> {
-        let Some(name) = timeline else {
-            return self.plan_by_default(point);
+        let mut plan = match timeline {
+            None => self.plan_by_default(point)?,
+            Some(name) => {
+                let mut timelines = self.timelines.iter();
+                let found = timelines.find(|it| it.name() == name || it.timeline.path == name);
+                let found = found.ok_or_else(|| RestoreError::NoTimeline(name.to_owned()))?;
+                self.plan_among(&[found], point)?
+            }
         };
-        let mut timelines = self.timelines.iter();
-        let found =
-            timelines.find(|summary| summary.name() == name || summary.timeline.path == name);
-        let found = found.ok_or_else(|| RestoreError::NoTimeline(name.to_owned()))?;
-        self.plan_among(&[found], point)
+        let damaged = self.damaged.iter();
+        plan.warnings.extend(damaged.map(ToString::to_string));
+        Ok(plan)
     }
 
     /// Returns the timelines that a restore chooses from if `--timeline` is not set, oldest first.
@@ -336,6 +340,21 @@ impl Summary {
     pub fn missing(&self) -> Option<u64> {
         let snapshot = self.timeline.images.first()?;
         self.timeline.missing_after(snapshot.last(), self.end)
+    }
+
+    /// Returns the revision and time of the earliest restorable state, or `None` until the first
+    /// snapshot is uploaded.
+    pub fn earliest(&self) -> Option<(i64, Moment)> {
+        let snapshot = self.timeline.images.first()?;
+        Some((snapshot.revision, snapshot.time))
+    }
+
+    /// Returns the last revision and the last time that the timeline covers, or `None` if it has
+    /// neither snapshots nor log segments.
+    pub fn latest(&self) -> Option<(i64, Moment)> {
+        let newest = self.timeline.newest()?;
+        let complete = self.complete.unwrap_or_default();
+        Some((newest.revision, newest.time.max(complete)))
     }
 
     pub(crate) fn is_forked(&self) -> bool {

@@ -16,7 +16,8 @@
 //! objects are written atomically, and only heads are ever overwritten.
 //!
 //! [`writer::Writer`] decides what a member writes and deletes. [`Inventory`] and [`Plan`] decide
-//! what a restore reads. All three are sans-IO; [`BackupTarget`] performs the IO.
+//! what a restore reads, and [`Restore`] replays it. All four are sans-IO. An [`ObjectStore`]
+//! performs the IO: `BackupTarget`, from the default feature `storage`, or the simulator's.
 //!
 //! # Example
 //!
@@ -43,11 +44,17 @@ mod compat;
 mod head;
 mod inventory;
 mod moment;
+#[cfg(feature = "museum")]
+#[doc(hidden)]
+pub mod museum;
 mod object;
 mod plan;
 mod recipe;
+mod restore;
 mod segment;
+#[cfg(feature = "storage")]
 mod storage;
+mod store;
 mod timestamps;
 pub mod writer;
 
@@ -59,6 +66,9 @@ pub use moment::Moment;
 pub use object::{Kind, Object, segment_path, snapshot_path};
 pub use plan::{Plan, RestoreError};
 pub use recipe::{NoRecipe, Recipe, RestorePoint};
+pub use restore::{Restore, RestoredState, SnapshotVerifier};
 pub use segment::{Builder, Damaged, Mark, Segment, check_digest};
-pub use storage::{BackupTarget, BackupTargetError, Upload};
+#[cfg(feature = "storage")]
+pub use storage::{BackupTarget, Upload};
+pub use store::{BackupTargetError, ObjectStore};
 pub use timestamps::{ClockReading, Observation};

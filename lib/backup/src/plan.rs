@@ -23,7 +23,7 @@ use crate::timestamps::PRECISION;
 /// just have been idle, so a larger gap also causes only a warning.
 const BACKUP_LAG_MAX: Duration = Duration::from_secs(10);
 
-/// The state of one restore. To run the restore:
+/// The objects and entries that one restore needs. [`crate::Restore`] runs these steps:
 ///
 /// - Load the snapshot named in [`Plan::recipe`].
 /// - Pass the log segments listed in `recipe` to [`Plan::select`], in order, until
@@ -211,6 +211,10 @@ impl Plan {
             }
         }
         Ok(count)
+    }
+
+    pub(crate) fn point(&self) -> RestorePoint {
+        self.point
     }
 
     /// Returns whether the requested time has been reached, so that no more segments are needed.

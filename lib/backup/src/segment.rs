@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::moment::Moment;
 
-const DIGEST_BYTES: usize = 32;
+pub(crate) const DIGEST_BYTES: usize = 32;
 
 /// The protobuf field number of [`Segment::entries`].
 const ENTRIES_TAG: u32 = 3;

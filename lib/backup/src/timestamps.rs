@@ -9,6 +9,9 @@
 
 use std::time::Duration;
 
+use quorate_core::node::Status;
+use quorate_core::types::MemberId;
+
 use crate::moment::Moment;
 
 /// The precision of the timestamps of backed-up Raft entries. The exact time at which an entry was
@@ -55,6 +58,36 @@ pub struct Observation {
     pub applied: u64,
     /// The store revision at the applied index.
     pub revision: i64,
+}
+
+impl Observation {
+    /// How often a member confirms its status with a linearizable read. Each read costs one round
+    /// of Raft heartbeats.
+    pub const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
+
+    /// Describes the `status` of `member`, which was read between `before` and `after`.
+    pub fn new(
+        member: MemberId,
+        status: &Status,
+        (before, after): (ClockReading, ClockReading),
+        is_confirmed: bool,
+    ) -> Self {
+        Self {
+            before,
+            after,
+            is_confirmed,
+            leader_term: (status.leader == Some(member)).then_some(status.term.0),
+            applied: status.applied.0,
+            revision: status.revision.0,
+        }
+    }
+
+    /// Returns whether a member with this status should confirm it with a linearizable read. Until
+    /// the member has published its name and client URLs, the Raft log might not contain any entry
+    /// that identifies the member.
+    pub fn can_confirm(status: &Status) -> bool {
+        status.leader.is_some() && status.is_published
+    }
 }
 
 /// Lower and upper bounds on the times at which a group of entries was acknowledged to clients. The

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_backup::writer::{Action, Lane, Outcome, Writer};
-use quorate_backup::{BackupTarget, BackupTargetError, Observation};
+use quorate_backup::{BackupTarget, Observation};
 use quorate_core::types::Index;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -165,32 +165,15 @@ impl Executor {
                 self.pending_snapshot.lock().await.take();
                 Ok(Outcome::Done)
             }
-            action => Ok(self.execute_on_target(action).await?),
-        }
-    }
-
-    /// Executes an action that accesses only the backup target, and needs neither the WAL nor a
-    /// snapshot.
-    async fn execute_on_target(&self, action: Action) -> Result<Outcome, BackupTargetError> {
-        let (target, cluster) = (&self.target, self.state.cluster.0);
-        Ok(match action {
-            Action::ReadHeads => Outcome::Heads(target.heads(cluster).await?),
-            Action::List => Outcome::Catalog(target.catalog(Some(cluster)).await?),
-            Action::Read(path) => Outcome::Content(target.read(&path).await?),
-            Action::Probe(path) => Outcome::Exists(target.contains(&path).await?),
-            Action::Put(path, content) => {
-                let bytes = content.len() as u64;
-                target.put(&path, content).await?;
+            action => {
+                let bytes = match &action {
+                    Action::Put(_, content) => content.len() as u64,
+                    _ => 0,
+                };
+                let outcome = action.execute(&self.target, self.state.cluster.0).await?;
                 self.state.metrics.work.backups.bytes.add(bytes);
-                Outcome::Done
+                Ok(outcome)
             }
-            Action::Remove(paths) => {
-                for path in paths {
-                    target.remove(&path).await?;
-                }
-                Outcome::Done
-            }
-            action => unreachable!("unsupported backup action {action:?}"),
-        })
+        }
     }
 }

@@ -20,11 +20,6 @@ use crate::state::ServerState;
 /// accurate to within this interval.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How often the observer performs a linearizable read. The read confirms that this member's Raft
-/// status, which the observer samples for the backup, is up to date. Each read costs one round of
-/// Raft heartbeats.
-const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
-
 #[derive(Clone, Debug)]
 pub(super) struct Observer {
     state: Arc<ServerState>,
@@ -56,37 +51,28 @@ impl Observer {
             sleep(CHANGE_INTERVAL).await;
             // The timeout forces a new sample of the Raft status even if it is unchanged. A recent
             // sample is therefore always available when an election happens.
-            let _ = timeout(CONFIRM_INTERVAL, status.changed()).await;
+            let _ = timeout(Observation::CONFIRM_INTERVAL, status.changed()).await;
         }
     }
 
     async fn confirm(self, event_loop: EventLoop, sender: mpsc::UnboundedSender<Observation>) {
         while !sender.is_closed() {
-            // Skip the ReadIndex request until a leader is known and this member has published its
-            // name and client URLs through Raft. Until they are published, the Raft log might not
-            // contain any entry that identifies this member.
-            let is_ready = self.state.leader().is_some() && self.state.status().is_published;
+            let is_ready = Observation::can_confirm(&self.state.status());
             let before = self.now();
             if is_ready && event_loop.request(Request::ReadIndex).await.is_ok() {
                 let _ = sender.send(self.observe(Some(before)));
             }
-            sleep(CONFIRM_INTERVAL).await;
+            sleep(Observation::CONFIRM_INTERVAL).await;
         }
     }
 
     /// Samples the member's Raft status. If a linearizable read has just succeeded, `confirmed` is
     /// the time at which that read started. Otherwise it is `None`.
     pub(super) fn observe(&self, confirmed: Option<ClockReading>) -> Observation {
-        let mut observation = Observation::default();
-        observation.before = confirmed.unwrap_or_else(|| self.now());
-        observation.is_confirmed = confirmed.is_some();
+        let before = confirmed.unwrap_or_else(|| self.now());
         let status = self.state.status();
-        observation.after = self.now();
-        observation.leader_term =
-            (status.leader == Some(self.state.member)).then_some(status.term.0);
-        observation.applied = status.applied.0;
-        observation.revision = status.revision.0;
-        observation
+        let times = (before, self.now());
+        Observation::new(self.state.member, &status, times, confirmed.is_some())
     }
 
     pub(super) fn now(&self) -> ClockReading {

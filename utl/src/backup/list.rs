@@ -69,21 +69,19 @@ impl<'a> Row<'a> {
     /// timeline has no snapshots or log segments left, and consists only of a leader's record of
     /// its upload progress.
     fn new(cluster: u64, summary: &'a Summary) -> Option<Self> {
-        let timeline = &summary.timeline;
-        let (from, to) = (timeline.images.first(), timeline.newest()?);
+        let (from, to) = (summary.earliest(), summary.latest()?);
         let remark = match (from, summary.missing()) {
             (None, _) => "no full snapshot yet".to_owned(),
             (Some(_), Some(missing)) => format!("gap in the Raft log at entry {missing}"),
             (Some(_), None) if summary.is_clone => "used only with --timeline".to_owned(),
             (Some(_), None) => String::new(),
         };
-        let complete = summary.complete.unwrap_or_default();
         Some(Self {
             cluster,
             name: summary.name(),
-            timeline,
-            from: from.map(|snapshot| (snapshot.revision, snapshot.time)),
-            to: (to.revision, to.time.max(complete)),
+            timeline: &summary.timeline,
+            from,
+            to,
             remark,
         })
     }

@@ -15,7 +15,7 @@ pub(crate) mod verify;
 
 use std::io::Write as _;
 
-use quorate_backup::{BackupTarget, Cluster, Inventory, Moment, Plan, RestorePoint, Summary};
+use quorate_backup::{BackupTarget, Inventory, Moment, Plan, RestorePoint};
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 
 use crate::failure::Failure;
@@ -54,14 +54,11 @@ struct BackupSource {
 impl BackupSource {
     async fn open(arguments: &Arguments) -> Result<Self, Failure> {
         let storage = BackupTarget::open(&arguments.positional[0]).map_err(Failure::general)?;
-        let catalog = storage.catalog(None).await.map_err(Failure::general)?;
-        if catalog.clusters.is_empty() {
+        let clusters = Inventory::load_all(&storage).await;
+        let clusters = clusters.map_err(Failure::general)?;
+        if clusters.is_empty() {
             let address = &arguments.positional[0];
             return Err(Failure::general(format!("no backups found in {address}")));
-        }
-        let mut clusters = Vec::new();
-        for cluster in catalog.clusters {
-            clusters.push(load_inventory(&storage, cluster).await?);
         }
         Ok(Self { storage, clusters })
     }
@@ -98,32 +95,11 @@ impl BackupSource {
     }
 }
 
-/// Builds the inventory of a cluster's backups from two sources: the list of the cluster's objects,
-/// and the progress records ("heads") in which its leaders note how far they have uploaded.
-async fn load_inventory(storage: &BackupTarget, cluster: Cluster) -> Result<Inventory, Failure> {
-    let id = cluster.id;
-    let heads = storage.heads(id).await.map_err(Failure::general)?;
-    let inventory = Inventory::new(cluster, &heads);
-    let is_complete = |it: &Summary| it.missing().is_none() && !it.timeline.images.is_empty();
-    if inventory.timelines().iter().all(is_complete) {
-        return Ok(inventory);
-    }
-    // A snapshot or log segment seems to be missing, but the listing may just be out of date. The
-    // leaders' upload progress records (`heads`) were read after the listing, so they can mention
-    // an object that was uploaded in between. List the objects again.
-    let catalog = storage.catalog(Some(id)).await.map_err(Failure::general)?;
-    let cluster = catalog.clusters.into_iter().find(|it| it.id == id);
-    Ok(cluster.map_or(inventory, |cluster| Inventory::new(cluster, &heads)))
-}
-
 /// Selects the full snapshot and the Raft log segments that a restore needs. `target` is the
 /// revision or time to restore to.
 fn plan(cluster: &Inventory, target: RestorePoint, arguments: &Arguments) -> Result<Plan, Failure> {
     let timeline = Some(arguments.text("timeline")).filter(|name| !name.is_empty());
-    let mut plan = cluster.plan(target, timeline).map_err(Failure::general)?;
-    let damaged = cluster.damaged().iter();
-    plan.warnings.extend(damaged.map(ToString::to_string));
-    Ok(plan)
+    cluster.plan(target, timeline).map_err(Failure::general)
 }
 
 fn print_warnings(warnings: &[String]) {

@@ -1,5 +1,4 @@
-//! Point-in-time recovery: loads a full snapshot and replays the backed-up Raft log on it, using
-//! the same apply code as a member.
+//! Performs the IO of a [`Restore`]: downloads and maps the snapshot, and prefetches log segments.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -10,13 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate_backup::{
-    BackupTarget, BackupTargetError, Damaged, Moment, Object, Plan, RestorePoint, check_digest,
+    BackupTarget, BackupTargetError, Object, Plan, Restore, RestoredState, SnapshotVerifier,
 };
 use quorate_core::disk::Content;
-use quorate_core::lease;
-use quorate_core::offline::Replay;
 use quorate_server::disk::Mapped;
-use sha2::{Digest as _, Sha256};
 
 use crate::failure::Failure;
 use crate::progress::{Progress, Unit};
@@ -25,95 +21,30 @@ use crate::restore::DIGEST_BYTES;
 /// The number of Raft log segments that are fetched from the backup target concurrently.
 const CONCURRENT_READS: usize = 8;
 
-/// The maximum number of learners while the Raft log is replayed. No limit is needed, because the
-/// restore replaces the membership afterward.
-const LEARNERS_MAX: usize = usize::MAX;
-
-/// The state restored from a backup, with a description of its origin.
-pub(super) struct RebuiltState {
-    pub(super) replay: Replay,
-    /// The point in time that the state corresponds to.
-    pub(super) time: Moment,
-    /// The full snapshot that the replay started from.
-    pub(super) snapshot: Object,
-    /// The number of Raft entries that were applied on top of the snapshot.
-    pub(super) entries: u64,
-    /// Reasons why this state may differ from the one that the operator intended.
-    pub(super) warnings: Vec<String>,
-}
-
-/// Rebuilds the cluster's state at the revision or time `target`. If the backup is remote, its
-/// snapshot is downloaded to a temporary file in the directory `scratch`.
+/// Rebuilds the state that `plan` selects. If the backup is remote, its snapshot is downloaded to a
+/// temporary file in the directory `scratch`.
 pub(super) async fn rebuild(
     storage: &BackupTarget,
-    mut plan: Plan,
-    target: RestorePoint,
+    plan: Plan,
     scratch: &Path,
-) -> Result<RebuiltState, Failure> {
+) -> Result<RestoredState, Failure> {
     let recipe = plan.recipe.clone();
     let mut contents = stream::iter(&recipe.segments)
-        .map(|object| async move { (object, storage.read(&object.path).await) })
+        .map(|object| storage.read(&object.path))
         .buffered(CONCURRENT_READS);
-    let mut select = async |plan: &mut Plan| {
-        let Some((object, content)) = contents.next().await else {
-            return Ok(None);
-        };
-        let segment = plan.select(object, content.map_err(Failure::general)?);
-        Ok::<_, Failure>(Some((object, segment.map_err(Failure::general)?)))
-    };
-    let mut next = select(&mut plan).await?;
-    // Replaying a lease grant needs the cluster's minimum lease TTL. Every Raft log segment in the
-    // backup records that TTL. Without a segment, no entries are replayed, so the default is fine.
-    let mut lease = lease::Config::default();
-    if let Some((_, segment)) = &next {
-        lease.ttl_min = segment.lease_ttl_min.max(1);
-    }
-    let content = load_snapshot(storage, &recipe.image, scratch).await?;
-    let replay = Replay::begin(Some(content), lease, LEARNERS_MAX);
-    let mut replay = replay.map_err(|error| damaged(&recipe.image, &error))?;
-    if replay.revision().0 != recipe.image.revision || replay.index().0 != recipe.image.last() {
-        return Err(damaged(
-            &recipe.image,
-            &"its revision or Raft index does not match its name",
-        ));
-    }
-    let mut time = recipe.image.time;
-    let total = recipe.segments.iter().map(|object| object.bytes).sum();
+    let first = contents.next().await.transpose();
+    let first = first.map_err(Failure::general)?;
+    let snapshot = load_snapshot(storage, &recipe.image, scratch).await?;
+    let mut restore = Restore::begin(plan, snapshot, first).map_err(Failure::general)?;
+    let total = recipe.segments.iter().skip(1).map(|it| it.bytes).sum();
     let mut progress = Progress::begin("replaying the Raft log", Unit::Bytes, total);
-    while let Some((object, segment)) = next {
-        let start_index = replay.index();
-        for entry in &segment.entries {
-            if has_reached(&replay, target) {
-                break;
-            }
-            replay
-                .apply(entry)
-                .map_err(|error| damaged(object, &error))?;
-        }
-        if replay.index() > start_index {
-            time = time.max(segment.time_of(replay.index().0).unwrap_or(object.time));
-        }
+    while let Some(object) = restore.next_segment() {
         progress.add(object.bytes);
-        next = if plan.is_done() || has_reached(&replay, target) {
-            None
-        } else {
-            select(&mut plan).await?
-        };
+        let content = contents.next().await.expect("every segment is fetched");
+        let content = content.map_err(Failure::general)?;
+        restore.apply(content).map_err(Failure::general)?;
     }
-    let warnings = plan.finish(replay.revision().0, time);
-    Ok(RebuiltState {
-        warnings: warnings.map_err(Failure::general)?,
-        entries: replay.index().0 - recipe.image.last(),
-        replay,
-        time,
-        snapshot: recipe.image.clone(),
-    })
-}
-
-/// Returns whether the replay has reached the revision in `target`. The caller then applies no
-/// further Raft entries. Always returns `false` if `target` does not specify a revision.
-fn has_reached(replay: &Replay, target: RestorePoint) -> bool {
-    matches!(target, RestorePoint::Revision(revision) if replay.revision().0 >= revision)
+    restore.finish().map_err(Failure::general)
 }
 
 /// Verifies a snapshot and maps it into memory. A remote snapshot is first downloaded to `scratch`.
@@ -156,14 +87,9 @@ pub(super) async fn verify_snapshot(
     mut copy: Option<&File>,
 ) -> Result<(), Failure> {
     let mut progress = Progress::begin("reading the full snapshot", Unit::Bytes, object.bytes);
-    let content = object.bytes.saturating_sub(DIGEST_BYTES as u64);
-    let (mut hasher, mut received, mut digest) = (Sha256::new(), 0_u64, Vec::new());
+    let mut verifier = SnapshotVerifier::new(object);
     let fetched = storage.fetch(&object.path, |chunk| {
-        let remaining = usize::try_from(content - received.min(content)).unwrap_or(usize::MAX);
-        let (pages, rest) = chunk.split_at(remaining.min(chunk.len()));
-        hasher.update(pages);
-        digest.extend_from_slice(rest);
-        received += chunk.len() as u64;
+        verifier.update(chunk);
         progress.add(chunk.len() as u64);
         if let Some(copy) = &mut copy {
             copy.write_all(chunk).map_err(FetchError::Copy)?;
@@ -174,7 +100,7 @@ pub(super) async fn verify_snapshot(
         FetchError::Storage(error) => Failure::general(error),
         FetchError::Copy(error) => copy_error(&error),
     })?;
-    check_digest(&object.path, &digest, &hasher.finalize()).map_err(Failure::general)
+    verifier.finish().map_err(Failure::general)
 }
 
 fn copy_error(error: &std::io::Error) -> Failure {
@@ -193,8 +119,4 @@ impl From<BackupTargetError> for FetchError {
     fn from(error: BackupTargetError) -> Self {
         Self::Storage(error)
     }
-}
-
-fn damaged(object: &Object, problem: &impl std::fmt::Display) -> Failure {
-    Failure::general(Damaged::new(&object.path, problem.to_string()))
 }

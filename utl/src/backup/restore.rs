@@ -4,12 +4,13 @@
 use std::path::Path;
 use std::time::Instant;
 
+use quorate_backup::RestoredState;
 use quorate_core::offline::RestorePlan;
 use quorate_etcd_cli::cobra::{Arguments, Flag};
 use quorate_etcd_cli::go::duration;
 use quorate_server::disk::MmapDisk;
 
-use super::rebuild::{RebuiltState, rebuild};
+use super::rebuild::rebuild;
 use super::{
     BackupSource, CLUSTER, REVISION, TIME, TIMELINE, block_on, plan, print_warnings, restore_point,
 };
@@ -48,7 +49,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         // Create the data directory only after the backup was found, so that a mistyped backup
         // location leaves nothing behind.
         std::fs::create_dir_all(data).map_err(Failure::general)?;
-        let rebuilt = rebuild(&source.storage, plan, target, data).await?;
+        let rebuilt = rebuild(&source.storage, plan, data).await?;
         print_warnings(&rebuilt.warnings);
         let bumped = bumped_revision(rebuilt.replay.revision(), arguments)?;
         let summary = describe_state(&rebuilt);
@@ -72,7 +73,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Describes the restored revision and time, and the snapshot and log entries that were used.
-pub(super) fn describe_state(rebuilt: &RebuiltState) -> String {
+pub(super) fn describe_state(rebuilt: &RestoredState) -> String {
     let (revision, time) = (rebuilt.replay.revision().0, rebuilt.time);
     format!(
         "revision {revision} as of {time}, from the full snapshot of {} and {} log entries",
@@ -82,7 +83,7 @@ pub(super) fn describe_state(rebuilt: &RebuiltState) -> String {
 
 /// Writes the rebuilt state to the data directory `data`, reporting progress on stderr.
 pub(super) fn write_data_dir(
-    rebuilt: RebuiltState,
+    rebuilt: RestoredState,
     data: &Path,
     plan: &RestorePlan,
 ) -> Result<(), Failure> {

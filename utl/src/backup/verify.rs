@@ -53,7 +53,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
         let chosen = super::plan(cluster, target, arguments)?;
         let timeline = chosen.timeline.clone();
-        let rebuilt = rebuild(&source.storage, chosen, target, scratch.path()).await?;
+        let rebuilt = rebuild(&source.storage, chosen, scratch.path()).await?;
         check_inventory(cluster, &timeline, target, arguments)?;
         print_warnings(&rebuilt.warnings);
         let summary = describe_state(&rebuilt);

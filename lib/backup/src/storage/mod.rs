@@ -11,12 +11,8 @@ use bytes::Bytes;
 use self::bucket::Bucket;
 use self::directory::DirectoryTarget;
 use crate::catalog::{Catalog, cluster_path};
-use crate::head::{self, Heads};
-
-/// The maximum number of attempts that [`BackupTarget::heads`] makes to read the leaders' backup
-/// progress records. Each attempt lists the records and then reads them. A new attempt is needed if
-/// a record is deleted between these two steps.
-const LISTINGS_MAX: u32 = 3;
+use crate::head::Heads;
+use crate::store::{BackupTargetError, ObjectStore, read_catalog, read_heads};
 
 /// A directory or S3 bucket that stores backup objects. Each object is written atomically.
 #[derive(Clone, Debug)]
@@ -26,18 +22,6 @@ pub struct BackupTarget(Backend);
 enum Backend {
     Directory(DirectoryTarget),
     Bucket(Bucket),
-}
-
-/// A failed operation on a backup target.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot {operation} {path}: {problem}")]
-pub struct BackupTargetError {
-    /// The operation that failed, such as `read`, `write`, `list` or `remove`.
-    pub operation: &'static str,
-    /// The path of the object or directory.
-    pub path: String,
-    /// The error message from the file system or the S3 server.
-    pub problem: String,
 }
 
 /// An upload in progress. Dropping it before [`Upload::finish`] leaves no partial object visible.
@@ -82,15 +66,7 @@ impl BackupTarget {
     /// # Errors
     /// Fails if the target cannot be listed.
     pub async fn catalog(&self, cluster: Option<u64>) -> Result<Catalog, BackupTargetError> {
-        let prefix = cluster.map(cluster_path).unwrap_or_default();
-        Ok(Catalog::new(self.list(&prefix).await?))
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, BackupTargetError> {
-        match &self.0 {
-            Backend::Directory(directory) => directory.list(prefix),
-            Backend::Bucket(bucket) => bucket.list(prefix).await,
-        }
+        read_catalog(self, cluster).await
     }
 
     /// Reads the *heads* of a cluster: the records in which its leaders store their backup
@@ -99,28 +75,7 @@ impl BackupTarget {
     /// # Errors
     /// Fails if the backup target cannot be listed, or a record cannot be read.
     pub async fn heads(&self, cluster: u64) -> Result<Heads, BackupTargetError> {
-        let prefix = format!("{}/{}", cluster_path(cluster), head::DIRECTORY);
-        let mut listings = 0;
-        'listing: loop {
-            listings += 1;
-            let mut objects = Vec::new();
-            for (path, _) in self.list(&prefix).await? {
-                if !head::is_head(&path) {
-                    continue;
-                }
-                match self.read(&path).await {
-                    Ok(content) => objects.push((path, content)),
-                    // The progress record was listed but no longer exists, which means that a newer
-                    // leader has deleted it. The listing may predate the newer leader's own record,
-                    // so list the records again.
-                    Err(_) if listings < LISTINGS_MAX && !self.contains(&path).await? => {
-                        continue 'listing;
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
-            return Ok(Heads::new(objects));
-        }
+        read_heads(self, cluster).await
     }
 
     /// Returns whether an object exists.
@@ -215,6 +170,31 @@ impl BackupTarget {
             Backend::Directory(directory) => Some(directory.root()),
             Backend::Bucket(_) => None,
         }
+    }
+}
+
+impl ObjectStore for BackupTarget {
+    async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, BackupTargetError> {
+        match &self.0 {
+            Backend::Directory(directory) => directory.list(prefix),
+            Backend::Bucket(bucket) => bucket.list(prefix).await,
+        }
+    }
+
+    async fn read(&self, path: &str) -> Result<Bytes, BackupTargetError> {
+        Self::read(self, path).await
+    }
+
+    async fn contains(&self, path: &str) -> Result<bool, BackupTargetError> {
+        Self::contains(self, path).await
+    }
+
+    async fn put(&self, path: &str, content: Bytes) -> Result<(), BackupTargetError> {
+        Self::put(self, path, content).await
+    }
+
+    async fn remove(&self, path: &str) -> Result<(), BackupTargetError> {
+        Self::remove(self, path).await
     }
 }
 

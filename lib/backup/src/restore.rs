@@ -1,0 +1,185 @@
+//! Point-in-time restore as a sans-IO state machine: loads a snapshot and replays the backed-up
+//! Raft log on it, using the same apply code as a member.
+
+use std::fmt::Display;
+
+use bytes::Bytes;
+use quorate_core::disk::Content;
+use quorate_core::lease;
+use quorate_core::offline::Replay;
+use sha2::{Digest as _, Sha256};
+
+use crate::moment::Moment;
+use crate::object::Object;
+use crate::plan::{Plan, RestoreError};
+use crate::recipe::RestorePoint;
+use crate::segment::{DIGEST_BYTES, Damaged, Segment, check_digest};
+
+/// The replay needs no limit on learners, because a restore replaces the membership afterward.
+const LEARNERS_MAX: usize = usize::MAX;
+
+/// A restore in progress. Pass it each segment that [`Restore::next_segment`] names, and then call
+/// [`Restore::finish`].
+#[derive(Debug)]
+pub struct Restore {
+    plan: Plan,
+    replay: Replay,
+    time: Moment,
+    /// The number of the plan's segments that have been replayed.
+    segments: usize,
+}
+
+/// The result of a restore.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RestoredState {
+    /// The restored state.
+    pub replay: Replay,
+    /// The point in time that the state corresponds to.
+    pub time: Moment,
+    /// The snapshot that the replay started from.
+    pub snapshot: Object,
+    /// The number of Raft entries that were applied on top of the snapshot.
+    pub entries: u64,
+    /// Reasons why this state may differ from the one that the operator intended.
+    pub warnings: Vec<String>,
+}
+
+impl Restore {
+    /// Loads the plan's snapshot, and replays the plan's first segment if it has one. `snapshot`
+    /// must have passed a [`SnapshotVerifier`], and must not include the trailing checksum.
+    ///
+    /// # Errors
+    /// Fails if the snapshot does not match its name, and in the same cases as [`Restore::apply`].
+    pub fn begin(
+        mut plan: Plan,
+        snapshot: Content,
+        first_segment: Option<Bytes>,
+    ) -> Result<Self, RestoreError> {
+        let first = plan.recipe.segments.first().cloned().zip(first_segment);
+        let first = first.map(|(object, content)| plan.select(&object, content));
+        let first = first.transpose()?;
+        // Only segments record the minimum lease TTL, which is needed to replay a lease grant.
+        let mut lease = lease::Config::default();
+        if let Some(segment) = &first {
+            lease.ttl_min = segment.lease_ttl_min.max(1);
+        }
+        let image = &plan.recipe.image;
+        let replay = Replay::begin(Some(snapshot), lease, LEARNERS_MAX);
+        let replay = replay.map_err(|error| damaged(image, error))?;
+        if replay.revision().0 != image.revision || replay.index().0 != image.last() {
+            let problem = "its revision or Raft index does not match its name";
+            return Err(damaged(image, problem));
+        }
+        let mut restore = Self {
+            time: image.time,
+            plan,
+            replay,
+            segments: 0,
+        };
+        if let Some(segment) = first {
+            restore.replay_segment(&segment)?;
+        }
+        Ok(restore)
+    }
+
+    /// Returns the segment to pass to [`Restore::apply`], or `None` if no more are needed. Segments
+    /// are requested in the order of the plan's recipe, so the caller can prefetch them.
+    pub fn next_segment(&self) -> Option<&Object> {
+        let is_done = self.plan.is_done() || self.has_reached_revision();
+        let next = self.plan.recipe.segments.get(self.segments);
+        next.filter(|_| !is_done)
+    }
+
+    /// Replays the next segment, up to the restore point.
+    ///
+    /// # Errors
+    /// Fails if the segment is damaged, or if its timestamps cannot determine which entries precede
+    /// the requested time.
+    ///
+    /// # Panics
+    /// Panics if the plan has no more segments.
+    pub fn apply(&mut self, content: Bytes) -> Result<(), RestoreError> {
+        let object = self.plan.recipe.segments[self.segments].clone();
+        let segment = self.plan.select(&object, content)?;
+        self.replay_segment(&segment)
+    }
+
+    /// Returns the restored state.
+    ///
+    /// # Errors
+    /// Fails if the state lacks acknowledged writes, or if that cannot be ruled out.
+    pub fn finish(self) -> Result<RestoredState, RestoreError> {
+        let snapshot = self.plan.recipe.image.clone();
+        Ok(RestoredState {
+            warnings: self.plan.finish(self.replay.revision().0, self.time)?,
+            entries: self.replay.index().0 - snapshot.last(),
+            replay: self.replay,
+            time: self.time,
+            snapshot,
+        })
+    }
+
+    fn replay_segment(&mut self, segment: &Segment) -> Result<(), RestoreError> {
+        let object = &self.plan.recipe.segments[self.segments];
+        self.segments += 1;
+        for entry in &segment.entries {
+            if self.has_reached_revision() {
+                break;
+            }
+            let applied = self.replay.apply(entry);
+            applied.map_err(|error| damaged(object, error))?;
+            let time = segment.time_of(entry.index).unwrap_or(object.time);
+            self.time = self.time.max(time);
+        }
+        Ok(())
+    }
+
+    fn has_reached_revision(&self) -> bool {
+        let revision = self.replay.revision().0;
+        matches!(self.plan.point(), RestorePoint::Revision(wanted) if revision >= wanted)
+    }
+}
+
+/// Verifies the SHA-256 checksum at the end of a snapshot while the snapshot is being read.
+#[derive(Debug)]
+pub struct SnapshotVerifier<'a> {
+    path: &'a str,
+    /// The number of bytes that are still to come before the checksum.
+    remaining: u64,
+    hasher: Sha256,
+    digest: Vec<u8>,
+}
+
+impl<'a> SnapshotVerifier<'a> {
+    /// Starts verifying `snapshot`.
+    pub fn new(snapshot: &'a Object) -> Self {
+        Self {
+            path: &snapshot.path,
+            remaining: snapshot.bytes.saturating_sub(DIGEST_BYTES as u64),
+            hasher: Sha256::new(),
+            digest: Vec::new(),
+        }
+    }
+
+    /// Adds the next bytes of the snapshot.
+    pub fn update(&mut self, chunk: &[u8]) {
+        let length = self.remaining.min(chunk.len() as u64);
+        let (pages, digest) = chunk.split_at(length as usize);
+        self.remaining -= length;
+        self.hasher.update(pages);
+        self.digest.extend_from_slice(digest);
+    }
+
+    /// Compares the checksums, after the whole snapshot has been added.
+    ///
+    /// # Errors
+    /// Fails if the snapshot is corrupt or truncated.
+    pub fn finish(self) -> Result<(), Damaged> {
+        check_digest(self.path, &self.digest, &self.hasher.finalize())
+    }
+}
+
+fn damaged(object: &Object, problem: impl Display) -> RestoreError {
+    Damaged::new(&object.path, problem.to_string()).into()
+}
