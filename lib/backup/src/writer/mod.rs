@@ -13,8 +13,6 @@ mod search;
 mod seek;
 mod session;
 mod snapshots;
-#[cfg(test)]
-mod tests;
 mod upkeep;
 
 use std::time::Duration;

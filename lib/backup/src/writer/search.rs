@@ -22,6 +22,8 @@ use crate::catalog::{Catalog, Timeline};
 use crate::head::{Fork, Head, Heads, Position, fingerprint};
 use crate::inventory::Inventory;
 use crate::moment::Moment;
+#[cfg(feature = "museum")]
+use crate::museum::{Bug, is_injected};
 use crate::object::{Kind, Object};
 use crate::segment::Segment;
 
@@ -126,7 +128,12 @@ impl TimelineSearch {
     pub(super) fn poll(&mut self, context: &Context) -> Option<Action> {
         if matches!(self.step, Step::Choose) {
             let confirmed = context.confirmed;
-            confirmed.filter(|confirmed| confirmed.monotonic > self.read_at)?;
+            let is_confirmed = confirmed.is_some_and(|it| it.monotonic > self.read_at);
+            #[cfg(feature = "museum")]
+            let is_confirmed = is_confirmed || is_injected(Bug::DeposedLeader);
+            if !is_confirmed {
+                return None;
+            }
             self.step = self.choose(context.timestamps.applied());
         }
         Some(match &self.step {

@@ -16,6 +16,8 @@ use super::{Action, Context, Notice, Outcome, unexpected};
 use crate::catalog::{Cluster, Timeline, expired};
 use crate::head::{Head, Heads, is_head};
 use crate::inventory::{CONCURRENT_MS, Inventory, Summary};
+#[cfg(feature = "museum")]
+use crate::museum::{Bug, is_injected};
 use crate::object::Object;
 
 /// How often the leader checks that the newest snapshot still exists in the backup target. This is
@@ -311,6 +313,10 @@ impl Upkeep {
             .unwrap_or_default()
             .0;
         let is_predecessor = |it: &&Summary| {
+            #[cfg(feature = "museum")]
+            if is_injected(Bug::ForeignRetention) {
+                return it.timeline.path < own_head.timeline;
+            }
             it.lineage == own_head.lineage
                 && it.timeline.path < own_head.timeline
                 && !it.is_forked()

@@ -1,0 +1,75 @@
+//! Checks each change to the object store as it happens. A wrong object is thereby attributed to
+//! the writer, and not to the restore that later reads it.
+
+use bytes::Bytes;
+use quorate_backup::{Catalog, Kind, Moment, Object, Segment};
+
+use super::site::{Site, lease_config, wall_clock};
+use super::store::{Change, Host};
+use crate::disaster::component::{TIMESTAMPS, WRITER};
+use crate::disaster::history::expect_equal;
+use crate::disaster::journal::{Checked, OrViolation as _, violation};
+
+/// `skew_ms` is the largest error that any wall clock has had.
+pub(super) fn check(sites: &[Site], host: Host, change: &Change, skew_ms: u64) -> Checked {
+    let site = &sites[host.site];
+    match change {
+        Change::Stored(path, content) => {
+            let catalog = Catalog::new([(path.clone(), 0)]);
+            let timelines = catalog.clusters.iter().flat_map(|it| &it.timelines);
+            let mut objects = timelines.flat_map(|it| it.images.iter().chain(&it.segments));
+            objects.try_for_each(|object| check_upload(site, object, content, skew_ms))
+        }
+        Change::Removed(path, owner) if sites[owner.site].log != site.log => {
+            let evidence = format!(
+                "retention on {host} deleted {path}, which {owner} of another cluster wrote"
+            );
+            violation("Lost backup", WRITER, evidence)
+        }
+        Change::Removed(..) => Ok(()),
+    }
+}
+
+fn check_upload(site: &Site, object: &Object, content: &Bytes, skew_ms: u64) -> Checked {
+    let (history, path) = (&site.history, &object.path);
+    let check_time = |index: u64, time: Moment| {
+        let applied = history.applied_at_ms(index).map(wall_clock);
+        if applied.is_some_and(|it| it.since(time).as_millis() <= skew_ms.into()) {
+            return Ok(());
+        }
+        let applied = applied.map_or("not yet".to_owned(), |it| format!("only at {it}"));
+        Err(format!(
+            "{path} dates entry {index} {time}, but it was applied {applied}"
+        ))
+    };
+    let revision = history.revision(object.last());
+    let Kind::Segment { first, last } = object.kind else {
+        let checked = check_time(object.last(), object.time);
+        checked.or_violation("Wrong timestamp", WRITER)?;
+        let is_known = object.last() <= history.last_index();
+        let expected = if is_known { revision } else { object.revision };
+        let name = format!("revision of {path}");
+        return expect_equal(&name, &object.revision, &expected)
+            .or_violation("Corrupt backup", WRITER);
+    };
+    let segment = Segment::read(path, content.clone(), first, last);
+    let segment = segment.or_violation("Corrupt backup", WRITER)?;
+    let (name, ttl_min) = (
+        format!("minimum lease TTL in {path}"),
+        lease_config().ttl_min,
+    );
+    expect_equal(&name, &segment.lease_ttl_min, &ttl_min).or_violation("Corrupt backup", WRITER)?;
+    if object.revision < revision {
+        let evidence = format!("{path} ends at revision {revision}, later than its name says");
+        return violation("Corrupt backup", TIMESTAMPS, evidence);
+    }
+    for entry in &segment.entries {
+        if entry.index <= history.last_index() && !history.contains(entry) {
+            let evidence = format!("entry {} in {path} is not the committed one", entry.index);
+            return violation("Corrupt backup", WRITER, evidence);
+        }
+        let time = segment.time_of(entry.index).unwrap_or(object.time);
+        check_time(entry.index, time).or_violation("Wrong timestamp", TIMESTAMPS)?;
+    }
+    check_time(last, object.time).or_violation("Wrong timestamp", TIMESTAMPS)
+}

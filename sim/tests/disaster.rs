@@ -1,0 +1,76 @@
+//! Tests of the backup and recovery simulations, and through them of the production code.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::process::Command;
+
+use quorate_sim::disaster::Simulation;
+
+/// Runs `seeds`, which must pass, and returns the names of the events that occurred.
+fn run_passing(simulation: Simulation, seeds: Range<u64>) -> BTreeSet<&'static str> {
+    let counts = seeds.flat_map(|seed| {
+        let report = simulation.run(seed, false);
+        assert_eq!(report.finding, None, "{} --seed {seed}", simulation.name());
+        report.counts.into_keys()
+    });
+    counts.collect()
+}
+
+#[test]
+fn backup_seeds_pass_and_reach_every_script_and_alarm() {
+    let events = run_passing(Simulation::Backup, 0..48);
+    let scripts = events.iter().filter(|it| it.starts_with("script: "));
+    assert_eq!(scripts.count(), 21, "{events:?}");
+    for event in [
+        "promise: kept",
+        "restores to a time",
+        "losses repaired",
+        "notice: conflict",
+        "notice: gap in the WAL",
+        "notice: objects expired",
+        "fault: backup restored",
+    ] {
+        assert!(events.contains(event), "{event} is not in {events:?}");
+    }
+}
+
+#[test]
+fn recover_seeds_pass_and_reach_every_decision() {
+    let decisions = run_passing(Simulation::Recover, 0..200);
+    assert_eq!(decisions.len(), 7, "{decisions:?}");
+}
+
+#[test]
+fn a_seed_always_gives_the_same_trace() {
+    for simulation in [Simulation::Backup, Simulation::Recover] {
+        let [first, again, other] = [0, 0, 1].map(|seed| simulation.run(seed, false).hash);
+        assert_eq!(first, again);
+        assert_ne!(first, other);
+    }
+}
+
+#[test]
+fn a_random_run_includes_both_simulations() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
+    let output = command.args(["run", "--seeds", "62..64"]).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{text}");
+    assert!(text.contains("1 backup seed and 1 recover seed"), "{text}");
+}
+
+#[cfg(feature = "museum")]
+#[test]
+fn reverting_a_fix_makes_a_seed_fail_and_implicates_the_writer() {
+    use quorate_backup::museum::{Bug, inject};
+
+    for (bug, anomaly) in [
+        (Bug::DeposedLeader, "Split brain"),
+        (Bug::ForeignRetention, "Lost backup"),
+    ] {
+        inject(Some(bug));
+        let finding = (0..100).find_map(|seed| Simulation::Backup.run(seed, false).finding);
+        let finding = finding.unwrap_or_else(|| panic!("no seed finds {bug:?}"));
+        assert_eq!(finding.anomaly, anomaly, "{finding:?}");
+        assert!(finding.component.contains("writer"), "{finding:?}");
+    }
+}
