@@ -20,7 +20,7 @@ fn run_passing(simulation: Simulation, seeds: Range<u64>) -> BTreeSet<&'static s
 fn backup_seeds_pass_and_reach_every_script_and_alarm() {
     let events = run_passing(Simulation::Backup, 0..48);
     let scripts = events.iter().filter(|it| it.starts_with("script: "));
-    assert_eq!(scripts.count(), 21, "{events:?}");
+    assert_eq!(scripts.count(), 22, "{events:?}");
     for event in [
         "promise: kept",
         "restores to a time",

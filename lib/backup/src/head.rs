@@ -72,6 +72,10 @@ pub(crate) struct Head {
     /// this cluster to start the current one.
     #[prost(message, optional, tag = "10")]
     pub(crate) fork: Option<Fork>,
+    /// Whether the timeline's latest state cannot be restored until a snapshot is uploaded. The next
+    /// leader would otherwise learn that only from a listing, which can be slow or fail.
+    #[prost(bool, tag = "11")]
+    pub(crate) needs_snapshot: bool,
 }
 
 /// The point at which a clone (another cluster with the same ID) took over a timeline (the backup

@@ -110,6 +110,10 @@ impl Session {
         checked: Vec<Position>,
         since: Duration,
     ) -> Box<Self> {
+        let mut snapshots = SnapshotScheduler::default();
+        if head.needs_snapshot {
+            snapshots.request(since);
+        }
         Box::new(Self {
             claim: Some(checked),
             is_new: false,
@@ -122,7 +126,7 @@ impl Session {
             last_round: since,
             is_round_due: true,
             recorded_end: None,
-            snapshots: SnapshotScheduler::default(),
+            snapshots,
             upkeep: Upkeep::new(context),
             head,
         })
@@ -202,6 +206,7 @@ impl Session {
 
     fn put_head(&mut self, context: &Context) -> Action {
         self.head.heartbeat = context.heartbeat;
+        self.head.needs_snapshot = self.snapshots.needed_since().is_some();
         if let Some(complete) = context.timestamps.complete_until(self.head.end) {
             self.head.complete_until = complete.0;
         }

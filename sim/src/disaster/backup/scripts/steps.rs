@@ -13,7 +13,7 @@ use crate::disaster::journal::{Checked, OrViolation as _, violation};
 use crate::disaster::workload::put;
 
 /// Fifteen election timeouts, which allows for several split votes.
-const ELECTION_TIMEOUT_MS: u64 = 30_000;
+pub(super) const ELECTION_TIMEOUT_MS: u64 = 30_000;
 /// The documented limit on the lag of a backup whose target keeps up.
 const LAG_MAX_MS: u64 = 10_000;
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_backup::writer::{Notice, Writer};
 use quorate_backup::{RestoreError, RestorePoint};
 
+use super::steps::ELECTION_TIMEOUT_MS;
 use crate::disaster::backup::liveness;
 use crate::disaster::backup::world::World;
 use crate::disaster::component::{RETENTION, WRITER};
@@ -27,6 +28,28 @@ pub(super) fn deposed_leader(world: &mut World) -> Checked {
     world.await_backup(0)?;
     world.expect_latest(0)?;
     world.expect_timelines(1)
+}
+
+/// A leader that inherits a timeline without a snapshot uploads one before it reports a complete
+/// backup, even if it cannot list the store.
+pub(super) fn crash_before_the_first_snapshot(world: &mut World) -> Checked {
+    world.sites[0].destroy();
+    world.add_site(world.sites[0].schedule);
+    let has_started = |it: &World| {
+        it.sites[1]
+            .leader_process()
+            .is_some_and(|it| it.timeline.is_some())
+    };
+    world.run_until(ELECTION_TIMEOUT_MS, has_started)?;
+    world.store.borrow_mut().listings_stalled_until_ms = world.now_ms + 20_000;
+    let leader = world.await_leader(1)?;
+    world.log(format!(
+        "c2/m{} starts a timeline and loses power",
+        leader + 1
+    ));
+    world.sites[1].crash(leader, u64::MAX);
+    world.await_backup(1)?;
+    world.expect_latest(1)
 }
 
 /// A leader that is elected again ignores the results of the requests from its earlier term.
