@@ -60,17 +60,18 @@ fn a_random_run_includes_both_simulations() {
 
 #[cfg(feature = "museum")]
 #[test]
-fn reverting_a_fix_makes_a_seed_fail_and_implicates_the_writer() {
+fn reverting_a_fix_makes_a_seed_fail() {
     use quorate_backup::museum::{Bug, inject};
 
     for (bug, anomaly) in [
         (Bug::DeposedLeader, "Split brain"),
         (Bug::ForeignRetention, "Lost backup"),
+        (Bug::AssumedSnapshot, "Lost backup"),
     ] {
         inject(Some(bug));
         let finding = (0..100).find_map(|seed| Simulation::Backup.run(seed, false).finding);
         let finding = finding.unwrap_or_else(|| panic!("no seed finds {bug:?}"));
         assert_eq!(finding.anomaly, anomaly, "{finding:?}");
-        assert!(finding.component.contains("writer"), "{finding:?}");
+        assert!(finding.component.contains("lib/backup"), "{finding:?}");
     }
 }

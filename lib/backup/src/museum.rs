@@ -14,6 +14,9 @@ pub enum Bug {
     DeposedLeader,
     /// Retention treats every earlier timeline as its own, even if another cluster wrote it.
     ForeignRetention,
+    /// A leader that resumes a timeline assumes that it has a snapshot, until a listing shows
+    /// otherwise.
+    AssumedSnapshot,
 }
 
 impl Bug {
@@ -21,6 +24,7 @@ impl Bug {
     pub const ALL: &[(&str, Self)] = &[
         ("deposed-leader", Self::DeposedLeader),
         ("foreign-retention", Self::ForeignRetention),
+        ("assumed-snapshot", Self::AssumedSnapshot),
     ];
 }
 

@@ -25,6 +25,8 @@ use super::upkeep::Upkeep;
 use super::{Action, Context, Notice, Outcome, unexpected};
 use crate::head::{Fork, Head, Heads, Position};
 use crate::moment::Moment;
+#[cfg(feature = "museum")]
+use crate::museum::{Bug, is_injected};
 use crate::object::segment_path;
 use crate::segment::Builder;
 
@@ -111,7 +113,10 @@ impl Session {
         since: Duration,
     ) -> Box<Self> {
         let mut snapshots = SnapshotScheduler::default();
-        if head.needs_snapshot {
+        let needs_snapshot = head.needs_snapshot;
+        #[cfg(feature = "museum")]
+        let needs_snapshot = needs_snapshot && !is_injected(Bug::AssumedSnapshot);
+        if needs_snapshot {
             snapshots.request(since);
         }
         Box::new(Self {
