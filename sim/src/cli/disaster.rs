@@ -17,9 +17,10 @@ use super::case_source::cargo_run;
 use super::output::{ProgressTimer, count, emit_field, list, number, verdict};
 use super::{emit, exit_code};
 
-/// `run` adds one seed of each simulation to every this many of its own, which costs about a tenth
-/// of its CPU time.
-const RUN_SHARE: u64 = 32;
+/// `run` adds one seed of each simulation to every this many of its own. Together they cost about a
+/// tenth of its CPU time.
+const BACKUP_EVERY: u64 = 16;
+const RECOVER_EVERY: u64 = 4;
 /// Seeds are handed to the threads in batches of this size, so that a run with a time limit can be
 /// given a huge range.
 const BATCH_SEEDS: u64 = 1024;
@@ -150,14 +151,14 @@ impl Disaster {
 
 impl Outcome {
     /// Runs the seed that accompanies the random seed `seed` of `run`, if there is one. Consecutive
-    /// ranges of `run` get consecutive ranges here, and a very short range gets nothing.
+    /// ranges of `run` get consecutive ranges here.
     pub(super) fn accompanying(seed: u64) -> Option<Self> {
-        let simulation = match RUN_SHARE - seed % RUN_SHARE {
-            1 => Simulation::Backup,
-            2 => Simulation::Recover,
-            _ => return None,
-        };
-        Some(Self::run(simulation, seed / RUN_SHARE, false))
+        // The remainders differ, so that no seed gets both.
+        match (seed % BACKUP_EVERY, seed % RECOVER_EVERY) {
+            (15, _) => Some(Self::run(Simulation::Backup, seed / BACKUP_EVERY, false)),
+            (_, 2) => Some(Self::run(Simulation::Recover, seed / RECOVER_EVERY, false)),
+            _ => None,
+        }
     }
 
     fn run(simulation: Simulation, seed: u64, is_verbose: bool) -> Self {

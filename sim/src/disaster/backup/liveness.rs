@@ -27,13 +27,29 @@ const WRITER_TIMERS_MS: u64 = 130_000;
 /// rest is for uploading a new snapshot.
 const LOSS_TIMEOUT_MS: u64 = 35_000;
 
+/// The objects of the leader's timeline that the store loses.
+#[derive(Clone, Copy)]
+pub(super) enum Loss {
+    Timeline,
+    Snapshots,
+    LastSegment,
+    AnySegment,
+}
+
 pub(super) fn check(world: &mut World) -> Checked {
     // Requests that are in flight can still disturb the backup.
     world.run(DELAY_MAX_MS)?;
     restart_writers_that_failed_to_remove(world);
     await_recovery(world)?;
     safety::check(world)?;
-    check_loss_detection(world)
+    let losses = [
+        Loss::Timeline,
+        Loss::Snapshots,
+        Loss::LastSegment,
+        Loss::AnySegment,
+    ];
+    let loss = *world.random.pick(&losses);
+    check_loss_detection(world, loss)
 }
 
 /// A writer retries a failed deletion only after ten minutes, which would triple the cost of a run.
@@ -149,7 +165,7 @@ fn check_retention(world: &World, own: &Summary) -> Checked {
 
 /// Loses objects that the latest state may need, while the cluster is idle and healthy. Checks that
 /// no restore hides the loss, and that the leader reports and repairs it.
-pub(super) fn check_loss_detection(world: &mut World) -> Checked {
+pub(super) fn check_loss_detection(world: &mut World, loss: Loss) -> Checked {
     // The leader records the end of its log right after an upload.
     world.run(1_000)?;
     let backups = Backups::list(world);
@@ -161,10 +177,10 @@ pub(super) fn check_loss_detection(world: &mut World) -> Checked {
     let newest = timeline.images.last().map_or(0, |it| it.last());
     let needed = timeline.segments.iter().filter(|it| it.last() > newest);
     let needed: Vec<_> = needed.map(|it| it.path.clone()).collect();
-    let lost = match (world.random.below(4), needed.last()) {
-        (0, _) => world.store.borrow().paths(name),
-        (1, Some(last)) => vec![last.clone()],
-        (2, Some(_)) => vec![world.random.pick(&needed).clone()],
+    let lost = match (loss, needed.last()) {
+        (Loss::Timeline, _) => world.store.borrow().paths(name),
+        (Loss::LastSegment, Some(last)) => vec![last.clone()],
+        (Loss::AnySegment, Some(_)) => vec![world.random.pick(&needed).clone()],
         _ => timeline.images.iter().map(|it| it.path.clone()).collect(),
     };
     for path in lost {

@@ -5,7 +5,7 @@ use quorate_backup::writer::{Notice, Writer};
 use quorate_backup::{RestoreError, RestorePoint};
 
 use super::steps::ELECTION_TIMEOUT_MS;
-use crate::disaster::backup::liveness;
+use crate::disaster::backup::liveness::{self, Loss};
 use crate::disaster::backup::world::World;
 use crate::disaster::component::{RETENTION, WRITER};
 use crate::disaster::journal::{Checked, violation};
@@ -83,14 +83,19 @@ pub(super) fn hanging_requests(world: &mut World) -> Checked {
 
 /// An idle leader reports and repairs the loss of any object that the latest state needs.
 pub(super) fn lost_objects(world: &mut World) -> Checked {
-    for _ in 0..2 {
+    // A lost segment leaves a permanent gap, so it comes last.
+    for losses in [
+        [Loss::Timeline, Loss::Snapshots],
+        [Loss::LastSegment, Loss::AnySegment],
+    ] {
         for _ in 0..3 {
             // Some segments hold a single entry.
             let seconds = world.random.between(1, 2);
             world.write_for(&[0], seconds)?;
             world.await_backup(0)?;
         }
-        liveness::check_loss_detection(world)?;
+        let loss = *world.random.pick(&losses);
+        liveness::check_loss_detection(world, loss)?;
     }
     Ok(())
 }
