@@ -54,7 +54,7 @@ pub(super) struct Disaster {
     verbose: bool,
     /// Inject a known backup bug, to see how the simulator catches it.
     #[cfg(feature = "museum")]
-    #[arg(long, value_parser = clap::builder::PossibleValuesParser::new(Bug::ALL.iter().map(|it| it.0)))]
+    #[arg(long, value_parser = Bug::ALL.iter().map(|it| it.0).collect::<Vec<_>>())]
     bug: Option<String>,
 }
 

@@ -101,8 +101,10 @@ fn covers(paths: &[&String], timeline: &str, index: u64) -> bool {
             return false;
         };
         let has = |wanted: u64| {
-            let mut kinds = timeline.segments.iter().map(|it| it.kind);
-            kinds.any(|it| matches!(it, Kind::Segment { first, last } if (first..=last).contains(&wanted)))
+            timeline.segments.iter().any(|it| match it.kind {
+                Kind::Segment { first, last } => (first..=last).contains(&wanted),
+                Kind::Image { .. } => false,
+            })
         };
         (base + 1..=index).all(has)
     })

@@ -10,7 +10,7 @@ use quorate_backup::writer::Notice;
 use quorate_backup::{Moment, RestoreError, RestorePoint, Summary};
 
 use super::promises;
-use super::restore::{Backups, RestoreResult};
+use super::restore::{Backups, RestoreResult, Verified};
 use super::site::{START_UNIX_MS, wall_clock};
 use super::world::{TICK_MS, World};
 use crate::disaster::component::{BACKUP, RESTORE};
@@ -96,8 +96,15 @@ fn check_newest(world: &World, newest: &RestoreResult) -> Checked {
     };
     let promised = site.history.revision(promised);
     let leader = site.leader_process();
+    let is_up_to_date = leader.is_some_and(|it| it.driver.is_up_to_date());
+    // A leader that cannot verify the newest timeline may resume an older one. Until it has caught
+    // up there, it reports a lag and the restore names the other timeline in a warning.
+    let has_alarm = |restored: &Verified| {
+        let mut warnings = restored.state.warnings.iter();
+        !is_up_to_date && warnings.any(|it| it.contains("--timeline"))
+    };
     match newest {
-        Ok(restored) if restored.revision() < promised => {
+        Ok(restored) if restored.revision() < promised && !has_alarm(restored) => {
             let evidence = format!(
                 "the latest state in the backup has revision {}, but revision {promised} was \
                  reported as backed up",
@@ -105,9 +112,7 @@ fn check_newest(world: &World, newest: &RestoreResult) -> Checked {
             );
             violation("Stale restore", BACKUP, evidence)
         }
-        Err(error)
-            if world.skew_max_ms == 0 && leader.is_some_and(|it| it.driver.is_up_to_date()) =>
-        {
+        Err(error) if world.skew_max_ms == 0 && is_up_to_date => {
             let evidence = format!(
                 "the leader reports a complete backup, but a restore of the latest state fails: \
                  {error}"

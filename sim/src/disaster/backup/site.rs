@@ -245,7 +245,11 @@ impl Site {
                 self.notices.push(notice);
             }
             let is_stopped = process.driver.writer.is_stopped();
-            if let Some((timeline, index)) = process.backed_up() {
+            // A final upload can end in a new timeline, whose first snapshot is later than `index`.
+            let is_covered = |(timeline, _): &(&String, u64)| {
+                process.driver.is_up_to_date() || self.promises.contains_key(*timeline)
+            };
+            if let Some((timeline, index)) = process.backed_up().filter(is_covered) {
                 let new = Promise {
                     first: index,
                     last: index,

@@ -260,7 +260,7 @@ impl World {
         probes
     }
 
-    /// Writes the new cluster's data directory. Then runs the other offline tools on the same state.
+    /// Writes the new cluster's data directory. Then runs the other offline tools on that state.
     fn rebuild(&mut self, survivor: Survivor, history: &History) -> Checked {
         let original = Original::new(history, survivor.checkpoint())?;
         // A plan may list its members in any order.
