@@ -20,7 +20,7 @@ fn run_passing(simulation: Simulation, seeds: Range<u64>) -> BTreeSet<&'static s
 fn backup_seeds_pass_and_reach_every_script_and_alarm() {
     let events = run_passing(Simulation::Backup, 0..48);
     let scripts = events.iter().filter(|it| it.starts_with("script: "));
-    assert_eq!(scripts.count(), 22, "{events:?}");
+    assert_eq!(scripts.count(), 23, "{events:?}");
     for event in [
         "promise: kept",
         "restores to a time",
@@ -67,6 +67,7 @@ fn reverting_a_fix_makes_a_seed_fail() {
         (Bug::DeposedLeader, "Split brain"),
         (Bug::ForeignRetention, "Lost backup"),
         (Bug::AssumedSnapshot, "Lost backup"),
+        (Bug::SupersededTimeline, "Lost backup"),
     ] {
         inject(Some(bug));
         let finding = (0..100).find_map(|seed| Simulation::Backup.run(seed, false).finding);

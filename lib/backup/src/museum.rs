@@ -17,6 +17,8 @@ pub enum Bug {
     /// A leader that resumes a timeline assumes that it has a snapshot, until a listing shows
     /// otherwise.
     AssumedSnapshot,
+    /// A leader that cannot verify the newest timeline resumes one of its predecessors.
+    SupersededTimeline,
 }
 
 impl Bug {
@@ -25,6 +27,7 @@ impl Bug {
         ("deposed-leader", Self::DeposedLeader),
         ("foreign-retention", Self::ForeignRetention),
         ("assumed-snapshot", Self::AssumedSnapshot),
+        ("superseded-timeline", Self::SupersededTimeline),
     ];
 }
 

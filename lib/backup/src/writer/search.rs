@@ -350,7 +350,14 @@ fn may_write_to(heads: &Heads, timeline: &str, context: &Context) -> bool {
 fn candidates(heads: &Heads, context: &Context) -> Vec<Candidate> {
     let mut candidates = Vec::new();
     for head in &heads.valid {
-        if heads.latest(&head.timeline) != Some(head)
+        // Resuming a timeline that already has a successor would make one cluster look like two.
+        let mut others = heads.valid.iter();
+        let is_superseded =
+            others.any(|it| it.lineage == head.lineage && it.timeline > head.timeline);
+        #[cfg(feature = "museum")]
+        let is_superseded = is_superseded && !is_injected(Bug::SupersededTimeline);
+        if is_superseded
+            || heads.latest(&head.timeline) != Some(head)
             || !may_write_to(heads, &head.timeline, context)
         {
             continue;

@@ -39,6 +39,7 @@ const SCRIPTS: &[Script] = &[
     ("script: simultaneous leaders", FOREVER, clusters::simultaneous_leaders),
     ("script: retention after a takeover", 1_000, clusters::retention_after_a_takeover),
     ("script: crash before the first snapshot", FOREVER, uploads::crash_before_the_first_snapshot),
+    ("script: superseded timeline", FOREVER, uploads::superseded_timeline),
     ("script: large backlog", FOREVER, uploads::large_backlog),
 ];
 

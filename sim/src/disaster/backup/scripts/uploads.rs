@@ -144,6 +144,23 @@ pub(super) fn gap_in_the_wal(world: &mut World) -> Checked {
     world.expect_timelines(1)
 }
 
+/// A leader that cannot verify the newest timeline does not go back to an earlier one.
+pub(super) fn superseded_timeline(world: &mut World) -> Checked {
+    let leader = world.await_leader(0)?;
+    // A timeline can be verified only if its last entry was readable. The first gap leaves such a
+    // timeline, and the second one does not.
+    for writes in [2, 1] {
+        world.await_backup(0)?;
+        world.sites[0].truncate_wal(leader);
+        (0..writes).for_each(|_| world.sites[0].propose(put("key", "gap".into(), 0)));
+        world.run(16_000)?;
+    }
+    world.change_leader()?;
+    world.write_for(&[0], 3)?;
+    world.await_backup(0)?;
+    world.expect_latest(0)
+}
+
 /// A leader continues a timeline of version 0.1.0, which has no heads, even if that timeline ends
 /// with the empty entries of several elections.
 pub(super) fn timeline_without_heads(world: &mut World) -> Checked {
