@@ -14,7 +14,7 @@ fn root() -> PathBuf {
 /// the layers below `b`.
 ///
 /// - `server -> proxy -> net -> core -> proto`
-/// - `sim -> core`
+/// - `sim -> backup -> core`
 /// - `ctl -> net` and `bench -> net`
 ///
 /// The command-line tools share `lib/etcd-cli`.
@@ -35,13 +35,13 @@ fn dependencies_point_down() {
         ("testkit", "net core proto"),
         ("etcd-cli", ""),
         ("daemon", ""),
-        ("backup", "net proto"),
+        ("backup", "net core proto"),
         ("proxy", "daemon etcd-cli net proto"),
         ("server", "proxy backup daemon etcd-cli net core proto"),
         ("ctl", "etcd-cli net proto"),
         ("utl", "server backup etcd-cli net core proto"),
         ("release", ""),
-        ("sim", "core proto"),
+        ("sim", "backup core proto"),
         ("mutants", ""),
         ("sim-threads", "core proto"),
         ("sim-clients", "sim net core proto"),

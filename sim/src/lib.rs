@@ -49,6 +49,8 @@ pub mod debug;
 #[doc(hidden)]
 pub mod decisions;
 #[doc(hidden)]
+pub mod disaster;
+#[doc(hidden)]
 pub mod disk;
 pub mod embedded;
 #[doc(hidden)]

@@ -109,7 +109,7 @@ pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+pub(crate) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     let bounds = text.split_once("..");
     let (first, end) = bounds.ok_or("expected A..B, such as 0..1000")?;
     let parse = |part: &str| part.parse().map_err(|error| format!("{part}: {error}"));

@@ -13,6 +13,7 @@ use quorate_sim::record::Record;
 use quorate_sim::run::{Failure, SeedReport};
 
 use super::case_source::CaseSource;
+use super::disaster::Outcome;
 
 /// The CPU time after which a run is reported as hung. Even on a slow machine, a run that is not
 /// hung finishes sooner.
@@ -86,6 +87,8 @@ pub(crate) struct FinishedRun {
     pub(crate) wall: Duration,
     /// The CPU time of the run, or `None` if `/proc` is unavailable.
     pub(crate) cpu_time: Option<Duration>,
+    /// The seed of the backup or recovery simulation that accompanied this run, if any.
+    pub(crate) disaster: Option<Outcome>,
 }
 
 impl Batch<'_> {
@@ -145,7 +148,9 @@ impl Batch<'_> {
                 self.exit_if_hung(&running);
                 match receiver.recv_timeout(WATCHDOG_INTERVAL) {
                     Ok(finished) => {
-                        let is_last = self.fail_fast && finished.report.failure.is_some();
+                        let has_failed = finished.report.failure.is_some()
+                            || finished.disaster.as_ref().is_some_and(Outcome::is_failure);
+                        let is_last = self.fail_fast && has_failed;
                         on_result(finished);
                         if is_last {
                             break;
@@ -198,11 +203,13 @@ impl Batch<'_> {
     fn run_one(&self, source: usize, seed: u64) -> FinishedRun {
         let timer = CpuTimer::start();
         let report = self.sources[source].run(seed, false);
+        let is_random = matches!(self.sources[source], CaseSource::Random);
         FinishedRun {
             source,
             report,
             wall: timer.started_at.elapsed(),
             cpu_time: timer.cpu_time(),
+            disaster: is_random.then(|| Outcome::accompanying(seed)).flatten(),
         }
     }
 }

@@ -17,6 +17,7 @@ mod counters;
 mod crash_points;
 mod debug;
 mod determinism;
+mod disaster;
 mod explain;
 mod failures;
 mod history;
@@ -41,6 +42,7 @@ mod tables;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use quorate_sim::disaster::Simulation;
 use quorate_sim::run::catch_panics;
 
 use arguments::RunArguments;
@@ -110,6 +112,10 @@ enum Command {
     /// The workload has at least 200 client operations and is rerun once per crash point. A last
     /// set of runs corrupts a disk sector on two of three members.
     CrashPoints(crash_points::CrashPoints),
+    /// Simulate automatic backups, retention and restore against a faulty object store.
+    Backup(disaster::Disaster),
+    /// Simulate `quorateutl recover` against members that return errors, and the offline tools.
+    Recover(disaster::Disaster),
     /// Inject known bugs one at a time and measure how quickly each is found.
     #[cfg(feature = "museum")]
     #[command(visible_alias = "bugs")]
@@ -160,6 +166,8 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::List(list)) => list.run(),
         Some(Command::CheckDeterminism(run)) => determinism::check(&run),
         Some(Command::CrashPoints(points)) => Ok(points.run()),
+        Some(Command::Backup(seeds)) => Ok(seeds.run(Simulation::Backup)),
+        Some(Command::Recover(seeds)) => Ok(seeds.run(Simulation::Recover)),
         #[cfg(feature = "museum")]
         Some(Command::Museum(museum)) => museum.run(),
         #[cfg(feature = "museum")]

@@ -363,6 +363,7 @@ mod tests {
                 failure: None,
             };
             report.add(FinishedRun {
+                disaster: None,
                 source: 0,
                 report: finished,
                 wall: Duration::ZERO,

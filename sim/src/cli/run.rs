@@ -12,6 +12,7 @@ use super::arguments::parse_duration;
 use super::artifacts::InitialReport;
 use super::batch::{Batch, FinishedRun};
 use super::case_source::CaseSource;
+use super::disaster::Totals;
 use super::failures::{self, Failed};
 use super::output::ProgressTimer;
 use super::real::Real;
@@ -73,7 +74,8 @@ impl Run {
             return Ok(ExitCode::SUCCESS);
         }
         let start = Instant::now();
-        let (report, failed) = self.simulate(&batch, &out);
+        let mut disasters = Totals::default();
+        let (report, failed) = self.simulate(&batch, &out, &mut disasters);
         let elapsed = start.elapsed();
         if arguments.json {
             for (source, summary) in report.summaries() {
@@ -85,8 +87,11 @@ impl Run {
             if let Some(time) = self.shrink_budget() {
                 causes::print_json(&failed, &out, time);
             }
+        } else if failed.is_empty() && !disasters.passed() {
+            disasters.print_failures();
         } else if failed.is_empty() {
             report.print_summary(elapsed, &skipped);
+            disasters.print_row();
             match self.verbose {
                 true => print_details(&report, &skipped),
                 false => emit("Add --verbose for the counts per fault and property."),
@@ -107,7 +112,7 @@ impl Run {
             }
             print_last_line(findings.first().map(|it| it.headline.command.clone()));
         }
-        Ok(exit_code(report.passed()))
+        Ok(exit_code(report.passed() && disasters.passed()))
     }
 
     /// Returns the time limit for analyzing failures, or `None` if `--no-shrink` is set.
@@ -116,13 +121,21 @@ impl Run {
     }
 
     /// Runs the batch. Returns its totals and its failures, ordered by scenario and then by seed.
-    fn simulate<'a>(&self, batch: &'a Batch<'a>, out: &Path) -> (Report<'a>, Vec<Failed<'a>>) {
+    fn simulate<'a>(
+        &self,
+        batch: &'a Batch<'a>,
+        out: &Path,
+        disasters: &mut Totals,
+    ) -> (Report<'a>, Vec<Failed<'a>>) {
         let start = Instant::now();
         let mut progress = ProgressTimer::start();
         let mut report = Report::new(batch);
         let mut failed = BTreeMap::new();
         let mut violated = BTreeSet::new();
-        batch.run(|finished| {
+        batch.run(|mut finished| {
+            if let Some(outcome) = finished.disaster.take() {
+                disasters.add_accompanying(outcome, self.runs.json);
+            }
             let (source, seed) = (&batch.sources[finished.source], finished.report.seed);
             let mut initial = None;
             if let Some(failure) = finished.report.failure.clone() {

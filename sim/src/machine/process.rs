@@ -75,6 +75,11 @@ impl<S> Process<S> {
     pub(crate) fn are_watches_current(&self, now: Time) -> bool {
         self.watches_due_ns.is_none() && self.hub.deadline() > now
     }
+
+    /// Returns the member's storage, unless the WAL writer has work in progress.
+    pub(crate) fn idle_replica(&mut self) -> Option<&mut Replica<SimDisk>> {
+        (!self.wal_is_busy).then_some(&mut self.replica)
+    }
 }
 
 impl<S> Deref for Process<S> {
