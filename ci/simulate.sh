@@ -16,4 +16,5 @@ jobs=${JOBS:-$(nproc)}
 if [ -n "${FRESH:-}" ]; then
     "$sim" run --jobs "$jobs" --seeds "$FRESH..$((FRESH + seeds))"
 fi
+"$sim" backup --seeds "0..$((seeds / 4))" --jobs "$jobs"
 "$sim" crash-points --jobs "$jobs"

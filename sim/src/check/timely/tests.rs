@@ -189,8 +189,10 @@ fn a_lease_counts_down_and_is_revoked_on_time() {
 
 #[test]
 fn a_learner_is_promoted_after_the_configured_time() {
-    let mut policies = Policies::default();
-    policies.promote_learners_after = 5 * SECOND;
+    let policies = Policies {
+        promote_learners_after: 5 * SECOND,
+        ..Policies::default()
+    };
     let (members, facts) = (&Members::new([A].into(), [B].into()), &mut Facts::new());
     let mut elected = || {
         let mut timers = PolicyTimers::new(policies, TICK, SECOND);

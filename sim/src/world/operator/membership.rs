@@ -259,6 +259,12 @@ impl World {
                 Goal::Promote(id) if members.learners.contains(&id) && !leader_promotes => {
                     self.request_change(MembersChange::Promote(id))?
                 }
+                // The leader has spent the learner on another silent voter.
+                Goal::AwaitRemoval(id)
+                    if members.learners.is_empty() && !members.voters.len().is_multiple_of(2) =>
+                {
+                    self.request_change(MembersChange::Remove(id))?
+                }
                 Goal::Promote(_) | Goal::AwaitRemoval(_) => {}
             }
         }
