@@ -397,6 +397,12 @@ impl Lessor {
         self.schedule.is_some()
     }
 
+    /// Returns each lease with the time at which it expires, if this member is the leader.
+    pub(crate) fn expiries(&self) -> impl Iterator<Item = (LeaseId, Time)> {
+        let leases = self.leases.iter().filter(|_| self.is_leader());
+        leases.map(|(id, lease)| (*id, lease.expiry))
+    }
+
     /// Starts the expiry timers of all leases. Call this method when this member has become the
     /// leader and has applied all entries of earlier terms.
     ///

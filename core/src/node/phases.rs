@@ -8,7 +8,7 @@ use super::Node;
 use crate::boundary::{Input, Output};
 use crate::checkpoint::AuthContents;
 use crate::consensus::convert;
-use crate::types::{LeaseId, MemberId};
+use crate::types::{LeaseId, MemberId, Time};
 
 /// A part of the node's work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +69,11 @@ impl Node {
     /// Returns the keys that are attached to a lease, in byte order.
     pub fn leased_keys(&self, lease: LeaseId) -> impl Iterator<Item = &[u8]> {
         self.cx.state.lessor.keys(lease)
+    }
+
+    /// Returns each lease with the time at which it expires, if this node runs the lease timers.
+    pub fn lease_expiries(&self) -> impl Iterator<Item = (LeaseId, Time)> {
+        self.cx.state.lessor.expiries()
     }
 
     /// Returns a copy of the users and roles.

@@ -82,6 +82,9 @@ impl Suspects {
         let (suspects, part) = (Self::of_phase(phase), damage.part);
         let is_rejected = phase.entry.iter().any(|it| it.rejection.is_some());
         match (part, owner(part)) {
+            _ if phase.phase == Phase::Snapshot && is_attachment(damage) => {
+                Self::new(suspects.phase, ATTACHMENT_LOAD)
+            }
             // The history is right, so the store was given the right changes.
             (Part::Index, _) => Self::new(suspects.phase, &[MVCC]),
             (Part::History, _) if panic_site(&damage.failure) == Some(MVCC) => {
@@ -127,6 +130,9 @@ impl Suspects {
                 Self::new("recovery", &[NODE_RECOVER, CONSENSUS])
             }
             (Part::Term, _) => Self::new("Raft step", &[CONSENSUS]),
+            _ if has_started && is_attachment(damage) => {
+                Self::new("checkpoint load", ATTACHMENT_LOAD)
+            }
             // The checkpoint's decoder has already returned the right contents to the file check.
             _ if has_started => Self::new("checkpoint load", &[APPLY_RESTORE]).led_by(owner),
             (Part::Watches, _) => Self::new("watch delivery", &[WATCH, MVCC]),
@@ -177,6 +183,13 @@ impl Suspects {
         self.modules.truncate(Module::NAMED_MAX);
         self
     }
+}
+
+/// A checkpoint does not store which keys a lease has. The store derives that while it loads.
+const ATTACHMENT_LOAD: &[Module] = &[MVCC, LEASE, APPLY_RESTORE];
+
+fn is_attachment(damage: &Damage) -> bool {
+    damage.failure.checker == "lease.keys"
 }
 
 /// Returns the module that maintains `part`.

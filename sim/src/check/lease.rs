@@ -7,6 +7,7 @@
 //! client is allowed to revoke a lease at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quorate_core::boundary::Response;
 use quorate_core::mvcc::View;
@@ -18,6 +19,8 @@ use super::state::everything;
 use super::{Facts, Violation, show};
 
 const SECOND: u64 = 1_000_000_000;
+/// A margin for the rounding in conversions between clocks.
+const ROUNDING_NS: u128 = 1_000;
 /// Clock rates, in parts per million of true speed. `RATE_NOMINAL` is the rate of an accurate
 /// clock, and `RATE_MIN` is that of the slowest simulated clock.
 const RATE_NOMINAL: u64 = 1_000_000;
@@ -254,6 +257,34 @@ impl Leases {
                 tracked.ttl,
                 show::time(tracked.acknowledged_from_ns),
                 show::time(deadline_ns)
+            )
+        })
+    }
+
+    /// Checks a timer of the newest leader, which shows `remaining` for `lease`. A timer that is too
+    /// short is a violation even if a renewal later hides it.
+    pub(crate) fn check_timer(
+        &self,
+        facts: &mut Facts,
+        now_ns: u64,
+        lease: i64,
+        remaining: Duration,
+    ) -> Result<(), Violation> {
+        let Some(tracked) = self.leases.get(&lease) else {
+            return Ok(());
+        };
+        let promised_ns =
+            tracked.acknowledged_from_ns + true_duration_ns(tracked.ttl, self.rate_max);
+        let left_ns = remaining.as_nanos() * u128::from(RATE_NOMINAL) / u128::from(self.rate_max);
+        let lasts = u128::from(now_ns) + left_ns + ROUNDING_NS >= u128::from(promised_ns);
+        facts.expect("lease.never-early", lasts || tracked.acknowledged_from_ns == 0, || {
+            format!(
+                "the leader's timer is too short: lease {lease} has {remaining:?} left at {}, but \
+                 its TTL of {} s from the grant or renewal at {} lasts until {}",
+                show::time(now_ns),
+                tracked.ttl,
+                show::time(tracked.acknowledged_from_ns),
+                show::time(promised_ns)
             )
         })
     }
@@ -525,5 +556,20 @@ mod tests {
             let checked = leases.check_keys(&mut facts, &ledger, A, (0, 5), &store.view());
             assert_eq!(checked.is_ok(), holds, "{deleted:?}");
         }
+    }
+
+    #[test]
+    fn detects_a_timer_that_ignores_a_renewal() {
+        let (mut leases, facts) = (Leases::default(), &mut Facts::new());
+        leases.follow(facts, 0, &ledger_of([grant(7, 5)])).unwrap();
+        let renewal = Promise {
+            lease: 7,
+            ttl: 5,
+            came_ns: 2 * SECOND,
+        };
+        leases.on_renewed(facts, renewal).unwrap();
+        let mut check = |left| leases.check_timer(facts, 3 * SECOND, 7, Duration::from_secs(left));
+        check(4).unwrap();
+        assert_eq!(violated(check(2)), "lease.never-early");
     }
 }

@@ -28,6 +28,8 @@ const THEMES: &[(Theme, u32)] = &[
     (expiring_leases, 50_000),
     (large_values, 30_000),
     (quorum_loss, 30_000),
+    (divergent_log, 25_000),
+    (returning_leader, 30_000),
 ];
 
 /// The fraction of runs with event-triggered faults, in parts per million.
@@ -37,6 +39,8 @@ const EVENT_FAULTS_PPM: u32 = 350_000;
 const WORK_MAX: u64 = 2_500;
 /// The fraction of runs without that limit, which build long histories, in parts per million.
 const HEAVY_RUN_PPM: u32 = 150_000;
+/// The fraction of runs with bursts of writes, in parts per million.
+const BURSTS_PPM: u32 = 12_000;
 /// The fraction of runs that last for minutes, in parts per million.
 const LONG_RUN_PPM: u32 = 20_000;
 /// The fraction of runs with automatic membership management, in parts per million.
@@ -107,6 +111,8 @@ impl Options {
         }
         if stream.chance(LONG_RUN_PPM) {
             long_run(self, stream);
+        } else if stream.chance(BURSTS_PPM) && self.quota_room_bytes.is_none() {
+            bursts(self);
         }
     }
 
@@ -242,6 +248,56 @@ fn lagging_follower(options: &mut Options, stream: &mut Stream) {
         let kind = Kind::SlowDisk(*stream.pick(&[30, 300]));
         options.add_fault(kind, Target::SameAs(outage), from, options.safety_ns / 3);
     }
+}
+
+/// An isolated leader appends more entries than its successor commits. It then needs a snapshot that
+/// ends in the middle of its own log.
+fn divergent_log(options: &mut Options, stream: &mut Stream) {
+    options.members = options.members.max(3);
+    options.last_at_least(12);
+    options.load.slow_down(4);
+    checkpoints(options, stream);
+    (
+        options.storage.log_bytes_in_memory_max,
+        options.network.hold,
+    ) = (0, false);
+    // Each client adds one entry to the old leader's log, and then waits for its timeout.
+    options.load.groups.push(Group {
+        clients: 30,
+        think_ns: options.election_ns() * 3 / 2,
+        target: load::Target::Leader,
+        ..Group::of(Work::Put)
+    });
+    let length_ns = stream.between(3, 6) * options.election_ns();
+    options.add_early_fault(ISOLATE, Target::Leader, length_ns, stream);
+    options.react_to("snapshot.installed", 1, stream);
+}
+
+/// Leadership moves several times within one TTL, so it often returns to a former leader.
+fn returning_leader(options: &mut Options, stream: &mut Stream) {
+    let session = SessionWork {
+        ttl_max: 8,
+        ..SessionWork::DEFAULT
+    };
+    options.add_client(Work::Lease(session), 8, 60);
+    let mut from_ns = 2 * options.election_ns() + stream.below(options.safety_ns / 3);
+    for _ in 0..5 {
+        options.add_fault(Kind::Transfer, Target::Leader, Trigger::At(from_ns), 0);
+        from_ns += stream.between(0, options.safety_ns / 6);
+    }
+}
+
+/// Thousands of keys are written while a watcher reads slowly, which fills the core's batches and
+/// queues at their production sizes.
+fn bursts(options: &mut Options) {
+    options.add_client(Work::Bulk, 8, 60);
+    options.load.groups.push(Group {
+        think_ns: options.safety_ns / 4,
+        ..Group::of(Work::Watch(WatchWork {
+            watches_max: 4,
+            ..WatchWork::DEFAULT
+        }))
+    });
 }
 
 /// The cluster grows or shrinks one to three times.

@@ -16,6 +16,7 @@ use super::{snap, temporary};
 use crate::disk::{Disk, DiskError, DiskFile, remove_if_exists, remove_on_error, write_synced};
 use crate::museum::failpoint;
 use crate::mvcc::{Pin, Row, View};
+use crate::sync::SMALL_SIZES;
 use crate::types::{Index, Revision};
 
 /// The directory of the checkpoint files, relative to the data directory.
@@ -36,7 +37,7 @@ const SNAPS_KEPT: usize = 5;
 
 /// The number of MVCC rows (versions of keys) that a checkpoint job fetches from the store at a
 /// time.
-const BATCH_ROWS: usize = 1024;
+const BATCH_ROWS: usize = if SMALL_SIZES { 5 } else { 1024 };
 
 /// A checkpoint to be written: a consistent view of all state at one applied index.
 #[derive(Debug)]

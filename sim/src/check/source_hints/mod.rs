@@ -25,6 +25,13 @@ const ANY: &str = "";
 /// The first matching row applies. A row without modules makes an exception from a later row.
 #[rustfmt::skip]
 const ROWS: &[Row] = &[
+    // A recovered cluster runs the same code as any other, whichever tool wrote its files.
+    ("auth.decision", "while administering", "permission check", &[AUTH, APPLY]),
+    ("lease.never-early", "while administering", "lease renewal", &[LEASE, NODE_LEASES, APPLY]),
+    ("members.urls", "while administering", "membership change", &[MEMBER, NODE_MEMBERSHIP, CHECKPOINT]),
+    (ANY, "while administering", "", &[]),
+    (ANY, "growing a restored cluster", "replication after a restore", &[CONSENSUS, OFFLINE, NODE_RECOVER]),
+    ("durable.recovered", "in a drill", "recovery from damage", &[WAL, CHECKPOINT, REPLICA]),
     // A drill opens data directories that several tools have written.
     ("recover.works", "startup failed", "", &[]),
     ("recover.works", "reading the checkpoint", "checkpoint load", &[CHECKPOINT, OFFLINE]),

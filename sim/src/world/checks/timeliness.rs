@@ -174,6 +174,9 @@ impl Checkers {
         self.check_commits(machine, step)?;
         self.check_tokens(machine.process(), step)?;
         self.check_timers(machine.process(), step, decisions)?;
+        if is_poll_due && step.after.leads {
+            self.check_lease_timers(machine.process(), step)?;
+        }
         if is_poll_due && self.timeliness.health.since_ns().is_some() && !self.is_removed(member) {
             self.poll_timers(machines, step)?;
         }
@@ -307,6 +310,28 @@ impl Checkers {
                 .on_step(facts, step, history.at(applied), is_active)?;
         }
         self.check_exit(step)
+    }
+
+    /// Checks that the leader will expire no lease early. A deposed or lagging leader is exempt,
+    /// because it may not know of a grant or renewal.
+    fn check_lease_timers(
+        &mut self,
+        leader: &Process,
+        step: &NodeStep<'_>,
+    ) -> Result<(), Violation> {
+        if step.after.term < self.raft.newest_leader_term()
+            || step.after.applied < self.ledger.last()
+        {
+            return Ok(());
+        }
+        leader
+            .node
+            .lease_expiries()
+            .try_for_each(|(lease, expiry)| {
+                let remaining = expiry.since(step.now);
+                self.leases
+                    .check_timer(&mut self.facts, step.now_ns, lease.0, remaining)
+            })
     }
 
     /// Checks that a member exits `EXIT_DELAY` after it has applied its own removal.

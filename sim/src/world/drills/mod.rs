@@ -9,6 +9,7 @@ mod administration;
 mod damage;
 mod etcd_entries;
 mod etcd_files;
+mod growth;
 mod peer_urls;
 mod solo;
 mod tampering;
@@ -170,6 +171,10 @@ impl Drill<'_> {
             is_right && backup.last_entry().0 == index,
             "a backup has the wrong revision",
         )?;
+        if self.stream.chance(PART_PPM) {
+            let copy = Backup::open(file.clone(), &mut Unattended);
+            self.grow_restored_cluster(step("opening a backup", copy)?)?;
+        }
         let replay = Replay::begin(Some(file.into()), self.setup.lease_config(), 1);
         let replay = step("loading a backup", replay)?;
         let mut members = contents.members.clone();
@@ -294,7 +299,8 @@ impl Drill<'_> {
         let mut solo = Solo::new(spare);
         step("--force-new-cluster", solo.start(startup))?;
         self.check_forced(&solo, revision)?;
-        self.administer(&mut solo)
+        let administered = self.administer(&mut solo);
+        administered.map_err(|it| it.with_context("while administering the recovered cluster"))
     }
 
     /// Checks that the member is alone, and has the committed data up to `revision`.

@@ -1,4 +1,4 @@
-//! Runs one machine without a network, as the sole voter of its own cluster.
+//! Runs one machine outside the simulated cluster, usually as the sole voter of its own cluster.
 
 use std::error::Error;
 
@@ -15,7 +15,7 @@ use crate::queue::EventQueue;
 
 /// The number of tasks within which a sole voter must replay its log and elect itself, which is the
 /// longest wait of any drill. Applying an entry can take several tasks.
-const TASKS_MAX: u64 = 100_000;
+pub(super) const TASKS_MAX: u64 = 100_000;
 
 pub(super) type Reply = Result<Response, RequestError>;
 /// Fails if the member exits, or does not do what the caller waits for.
@@ -54,6 +54,12 @@ impl Solo {
             let node = solo.node();
             node.is_leader() && node.applied() == node.status().last.0
         })
+    }
+
+    /// Starts the member as a new peer of `leader`, at the leader's current time.
+    pub(super) fn join(&mut self, leader: &Self, startup: StartupState) {
+        self.now_ns = leader.now_ns;
+        self.machine.start(self.now_ns, startup, ());
     }
 
     /// Kills the member's process.
@@ -98,23 +104,30 @@ impl Solo {
 
     fn run_until(&mut self, goal: &str, is_done: impl Fn(&Self) -> bool) -> Progress<()> {
         for _ in 0..TASKS_MAX {
-            while let Some((at_ns, task)) = self.machine.next_scheduled() {
-                self.queue.push(at_ns, task);
-            }
             if is_done(self) {
                 return Ok(());
             }
-            let (now_ns, task) = self.queue.pop().ok_or("the member has no timer")?;
-            self.now_ns = now_ns;
-            self.run_task(task)?;
+            // No peer is reachable.
+            self.run_next_task()?;
         }
         Err(format!("the member did not {goal}").into())
     }
 
-    fn run_task(&mut self, task: Task) -> Progress<()> {
-        let (machine, now_ns) = (&mut self.machine, self.now_ns);
+    pub(super) fn next_task_ns(&mut self) -> Option<u64> {
+        while let Some((at_ns, task)) = self.machine.next_scheduled() {
+            self.queue.push(at_ns, task);
+        }
+        self.queue.next_ns()
+    }
+
+    /// Runs the next task. Returns its time, and its effects on peers.
+    pub(super) fn run_next_task(&mut self) -> Progress<(u64, Vec<Effect>)> {
+        self.next_task_ns();
+        let (now_ns, task) = self.queue.pop().ok_or("the member has no timer")?;
+        self.now_ns = now_ns;
+        let (machine, mut effects) = (&mut self.machine, Vec::new());
         match task {
-            Task::NodeStep => self.step_node()?,
+            Task::NodeStep => self.step_node(&mut effects)?,
             Task::AppendWal => machine.append_wal_batch(now_ns)?,
             Task::FinishWal => {
                 let (completions, finished) = machine.finish_wal_batch(now_ns);
@@ -126,14 +139,16 @@ impl Solo {
             Task::PreallocateSegment(request) => _ = machine.preallocate_segment(&request),
             Task::PurgeSegment => machine.purge_segment(now_ns)?,
             Task::Checkpoint => {
-                let completion = machine.write_checkpoint().completion;
-                machine.push_input(now_ns, completion);
+                let written = machine.write_checkpoint();
+                machine.push_input(now_ns, written.completion);
+                let waiting = written.snapshots.into_iter();
+                effects.extend(waiting.map(|(to, message)| Effect::SendSnapshot(to, message)));
             }
         }
-        Ok(())
+        Ok((now_ns, effects))
     }
 
-    fn step_node(&mut self) -> Progress<()> {
+    fn step_node(&mut self, effects: &mut Vec<Effect>) -> Progress<()> {
         let Some(mut outputs) = self.machine.step(self.now_ns, |(), _, _, _| {}) else {
             return Ok(());
         };
@@ -149,8 +164,7 @@ impl Solo {
                         self.machine.push_input(self.now_ns, input);
                     }
                 }
-                // The other effects involve peers, and none is reachable.
-                _ => {}
+                other => effects.extend(other),
             }
         }
         self.machine.finish_step(self.now_ns, outputs);
