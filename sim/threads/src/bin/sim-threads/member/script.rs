@@ -22,6 +22,8 @@ const ROOT: &str = "root";
 const LEASE: i64 = 7;
 
 type Change = pb::InternalRaftRequest;
+/// The shortest and the longest length of a value.
+type Lengths = (usize, usize);
 
 pub(super) struct Script {
     pub(super) keys: Keys,
@@ -60,8 +62,16 @@ impl Script {
             auth_setup().into_iter().for_each(|it| script.push(it));
         }
         let has_auth = !script.entries.is_empty();
-        let (compactions, value_bytes) = (random.below(5), [8, 60, 400][random.below(3)]);
-        script.push(request(|it| it.txn = Some(puts(0..keys, 60, random))));
+        // With a fixed length, chunks of different records have the same size and number of rows.
+        let lengths = [(4, 12), (4, 64), (4, 400), (60, 60), (300, 300)];
+        let (compactions, value_bytes) = (random.below(5), lengths[random.below(lengths.len())]);
+        script.push(request(|it| {
+            it.txn = Some(puts(
+                0..keys,
+                (value_bytes.0, value_bytes.0.max(64)),
+                random,
+            ))
+        }));
         for _ in 0..length {
             let change = match random.below(16) {
                 kind if kind < compactions => script.compaction(random),
@@ -113,7 +123,7 @@ impl Script {
         })
     }
 
-    fn write(&self, random: &mut Random, value_bytes: usize) -> Option<Change> {
+    fn write(&self, random: &mut Random, value_bytes: Lengths) -> Option<Change> {
         let first = random.below(self.keys.0);
         let end = first + 1 + random.below(self.keys.0 - first);
         let delete = |first, end| pb::DeleteRangeRequest {
@@ -204,7 +214,7 @@ fn request(fill: impl FnOnce(&mut Change)) -> Option<Change> {
     Some(change)
 }
 
-fn puts(keys: std::ops::Range<usize>, value_bytes: usize, random: &mut Random) -> pb::TxnRequest {
+fn puts(keys: std::ops::Range<usize>, value_bytes: Lengths, random: &mut Random) -> pb::TxnRequest {
     let puts = keys.map(|number| Request::RequestPut(put(number, value_bytes, 0, random)));
     pb::TxnRequest {
         success: puts.map(operation).collect(),
@@ -213,8 +223,9 @@ fn puts(keys: std::ops::Range<usize>, value_bytes: usize, random: &mut Random) -
 }
 
 /// Returns a put whose value is compressible or incompressible.
-fn put(number: usize, value_bytes: usize, lease: i64, random: &mut Random) -> pb::PutRequest {
-    let (length, alphabet) = (4 + random.below(value_bytes), [2, 256][random.below(2)]);
+fn put(number: usize, value_bytes: Lengths, lease: i64, random: &mut Random) -> pb::PutRequest {
+    let length = value_bytes.0 + random.below(value_bytes.1 - value_bytes.0 + 1);
+    let alphabet = [2, 256][random.below(2)];
     pb::PutRequest {
         key: key(number),
         value: (0..length).map(|_| random.below(alphabet) as u8).collect(),
