@@ -250,8 +250,7 @@ fn lagging_follower(options: &mut Options, stream: &mut Stream) {
     }
 }
 
-/// An isolated leader appends more entries than its successor commits. It then needs a snapshot that
-/// ends in the middle of its own log.
+/// An isolated leader appends many entries that are never committed, and may then need a snapshot.
 fn divergent_log(options: &mut Options, stream: &mut Stream) {
     options.members = options.members.max(3);
     options.last_at_least(12);
