@@ -149,7 +149,7 @@ impl Segment {
             conf_state: None,
         };
         let snapshot = (Record::SNAPSHOT, snapshot.encode_to_vec());
-        let stranger = pb::Metadata {
+        let other_member = pb::Metadata {
             node_id: 1,
             cluster_id: 1,
         };
@@ -177,7 +177,7 @@ impl Segment {
             ),
             6 => (
                 "another member's metadata",
-                vec![(Record::METADATA, stranger.encode_to_vec())],
+                vec![(Record::METADATA, other_member.encode_to_vec())],
             ),
             7 => (
                 "a record of an unknown type",

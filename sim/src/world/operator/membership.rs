@@ -130,17 +130,17 @@ impl Reconfiguration {
     fn invalid_change(&mut self, members: &Members, taken_url: String) -> MembersChange {
         let voters: Vec<_> = members.voters.iter().copied().collect();
         let voter = *self.stream.pick(&voters);
-        let stranger = record("http://10.0.2.1:2380".to_owned(), true);
-        let outsider = self.removed.first().copied().unwrap_or(stranger.id);
+        let unknown = record("http://10.0.2.1:2380".to_owned(), true);
+        let non_member = self.removed.first().copied().unwrap_or(unknown.id);
         let update = |member, url: &[&str]| MembersChange::UpdateUrls {
             member,
             peer_urls: url.iter().map(|url| (*url).to_owned()).collect(),
         };
         match self.stream.below(9) {
-            0 => MembersChange::Remove(outsider),
-            1 => MembersChange::Promote(outsider),
+            0 => MembersChange::Remove(non_member),
+            1 => MembersChange::Promote(non_member),
             2 => MembersChange::Promote(voter),
-            3 => update(outsider, &["http://10.0.2.2:2380"]),
+            3 => update(non_member, &["http://10.0.2.2:2380"]),
             4 => update(voter, &[]),
             5 => MembersChange::Add(record("://no-scheme".to_owned(), true)),
             6 => MembersChange::Add(MemberRecord {
@@ -150,7 +150,7 @@ impl Reconfiguration {
             7 if voters.len() == 1 && members.learners.is_empty() => MembersChange::Remove(voter),
             _ => MembersChange::Add(MemberRecord {
                 id: self.removed.first().copied().unwrap_or(voter),
-                ..stranger
+                ..unknown
             }),
         }
     }
