@@ -60,7 +60,10 @@ impl Recovered {
             changes.push(MembersChange::Promote(member_id));
         }
         changes.extend(removed.iter().copied().map(MembersChange::Remove));
-        if changes.is_empty() {
+        // The log may already remove all other members, but that cannot commit without them.
+        let is_pending =
+            |it: &Entry| it.index > self.log.hard_state.commit && change_in(it).is_some();
+        if changes.is_empty() && !self.log.entries.iter().any(is_pending) {
             return Ok(ForcedNewCluster::default());
         }
         let dropped = self.log.entries.len() - kept;

@@ -2,8 +2,9 @@
 //! cluster.
 
 use bytes::Bytes;
+use quorate_core::boundary::Request;
 use quorate_core::{Index, MemberId};
-use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry};
+use quorate_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 
 use super::cluster::Cluster;
 use super::members::{add, ids, remove};
@@ -62,6 +63,19 @@ fn acknowledged_write_above_the_local_commit_index_is_kept() {
         cluster.read(survivor, "key").as_deref(),
         Some("acknowledged")
     );
+}
+
+#[test]
+fn pending_removal_of_the_only_other_member_is_committed() {
+    let (mut cluster, leader) = Cluster::with_leader(2);
+    let other = cluster.follower();
+    cluster.partitioned = vec![other];
+    cluster.request(leader, Request::ChangeMembers(remove(other)));
+    cluster.step();
+    let (_, last) = cluster.disks[&leader].entries.last_key_value().unwrap();
+    assert_eq!(last.kind(), Ok(EntryType::EntryConfChange));
+    cluster.force_new_cluster(leader).unwrap();
+    cluster.run_until_sole_leader(leader);
 }
 
 #[test]
