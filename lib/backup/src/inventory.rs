@@ -300,12 +300,15 @@ impl Summary {
             .map(|head| head.announced.index)
             .max();
         let objects = || timeline.images.iter().chain(&timeline.segments);
-        let unannounced = objects().filter(|object| Some(object.last()) > announced);
-        let written = unannounced.map(|object| object.time.0).max();
+        let unannounced =
+            |object: &Object| (Some(object.last()) > announced).then_some(object.time.0);
+        let written = objects().filter_map(unannounced).max();
+        // A snapshot is no evidence that the entries before it were uploaded.
+        let logged = timeline.segments.iter().filter_map(unannounced).max();
         let started = Timeline::start_time(&path).or_else(|| objects().map(|it| it.time).min());
         let lineage_start = head.map_or(started.unwrap_or_default().0, |head| head.lineage_start);
         let heartbeat = written.max(head.map(|head| head.heartbeat));
-        let complete = |head: &Head| Moment(head.complete_until.max(written.unwrap_or(i64::MIN)));
+        let complete = |head: &Head| Moment(head.complete_until.max(logged.unwrap_or(i64::MIN)));
         let mut summary = Self {
             complete: head.map(complete),
             is_clone: false,
@@ -491,5 +494,31 @@ fn check_clock(timelines: &[&Summary], time: Moment) -> Result<(), RestoreError>
             second: again.revision,
         }),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::{TimelineSpec, catalog};
+    use crate::head::Position;
+
+    #[test]
+    fn a_snapshot_whose_head_was_lost_does_not_make_the_log_complete() {
+        let mut catalog = catalog(&[TimelineSpec("a", &[(1, 9), (3, 20)], &[(2, 10, 14)])]);
+        let timeline = catalog.clusters.remove(0).timelines.remove(0);
+        let complete = timeline.segments[0].time;
+        let mut heads = Heads::default();
+        heads.valid.push(Head {
+            timeline: timeline.path.clone(),
+            announced: Position {
+                index: 14,
+                ..Position::default()
+            },
+            end: 14,
+            complete_until: complete.0,
+            ..Head::default()
+        });
+        assert_eq!(Summary::new(timeline, &heads).complete, Some(complete));
     }
 }
