@@ -84,10 +84,15 @@ impl World {
             return Ok(false);
         }
         let (checks, machines) = (&self.checks, &self.machines);
+        // A compaction that leaves no key has no comparable hash.
+        let is_hashed = compacted.is_none_or(|it| !checks.ledger.model().is_empty_at(it.0));
+        let by_compaction = || {
+            let mismatch = checks.compaction_check_mismatch(machines);
+            mismatch.or_else(|| checks.missing_compaction_hash(machines, compacted?))
+        };
         let difference = checks
             .full_check_mismatch(machines)
-            .or_else(|| checks.compaction_check_mismatch(machines))
-            .or_else(|| checks.missing_compaction_hash(machines, compacted?));
+            .or_else(|| is_hashed.then(by_compaction)?);
         let waits = self.await_corrupt_alarm(is_late, difference)?;
         if !waits {
             self.count("altered data not to be seen");

@@ -48,6 +48,9 @@ const UNHEALED_FAULT: usize = usize::MAX;
 /// messages in sequence, each with a long-tailed delay. With this value, the read takes longer than
 /// the member's retry interval, but finishes before the client's timeout.
 const SLOW_NS_MAX: u64 = 100_000_000;
+/// A full corruption check can wait for two compaction checks. While a member is unreachable, each
+/// of those times out once for each of its ten hashes.
+const HASH_TIMEOUTS_MAX: u64 = 20;
 /// The interval between convergence checks.
 const POLL_NS: u64 = 100_000_000;
 
@@ -236,6 +239,9 @@ impl World {
         self.healing.begin_round(healed, is_partial, is_final);
         self.healing.leader = (None, self.now_ns);
         self.reset_deadline();
+        if is_partial && has_full_check {
+            self.healing.deadline_ns += HASH_TIMEOUTS_MAX * self.setup.request_timeout_ns();
+        }
         self.schedule_poll();
     }
 
