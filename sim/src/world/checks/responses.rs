@@ -115,7 +115,9 @@ impl Checkers {
             _ => RequestCategory::Other,
         };
         let waited = Duration::from_nanos(now_ns - pending.arrived_ns);
-        let is_wrong = self.is_false_not_leader(process, pending, error)
+        // A leader that has applied its own removal no longer tracks the other members.
+        let is_wrong = !self.is_removed(member)
+            && self.is_false_not_leader(process, pending, error)
             || is_fault_free && self.needs_fault(pending, error);
         self.facts.expect("contract.error", !is_wrong, || {
             let (member, call, error) = (show::member(member), &pending.call, show::error(error));
