@@ -73,8 +73,10 @@ fn bug_searches(bugs: &[&str]) -> Vec<BugTarget> {
 #[test]
 fn failure_analysis_matches_the_injected_bug() {
     catch_panics();
-    for search in bug_searches(&["B08", "B11"]) {
-        let catch = search.find_failure(SEARCH_SEED_STRIDE, 50).unwrap();
+    // How far a run shrinks depends on the run. B08's first seed is the README's example.
+    let first_seeds = [1, SEARCH_SEED_STRIDE];
+    for (search, from) in bug_searches(&["B08", "B11"]).into_iter().zip(first_seeds) {
+        let catch = search.find_failure(from, 50).unwrap();
         let explained = search.diagnose(&catch, events_in(Duration::from_secs(60)));
         let explained = explained.unwrap();
         let (small, id) = (&explained.small, search.exhibit.id);
