@@ -13,6 +13,7 @@ use std::fmt;
 pub use crate::compat::corruption::*;
 use crate::member::quorum;
 use crate::mvcc::HashKv;
+use crate::repair::Cause;
 use crate::types::{MemberId, Revision};
 
 /// A member's key-value hash, with the revision that the member had reached at the time.
@@ -188,6 +189,30 @@ pub fn compare_at_start(local: HashKv, peers: &[PeerHash]) -> Vec<Finding> {
         Some(Finding { member, kind })
     });
     findings.collect()
+}
+
+/// Returns the reason to rejoin if a quorum of `voters` agrees on a hash that differs from `local`.
+/// A single peer that disagrees proves nothing, because that peer could be the corrupt one.
+pub fn find_divergence(local: HashKv, peers: &[PeerHash], voters: &[MemberId]) -> Option<Cause> {
+    let from_voters = peers.iter().filter(|peer| voters.contains(&peer.member));
+    let hashes = from_voters.filter_map(|peer| Some(peer.answer.as_ref().ok()?.hash));
+    let differs = |other: &HashKv| {
+        *other != local
+            && *other
+                == HashKv {
+                    hash: other.hash,
+                    ..local
+                }
+    };
+    let others: Vec<_> = hashes.filter(differs).collect();
+    let count = |hash: &HashKv| others.iter().filter(|other| *other == hash).count();
+    let agreed = others
+        .iter()
+        .find(|hash| count(hash) >= quorum(voters.len()))?;
+    Some(Cause::Diverged(format!(
+        "this member's KV hash at revision {} is {}, but a quorum of voters has {}",
+        local.hash_revision.0, local.hash, agreed.hash
+    )))
 }
 
 /// The hash that the leader computes at the start of a periodic corruption check. The leader then

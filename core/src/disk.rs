@@ -41,6 +41,20 @@ pub trait Disk {
         self.open(path)?.content()
     }
 
+    /// Reads up to `length` bytes at `offset`, fewer at the end of the file. The bytes come from the
+    /// device if possible, because the page cache would hide damage.
+    fn read_uncached(
+        &mut self,
+        path: &str,
+        offset: u64,
+        length: usize,
+    ) -> Result<Bytes, DiskError> {
+        let file = self.map(path)?;
+        let start = offset.min(file.bytes().len() as u64) as usize;
+        let rest = file.bytes().slice(start..);
+        Ok(rest.slice(..length.min(rest.len())))
+    }
+
     /// Renames `from` to `to`, atomically replacing any existing file.
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError>;
 

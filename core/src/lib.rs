@@ -78,10 +78,13 @@ pub mod mvcc;
 pub mod node;
 pub mod offline;
 pub mod policy;
+pub mod rejoin;
+pub mod repair;
 pub mod replica;
 pub mod request;
 mod request_ids;
 mod response;
+pub mod scrub;
 #[doc(hidden)]
 pub mod sync;
 #[doc(hidden)]

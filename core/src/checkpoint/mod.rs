@@ -37,12 +37,14 @@ pub use json::to_go_json;
 pub use schema::{AuthContents, Contents, Downgrade, MemberRecord, Rows};
 pub(crate) use schema::{Lookup, row};
 pub use stream::{SharedJob, StreamHeader};
+pub(crate) use temporary::is_received_snapshot;
 pub use temporary::remove_temporary_files;
 pub use version::STORAGE_VERSION;
 
 pub use crate::compat::checkpoint::*;
 use crate::disk::{DiskError, DiskFile};
 use crate::mvcc::Row;
+use crate::repair::{DamagedData, FileDamage};
 
 /// A decoded `db` file: a local checkpoint, or a snapshot from another member or from a backup.
 #[derive(Debug)]
@@ -75,6 +77,32 @@ pub(crate) fn verify_checksum(
     on_read: impl FnMut(usize),
 ) -> Result<(), DatabaseError> {
     bolt::Database::open(bytes)?.verify_checksum_with_progress(on_read)
+}
+
+/// Describes an error in the member's own checkpoint as damage to repair.
+pub(crate) fn file_damage(error: DatabaseError) -> FileDamage {
+    let (offset, problem) = match error {
+        DatabaseError::Damaged {
+            offset, problem, ..
+        } => (Some(offset), problem),
+        other => (None, other.to_string()),
+    };
+    FileDamage {
+        path: DATABASE.to_owned(),
+        offset,
+        problem,
+        data: DamagedData::Checkpoint,
+    }
+}
+
+/// Describes a failure to read the member's own checkpoint as damage to repair.
+pub(crate) fn unreadable(error: &DiskError) -> FileDamage {
+    FileDamage {
+        path: DATABASE.to_owned(),
+        offset: None,
+        problem: error.message.clone(),
+        data: DamagedData::Checkpoint,
+    }
 }
 
 /// Decodes a `db` file without verifying its checksum. Do not trust the result until

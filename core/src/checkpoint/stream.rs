@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::job::{CheckpointError, Job};
 use super::schema::{self, Contents};
-use crate::disk::{Content, DiskError, DiskFile};
+use crate::disk::{Content, DiskError, DiskErrorKind, DiskFile};
 use crate::types::{Index, Term};
 
 /// A reference-counted handle to a [`Job`]. A `Job` is a consistent view of the member's state,
@@ -76,6 +76,14 @@ impl Job {
     /// values. As in etcd, the hash omits the applied index, the term and the storage version,
     /// which can change without a client write, for example at a restart.
     pub fn data_hash(&self) -> Result<u32, CheckpointError> {
+        if let Some(damage) = self.pin.find_damaged_value() {
+            return Err(CheckpointError::Disk(DiskError {
+                operation: "read",
+                kind: DiskErrorKind::Failed,
+                message: damage.to_string(),
+                path: damage.path,
+            }));
+        }
         let contents = Contents {
             consistent_index: Index(0),
             term: Term(0),

@@ -39,7 +39,7 @@ pub(super) fn is_unfinished_checkpoint(name: &str) -> bool {
 }
 
 /// Whether `name` is the file name of a snapshot that was fully received but not installed.
-pub(super) fn is_received_snapshot(name: &str) -> bool {
+pub(crate) fn is_received_snapshot(name: &str) -> bool {
     is_quorate_snapshot(name) || name.strip_suffix(".snap.db").is_some_and(is_hex_number)
 }
 

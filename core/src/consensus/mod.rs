@@ -212,6 +212,19 @@ impl Consensus {
         Index(self.raw.raft.raft_log.committed)
     }
 
+    /// Returns the last index that raft-rs knows to be applied.
+    pub(crate) fn applied(&self) -> Index {
+        Index(self.raw.raft.raft_log.applied)
+    }
+
+    /// Returns the commit index in `message`, if that proves that this member has lost entries. A
+    /// heartbeat carries only an index that its receiver has acknowledged.
+    pub(crate) fn lost_commit_index(&self, message: &raftpb::Message) -> Option<Index> {
+        let is_heartbeat = message.kind() == Ok(raftpb::MessageType::MsgHeartbeat);
+        let is_current = is_heartbeat && message.term >= self.raw.raft.term;
+        (is_current && message.commit > self.last_index().0).then_some(Index(message.commit))
+    }
+
     /// Whether this leader has committed an entry of its own term.
     pub(crate) fn has_committed_in_term(&self) -> bool {
         failpoint!(uncounted ReadBeforeFirstCommit => return true);

@@ -18,6 +18,8 @@ mod mutants;
 #[cfg(feature = "museum")]
 pub(crate) mod node;
 #[cfg(feature = "museum")]
+pub mod rejoin;
+#[cfg(feature = "museum")]
 pub(crate) mod storage;
 #[cfg(feature = "museum")]
 mod switch;

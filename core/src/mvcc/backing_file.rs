@@ -53,6 +53,16 @@ impl BackingFile {
         }
     }
 
+    /// Returns the offset of `value`, a slice of this file, if the mapping is known.
+    pub(super) fn offset_of(&self, value: &[u8]) -> Option<u64> {
+        let offset = self
+            .content
+            .as_ref()?
+            .bytes()
+            .element_offset(value.first()?)?;
+        Some(offset as u64)
+    }
+
     /// Releases the file's resident pages. They are read again on the next access.
     pub(crate) fn release(&self) {
         if let Some(mut content) = self.content.clone() {

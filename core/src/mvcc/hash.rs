@@ -43,7 +43,7 @@ pub(super) fn hash_kv(view: &View, revision: i64) -> Result<HashKv, RequestError
         // `None` means that a snapshot replaced the store during the scan, so retry.
         if let Some(hash) = hash_pinned(view, &pin, at, compacted) {
             return Ok(HashKv {
-                hash,
+                hash: hash?,
                 compact_revision: Revision(compacted),
                 hash_revision: Revision(at),
             });
@@ -58,7 +58,12 @@ fn cached_hash(state: &State, revision: i64) -> Option<HashKv> {
     hashes.find(|hash| revision != 0 && hash.hash_revision.0 == revision)
 }
 
-fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<u32> {
+fn hash_pinned(
+    view: &View,
+    pin: &Pin,
+    revision: i64,
+    compacted: i64,
+) -> Option<Result<u32, RequestError>> {
     // If no key exists at `revision`, etcd hashes every row that it still stores, including the
     // superseded rows that compaction kept.
     let mut superseded = Vec::new();
@@ -71,6 +76,10 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
     while let Some(from) = next.filter(|(main, _)| *main <= revision) {
         let rows;
         (rows, next) = pin.read_batch(from, PIN_BATCH_ROWS)?;
+        // The hasher uses the stored checksums of large values, which would hide damage.
+        if let Some(damage) = rows.find_damaged_value() {
+            return Some(Err(RequestError::Other(damage.to_string().into())));
+        }
         let rows = rows.rows().take_while(|row| row.main <= revision);
         hasher.add_all(rows.filter(|row| {
             let is_superseded = superseded.next_if_eq(&(row.main, row.sub)).is_some();
@@ -78,7 +87,7 @@ fn hash_pinned(view: &View, pin: &Pin, revision: i64, compacted: i64) -> Option<
             !is_superseded && !is_boundary_tombstone
         }));
     }
-    Some(hasher.sum())
+    Some(Ok(hasher.sum()))
 }
 
 /// Returns the sorted (main, sub) revisions of the live rows that the compaction at `compacted`

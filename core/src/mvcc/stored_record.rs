@@ -24,6 +24,7 @@ use super::backing_file::BackingFile;
 use super::checksum;
 use super::codec::{Base, Dictionary, ZstdEncoder};
 use super::record::{self, Fields};
+use crate::repair::{DamagedData, FileDamage};
 
 /// The size of the trailer that ends a record if the record's value is stored separately. The
 /// trailer holds the length of the protobuf fields that follow the value (one byte), and a CRC-32C
@@ -266,19 +267,38 @@ pub(super) fn append(stored: &[u8], base: &Base, out: &mut Vec<u8>) {
         [] => base.append_to(out),
         _ => base.decompressed().append_with_delta(delta, out),
     });
-    if let Some(source) = base.source() {
-        assert!(
-            is_intact,
-            "{}: the value of revision {} has changed on the disk since the file was verified; \
-             the file is corrupt",
-            source.name,
-            fields(stored, true).modified
-        );
+    if let (false, Base::FileBacked { value, source }) = (is_intact, base) {
+        panic!("{}", value_damage(stored, value, source).with_remedy());
     }
     assert!(
         is_intact,
         "a compressed record does not decompress to its original"
     );
+}
+
+/// Reads a file-backed value, and reports it if it no longer matches the checksum in `stored`.
+pub(super) fn check_file_backed(stored: &[u8], base: &Base) -> Option<FileDamage> {
+    let Base::FileBacked { value, source } = base else {
+        return None;
+    };
+    let parts = OutOfLineParts::parse(stored);
+    let checksum = [parts.head, value, parts.tail]
+        .into_iter()
+        .fold(0, crc32c::crc32c_append);
+    (checksum != parts.checksum).then(|| value_damage(stored, value, source))
+}
+
+fn value_damage(stored: &[u8], value: &[u8], source: &BackingFile) -> FileDamage {
+    FileDamage {
+        path: source.name.clone(),
+        offset: source.offset_of(value),
+        problem: format!(
+            "the {}-byte value of revision {} has changed on the disk since the file was verified",
+            value.len(),
+            fields(stored, true).modified
+        ),
+        data: DamagedData::Value,
+    }
 }
 
 /// Rebuilds an encoded `KeyValue` from its compressed form `stored`, and appends it to `out`.

@@ -18,6 +18,7 @@ use super::state::{KeyRange, Shared, State};
 use super::stored_record::StoredRecord;
 use super::{HashKv, Row, compare, hash};
 use crate::error::RequestError;
+use crate::repair::FileDamage;
 use crate::sync::SMALL_SIZES;
 use crate::types::Revision;
 
@@ -129,7 +130,13 @@ impl View {
         })
     }
 
-    /// Computes `HashKV` at `revision`, or at the current revision if it is 0.
+    /// Reads every file-backed value, and reports the first one that has changed on disk.
+    pub fn find_damaged_value(&self) -> Option<FileDamage> {
+        self.pin().find_damaged_value()
+    }
+
+    /// Computes `HashKV` at `revision`, or at the current revision if it is 0. Fails with
+    /// [`RequestError::Other`] if a file-backed value is damaged.
     pub fn hash_kv(&self, revision: Revision) -> Result<HashKv, RequestError> {
         hash::hash_kv(self, revision.0)
     }
@@ -337,6 +344,18 @@ impl Pin {
             hasher.add_all(batch.rows());
         }
         Some(hasher.sum())
+    }
+
+    /// See [`View::find_damaged_value`].
+    pub(crate) fn find_damaged_value(&self) -> Option<FileDamage> {
+        let mut next = Some((0, 0));
+        loop {
+            let batch;
+            (batch, next) = self.read_batch(next?, PIN_BATCH_ROWS)?;
+            if let Some(damage) = batch.find_damaged_value() {
+                return Some(damage);
+            }
+        }
     }
 
     /// Examines up to `limit` rows, starting at the (main, sub) revision `from`. Returns those that

@@ -9,6 +9,7 @@ use crate::apply::{Reconciliation, State};
 use crate::boundary::{Output, Response, SnapshotRecord};
 use crate::checkpoint::SharedJob;
 use crate::error::RequestError;
+use crate::repair::{DamagedData, FileDamage};
 use crate::types::{Index, Ticket, Time};
 
 /// A checkpoint is written once a change has been missing from the checkpoint file for this long. A
@@ -54,6 +55,8 @@ pub(super) struct Checkpoints {
     /// The time at which the last checkpoint attempt failed, and the delay before the retry. `None`
     /// unless the last attempt failed.
     backoff: Option<(Time, Duration)>,
+    /// The damaged files that a new checkpoint must replace or make obsolete, one report for each.
+    damage: Vec<FileDamage>,
 }
 
 impl Checkpoints {
@@ -81,6 +84,40 @@ impl Checkpoints {
             "a snapshot was installed while a checkpoint was being written"
         );
         self.adopt(cx, true, is_stale);
+        self.forget_repaired_damage();
+    }
+
+    pub(super) fn on_damage(&mut self, cx: &mut Context, damage: FileDamage) {
+        if damage.data == DamagedData::Checkpoint {
+            self.record = None;
+            cx.consensus.offer_checkpoint(None);
+        }
+        if self.damage.iter().all(|it| it.path != damage.path) {
+            self.damage.push(damage);
+        }
+    }
+
+    pub(super) fn damage(&self) -> &[FileDamage] {
+        &self.damage
+    }
+
+    /// Returns whether a damaged WAL segment cannot be purged until another entry is applied. The
+    /// format requires a segment that starts at or before the checkpoint's index.
+    pub(super) fn needs_entry(&self, cx: &Context) -> bool {
+        let last = cx.consensus.last_index();
+        self.damage.iter().any(|it| repair_index(it) > last)
+    }
+
+    /// Returns whether a checkpoint of the applied state would repair some damage. The checkpoint
+    /// can be ahead of Raft after a restart, and no snapshot record may be written then.
+    fn can_repair(&self, cx: &Context) -> bool {
+        let is_repairable = |damage| repair_index(damage) <= cx.state.index;
+        self.damage.iter().any(is_repairable) && cx.consensus.applied() >= cx.state.index
+    }
+
+    fn forget_repaired_damage(&mut self) {
+        self.damage
+            .retain(|it| repair_index(it) > self.durable_index);
     }
 
     /// Resets the checkpoint schedule after the state was loaded from a checkpoint or snapshot
@@ -132,7 +169,7 @@ impl Checkpoints {
         {
             return;
         }
-        if cx.state.index <= self.durable_index {
+        if cx.state.index <= self.durable_index && !self.can_repair(cx) {
             return self.reply_to_waiting(cx, &Ok(Response::Checkpointed(self.durable_index)));
         }
         if self.is_due(cx) {
@@ -147,7 +184,7 @@ impl Checkpoints {
     }
 
     /// Returns whether to start a checkpoint now. Call this method only if entries have been
-    /// applied since the last checkpoint.
+    /// applied since the last checkpoint, or if there is damage to repair.
     ///
     /// Also sets `stale_since` to the current time if the field is unset. Later calls use the field
     /// to tell how long the checkpoint has been out of date.
@@ -168,7 +205,8 @@ impl Checkpoints {
         // The store's current size would not work as the threshold. In an insert-only workload, the
         // store grows as fast as the Raft log, so the threshold might never be reached.
         let is_log_long = self.bytes_since >= self.data_bytes.max(cx.config.checkpoint_bytes_min);
-        let is_needed = cx.consensus.wants_checkpoint() || self.is_behind_downgrade();
+        let is_needed =
+            cx.consensus.wants_checkpoint() || self.is_behind_downgrade() || self.can_repair(cx);
         is_requested || is_old || is_log_long || is_needed
     }
 
@@ -190,6 +228,13 @@ impl Checkpoints {
         self.backoff = None;
         self.durable_index = index;
         self.record = Some(record.clone());
+        // Dropping a damaged segment is worth another snapshot for a follower that needs it.
+        let purge_before = if self.damage.is_empty() {
+            purge_before
+        } else {
+            index.next()
+        };
+        self.forget_repaired_damage();
         cx.consensus
             .write_snapshot_record(record, purge_before, &mut cx.out);
         cx.consensus.offer_checkpoint(self.record.as_ref());
@@ -241,6 +286,14 @@ pub(super) fn snapshot_record(state: &State) -> SnapshotRecord {
         index: state.index,
         term: state.term,
         conf_state: state.membership.conf_state(),
+    }
+}
+
+/// Returns the lowest index at which a checkpoint repairs `damage`.
+fn repair_index(damage: &FileDamage) -> Index {
+    match damage.data {
+        DamagedData::Segment(next_first) => next_first.max(Index(1)),
+        DamagedData::Checkpoint | DamagedData::Value => Index(1),
     }
 }
 

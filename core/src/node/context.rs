@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use super::lifecycle::Lifecycle;
 use super::measure::NodeMetrics;
@@ -108,8 +109,17 @@ impl Context {
     /// Proposes raising an alarm for `member`. If `member` is 0, the alarm concerns the whole
     /// cluster.
     pub(super) fn raise_alarm(&mut self, member: MemberId, kind: pb::AlarmType) {
+        self.propose_alarm(AlarmAction::Activate, member, kind);
+    }
+
+    /// Proposes clearing the alarm that was raised for `member`.
+    pub(super) fn clear_alarm(&mut self, member: MemberId, kind: pb::AlarmType) {
+        self.propose_alarm(AlarmAction::Deactivate, member, kind);
+    }
+
+    fn propose_alarm(&mut self, action: AlarmAction, member: MemberId, kind: pb::AlarmType) {
         let alarm = pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Activate as i32,
+            action: action as i32,
             member_id: member.0,
             alarm: kind as i32,
         };

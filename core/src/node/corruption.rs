@@ -9,6 +9,9 @@
 //!   with the newest compaction that is not verified yet, and moves to the previous compaction if
 //!   some members have no hash.
 //!
+//! The alarm can name the wrong member. While it is active, a member that can rejoin its cluster
+//! therefore runs a *self-check*, and stops if a quorum of voters agrees on another hash.
+//!
 //! Only one check runs at a time. [`crate::corruption`] interprets the hashes.
 
 use std::time::Duration;
@@ -20,6 +23,7 @@ use super::reads::ReadPurpose;
 use crate::boundary::{GatheredHashes, Output};
 use crate::corruption::{
     CompactionAgreement, Finding, InitialHash, PeerHash, compare_compaction, compare_with_leader,
+    find_divergence,
 };
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision, Ticket, Time};
@@ -34,6 +38,9 @@ pub(super) struct CorruptionChecks {
     stage: Stage,
     /// The revision of the latest compaction whose hash matched on all members.
     verified_revision: Revision,
+    /// The time of the next self-check and the number of earlier ones during this alarm. `None` if
+    /// self-checks are disabled.
+    self_check: Option<(Time, u32)>,
 }
 
 #[derive(Debug)]
@@ -52,6 +59,8 @@ enum Stage {
     /// holds this member's hash for each compaction that has not been verified yet, oldest first.
     /// The peers were asked only for the last compaction in the vector.
     Compactions(Vec<HashKv>),
+    /// The self-check is waiting for this member's hash and the voters' hashes.
+    SelfCheck,
 }
 
 impl CorruptionChecks {
@@ -65,7 +74,30 @@ impl CorruptionChecks {
             request_number: 0,
             stage: Stage::Idle,
             verified_revision: Revision(0),
+            self_check: None,
         }
+    }
+
+    pub(super) fn enable_self_check(&mut self) {
+        self.self_check = Some((Time(0), 0));
+    }
+
+    /// Returns whether to start a self-check now. Each one hashes all data on every voter, so their
+    /// interval doubles while the alarm stays active.
+    fn is_self_check_due(&mut self, cx: &Context) -> bool {
+        let Some((due, count)) = &mut self.self_check else {
+            return false;
+        };
+        if !cx.state.has_alarm(pb::AlarmType::Corrupt) {
+            (*due, *count) = (cx.now, 0);
+        } else if *due <= cx.now {
+            *due = cx
+                .now
+                .after(cx.config.election_timeout() * (2 << (*count).min(8)));
+            *count += 1;
+            return true;
+        }
+        false
     }
 
     /// Starts a corruption check if one is due and this member is the leader. If both are due, the
@@ -75,7 +107,10 @@ impl CorruptionChecks {
         if !matches!(self.stage, Stage::Idle) {
             return;
         }
-        if self.full_check_due <= cx.now.min(self.compaction_check_due) {
+        if self.is_self_check_due(cx) {
+            self.stage = Stage::SelfCheck;
+            self.request_hashes(cx, None, other_members(cx));
+        } else if self.full_check_due <= cx.now.min(self.compaction_check_due) {
             self.full_check_due = cx.now.after(cx.config.corrupt_check_interval);
             if cx.consensus.is_leader() {
                 self.stage = Stage::FirstHash;
@@ -125,6 +160,18 @@ impl CorruptionChecks {
             }
             (Stage::Compactions(hashes), _) => {
                 self.compare_compactions(cx, hashes, &gathered.peers)
+            }
+            (Stage::SelfCheck, Some(Ok(own))) => {
+                let voters: Vec<_> = cx.state.membership.voters().map(|it| it.id).collect();
+                if cx
+                    .state
+                    .store
+                    .view()
+                    .is_hash_comparable_at(own.hash.hash_revision)
+                    && let Some(cause) = find_divergence(own.hash, &gathered.peers, &voters)
+                {
+                    cx.lifecycle.on_lost_state(cause, &mut cx.out);
+                }
             }
             // Hashing the local store failed. The next scheduled check retries.
             _ => {}

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::boundary::Output;
+use crate::repair::{Cause, REMEDY};
 use crate::types::Time;
 
 /// How long a member keeps running after it has been removed from the cluster. The delay lets its
@@ -18,6 +19,7 @@ pub(super) struct Lifecycle {
     /// When this member will exit, if it was removed.
     exit_at: Option<Time>,
     is_stopped: bool,
+    lost_state: Option<Cause>,
 }
 
 impl Lifecycle {
@@ -45,6 +47,16 @@ impl Lifecycle {
         if !self.is_stopped && self.exit_at.is_some_and(|end| end <= now) {
             self.stop(REMOVED.to_owned(), out);
         }
+    }
+
+    /// Stops the node because this member must not run under its ID again.
+    pub(super) fn on_lost_state(&mut self, cause: Cause, out: &mut Vec<Output>) {
+        self.stop(format!("{cause}. {REMEDY}"), out);
+        self.lost_state = Some(cause);
+    }
+
+    pub(super) fn lost_state(&self) -> Option<&Cause> {
+        self.lost_state.as_ref()
     }
 
     pub(super) fn stop(&mut self, reason: String, out: &mut Vec<Output>) {

@@ -161,14 +161,14 @@ fn started_voters(cx: &Context, except: Option<MemberId>) -> usize {
         .count()
 }
 
-fn proposal(ticket: Ticket, change: &MembersChange) -> Proposal {
+pub(super) fn proposal(ticket: Ticket, change: &MembersChange) -> Proposal {
     let payload = member::conf_change(ticket.0, change).encode_to_vec();
     Proposal::Change(Bytes::from(payload))
 }
 
 /// Rejects a change that sets an empty list of peer URLs, or a peer URL that Go cannot parse. If an
 /// unparsable URL were committed, every etcd member in the cluster would fail at startup.
-fn check_urls(change: &MembersChange) -> Result<(), RequestError> {
+pub(super) fn check_urls(change: &MembersChange) -> Result<(), RequestError> {
     let peer_urls = match change {
         MembersChange::Add(member) => &member.peer_urls,
         MembersChange::UpdateUrls { peer_urls, .. } => peer_urls,

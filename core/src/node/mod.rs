@@ -15,9 +15,9 @@
 //! Only `flush` releases outputs. Safety does not depend on how quickly the driver executes them.
 //!
 //! The node delegates most work to its fields. Each field is a component that keeps its own state
-//! private, and whose methods receive the shared `Context`. Three other files implement parts of
-//! `Node`: `applying.rs` passes committed entries to the components, and `status.rs` and `check.rs`
-//! only read the node's state.
+//! private, and whose methods receive the shared `Context`. Four other files implement parts of
+//! `Node`: `applying.rs` passes committed entries to the components, `repair.rs` passes on damage
+//! reports and rejoin requests, and `status.rs` and `check.rs` only read the node's state.
 //!
 //! Invariant: the node's only clock is the `now` passed to `handle`. After the driver stalls, the
 //! node catches up on the missed Raft ticks, but on no more than one election timeout's worth.
@@ -38,10 +38,13 @@ mod measure;
 mod membership;
 mod phases;
 mod policies;
+mod promotion;
 mod proposals;
 mod queries;
 pub(crate) mod reads;
 mod recover;
+mod repair;
+mod replacement;
 mod snapshots;
 mod status;
 mod upkeep;
@@ -71,6 +74,7 @@ use crate::consensus::Proposal;
 use crate::error::RequestError;
 use crate::museum::failpoint;
 use crate::policy::{Decision, Policies};
+use crate::repair::Cause;
 use crate::types::{MemberId, Ticket, Time};
 use announcer::Announcer;
 use backlog::Backlog;
@@ -81,8 +85,10 @@ use leadership::Leadership;
 use leases::Leases;
 use membership::Reconfiguration;
 use policies::Automation;
+use promotion::Promotion;
 use queries::{Queries, Query};
 use reads::ReadPurpose;
+use replacement::Replacements;
 use snapshots::Snapshots;
 use upkeep::{COMPACT_INTERVAL, Upkeep};
 use versions::Versions;
@@ -105,8 +111,10 @@ pub struct Node {
     leadership: Leadership,
     leases: Leases,
     observer: Option<fn(&Self, PhaseStart<'_>)>,
+    promotion: Promotion,
     queries: Queries,
     reconfiguration: Reconfiguration,
+    replacements: Replacements,
     snapshots: Snapshots,
     upkeep: Upkeep,
     versions: Versions,
@@ -143,8 +151,10 @@ impl Node {
             leadership: Leadership::new(now),
             leases: Leases::default(),
             observer: None,
+            promotion: Promotion::new(&cx),
             queries: Queries::default(),
             reconfiguration: Reconfiguration::default(),
+            replacements: Replacements::default(),
             snapshots: Snapshots::default(),
             upkeep: Upkeep::default(),
             versions: Versions::new(&cx),
@@ -236,7 +246,9 @@ impl Node {
                 self.versions.on_peer_version(member, version.as_deref());
             }
         }
-        self.run_ticks();
+        if !self.cx.lifecycle.is_stopped() {
+            self.run_ticks();
+        }
     }
 
     /// Runs the pending work and appends the outputs to `out`, in order. Call once per batch of
@@ -315,6 +327,16 @@ impl Node {
     fn on_message(&mut self, from: MemberId, message: raftpb::Message) {
         if self.cx.is_valid_sender(from, message.from) {
             self.automation.on_message(from);
+            self.replacements.on_message(&self.cx, from);
+            if let Some(commit) = self.cx.consensus.lost_commit_index(&message) {
+                let cause = Cause::Damaged(format!(
+                    "this member acknowledged the entries up to index {}, but its WAL ends at index \
+                     {}; its data directory was emptied, truncated or replaced with an old copy",
+                    commit.0,
+                    self.cx.consensus.last_index().0
+                ));
+                return self.cx.lifecycle.on_lost_state(cause, &mut self.cx.out);
+            }
             // A malformed message is dropped, as if the network had lost it.
             let _ = self.cx.consensus.receive(message);
         }
@@ -401,6 +423,12 @@ impl Node {
         }
         if cx.can_propose_internal() {
             self.upkeep.publish_when_due(cx);
+            if self.checkpoints.needs_entry(cx) {
+                self.upkeep.publish_again(cx);
+            }
+            if self.upkeep.is_published() {
+                self.promotion.measure_lag_when_due(cx);
+            }
             self.upkeep.raise_no_space_when_due(cx);
             self.corruption_checks.start_when_due(cx);
             if cx.consensus.is_leader() && is_between_entries {
@@ -411,6 +439,7 @@ impl Node {
                 self.versions.propose_when_due(&mut self.cx, elected_at);
             }
         }
+        self.snapshots.retry_when_due(&mut self.cx);
         if self.backlog.is_empty() {
             let is_checkpointing = self.checkpoints.is_writing();
             self.enter(Phase::Snapshot);
@@ -433,6 +462,7 @@ impl Node {
                 ReadPurpose::Read => cx.reply(read.ticket, Err(RequestError::Timeout)),
                 ReadPurpose::Renewal => self.leases.on_read_timeout(cx, read.ticket),
                 ReadPurpose::CorruptionCheck => self.corruption_checks.on_read_timeout(),
+                ReadPurpose::Promotion => self.promotion.on_read_timeout(cx),
                 ReadPurpose::Query => self.queries.on_read_timeout(cx, read.ticket),
             }
         }
@@ -451,6 +481,7 @@ impl Node {
                 ReadPurpose::Read => cx.reply(read.ticket, Ok(Response::ReadReady)),
                 ReadPurpose::Renewal => self.leases.on_read_confirmed(read.ticket),
                 ReadPurpose::CorruptionCheck => self.corruption_checks.on_read_confirmed(cx),
+                ReadPurpose::Promotion => self.promotion.on_read_confirmed(cx),
                 ReadPurpose::Query => self.queries.serve(cx, read.ticket, &self.reconfiguration),
             }
         }

@@ -26,6 +26,8 @@ pub(super) enum ReadPurpose {
     CorruptionCheck,
     /// A read-only lease request, or the promotion of a learner.
     Query,
+    /// A rejoining learner's measurement of its lag.
+    Promotion,
 }
 
 /// An operation that waits for ReadIndex to complete.

@@ -11,6 +11,7 @@ use crate::lease::{self, Lessor};
 use crate::member::bootstrap_change;
 use crate::museum::failpoint;
 use crate::mvcc::View;
+use crate::repair::REMEDY;
 use crate::request_ids;
 use crate::types::{Index, MemberId};
 
@@ -42,8 +43,7 @@ impl LogContents {
     pub(crate) fn check_against(&self, applied: Index) -> Result<(), RecoverError> {
         if applied < self.snapshot_index {
             return Err(RecoverError::Mismatch(format!(
-                "the WAL starts after index {}, but snap/db ends at index {}; restore snap/db from \
-                 a backup, or remove this member and add it again with an empty data directory",
+                "the WAL starts after index {}, but snap/db ends at index {}. {REMEDY}",
                 self.snapshot_index.0, applied.0
             )));
         }
@@ -51,12 +51,14 @@ impl LogContents {
         let commit = self.hard_state.commit;
         if commit > last {
             return Err(RecoverError::Mismatch(format!(
-                "entries up to index {commit} are committed, but the WAL ends at index {last}"
+                "entries up to index {commit} are committed, but the WAL ends at index {last}. \
+                 {REMEDY}"
             )));
         }
         if commit < self.snapshot_index.0 {
             return Err(RecoverError::Mismatch(format!(
-                "the WAL records a snapshot at index {}, but its commit index is only {commit}",
+                "the WAL records a snapshot at index {}, but its commit index is only {commit}. \
+                 {REMEDY}",
                 self.snapshot_index.0
             )));
         }

@@ -28,6 +28,10 @@ use crate::types::{Index, MemberId, Term, Time};
 /// etcd. The receiver of the snapshot needs those entries to catch up.
 const WAL_RETENTION_AFTER_SEND: Duration = Duration::from_secs(30);
 
+/// The longest delay before a failed transfer is retried, in election timeouts. The first retry is
+/// immediate, and the delay then doubles from one heartbeat interval.
+const RETRY_DELAY_TIMEOUTS_MAX: u32 = 8;
+
 /// The snapshot transfers to and from this member.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
@@ -37,6 +41,15 @@ pub(super) struct Snapshots {
     /// once Raft has reset its log to the snapshot.
     accepted: Option<Box<AcceptedState>>,
     outgoing: BTreeMap<MemberId, OutgoingSnapshot>,
+    failures: BTreeMap<MemberId, Failures>,
+}
+
+/// The consecutive failures of the transfers to one follower.
+#[derive(Clone, Copy, Debug, Default)]
+struct Failures {
+    count: u32,
+    /// When to report the last failure to Raft, which then sends the snapshot again.
+    report_at: Option<Time>,
 }
 
 /// A snapshot that Raft has accepted.
@@ -143,14 +156,33 @@ impl Snapshots {
         }
     }
 
-    /// Records the result of a snapshot transfer and reports it to Raft.
+    /// Records the result of a snapshot transfer and reports it to Raft. The report of a repeated
+    /// failure is delayed.
     pub(super) fn on_sent(&mut self, cx: &mut Context, to: MemberId, done: bool) {
         if !done {
             self.outgoing.remove(&to);
-        } else if let Some(outgoing) = self.outgoing.get_mut(&to) {
+            let failures = self.failures.entry(to).or_default();
+            let delay = cx.config.tick * ((1 << failures.count.min(16)) / 2);
+            let delay = delay.min(cx.config.election_timeout() * RETRY_DELAY_TIMEOUTS_MAX);
+            failures.count += 1;
+            failures.report_at = Some(cx.now.after(delay));
+            return self.retry_when_due(cx);
+        }
+        if let Some(outgoing) = self.outgoing.get_mut(&to) {
             outgoing.finished_at = Some(cx.now);
         }
-        cx.consensus.report_snapshot(to, done);
+        self.failures.remove(&to);
+        cx.consensus.report_snapshot(to, true);
+    }
+
+    /// Lets Raft retry the failed transfers whose delay has passed.
+    pub(super) fn retry_when_due(&mut self, cx: &mut Context) {
+        self.failures.retain(|to, failures| {
+            if failures.report_at.take_if(|at| *at <= cx.now).is_some() {
+                cx.consensus.report_snapshot(*to, false);
+            }
+            cx.consensus.matched(*to).is_some()
+        });
     }
 
     /// Returns the first index that the WAL must keep after a checkpoint at `index`. Normally this

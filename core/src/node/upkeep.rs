@@ -58,7 +58,15 @@ impl Upkeep {
     /// Proposes an entry that publishes this member's name and client URLs. After each start, the
     /// proposal is retried periodically until the entry has been applied.
     pub(super) fn publish_when_due(&mut self, cx: &mut Context) {
-        if self.is_published || cx.now < self.publish_due {
+        if !self.is_published {
+            self.publish_again(cx);
+        }
+    }
+
+    /// Like [`Self::publish_when_due`], even if the attributes are published. The entry then only
+    /// advances the log.
+    pub(super) fn publish_again(&mut self, cx: &mut Context) {
+        if cx.now < self.publish_due {
             return;
         }
         self.publish_due = cx.now.after(PROPOSAL_RETRY);

@@ -9,6 +9,7 @@ use crate::checkpoint::{self, CheckpointDone, CheckpointError, Job};
 use crate::disk::{Content, Disk, DiskError};
 use crate::lease;
 use crate::node::{ReceivedSnapshot, RecoverError};
+use crate::repair::FileDamage;
 use crate::types::{Index, Term};
 
 /// Writes a checkpoint. Returns the result, and an [`Input::Checkpointed`] that the caller must
@@ -21,6 +22,16 @@ pub fn write_checkpoint<D: Disk>(
     let (index, written) = (job.index(), job.write(disk));
     let done = written.is_ok();
     (written, Input::Checkpointed { index, done })
+}
+
+/// Verifies the checkpoint. Call this before sending it as a snapshot: an etcd follower would
+/// install a damaged file, and a Quorate follower would reject it only after the whole transfer.
+pub fn verify_checkpoint<D: Disk>(disk: &mut D) -> Result<(), FileDamage> {
+    let mut file = disk
+        .map(checkpoint::DATABASE)
+        .map_err(|it| checkpoint::unreadable(&it))?;
+    checkpoint::verify_checksum(file.bytes().clone(), |bytes| file.on_read(bytes))
+        .map_err(checkpoint::file_damage)
 }
 
 /// Opens the checkpoint file to send with `message`, a Raft snapshot message. Also adds the cluster

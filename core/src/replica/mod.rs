@@ -31,7 +31,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_proto::raftpb::Entry;
 
-pub use checkpoints::{load_received_snapshot, snapshot_to_send, write_checkpoint};
+pub use checkpoints::{
+    load_received_snapshot, snapshot_to_send, verify_checkpoint, write_checkpoint,
+};
 pub use dry_run::{DryRun, DryRunFile, ReadDisk};
 pub use offload::Offloader;
 pub use open::{
@@ -44,6 +46,7 @@ use crate::apply::reconcile::BaseSnapshot;
 use crate::boundary::{Input, Write};
 use crate::checkpoint::Install;
 use crate::disk::{Disk, DiskError, DiskFile as _, remove_on_error};
+use crate::repair::FileDamage;
 use crate::types::{Index, WriteNumber};
 use crate::wal::{Metadata, Options, Purge, SegmentRequest, Wal, WalError};
 
@@ -144,6 +147,8 @@ pub struct Replica<D: Disk> {
     defers_purges: bool,
     purge: Option<Purge<D::File>>,
     stopwatch: fn() -> Duration,
+    /// The WAL damage that the caller has not taken yet.
+    damage: Vec<FileDamage>,
 }
 
 impl<D: Disk> Replica<D> {
@@ -160,6 +165,7 @@ impl<D: Disk> Replica<D> {
             defers_purges: false,
             purge: None,
             stopwatch: || Duration::ZERO,
+            damage: Vec::new(),
         }
     }
 
@@ -211,6 +217,12 @@ impl<D: Disk> Replica<D> {
     /// last batch. Those requests come from a consumer other than Raft, such as the backup.
     pub fn take_copied(&mut self) -> Vec<Copied> {
         std::mem::take(&mut self.batch.copied)
+    }
+
+    /// Removes and returns the WAL damage that recovery skipped or that a read ran into. The caller
+    /// must pass it to [`crate::node::Node::on_damage`].
+    pub fn take_damage(&mut self) -> Vec<FileDamage> {
+        std::mem::take(&mut self.damage)
     }
 
     /// Returns a request to preallocate the next WAL segment, at most once per segment. The caller
@@ -315,16 +327,23 @@ impl<D: Disk> Replica<D> {
             // now.
             self.wal.release_read();
         }
-        for (first, last, bytes_max) in self.reads.drain(..) {
-            let entries = self
-                .wal
-                .read_entries(first, last, bytes_max)
-                .map(copy_out)?;
-            results.push(Input::EntriesRead { first, entries });
+        for read in std::mem::take(&mut self.reads) {
+            // The node takes an empty result to mean that the follower needs a snapshot.
+            let entries = match self.read(read)? {
+                Err(WalError::Damaged(_)) => Vec::new(),
+                entries => entries?,
+            };
+            results.push(Input::EntriesRead {
+                first: read.0,
+                entries,
+            });
         }
-        for (first, last, bytes_max) in self.copies.drain(..) {
-            let entries = self.wal.read_entries(first, last, bytes_max).map(copy_out);
-            self.batch.copied.push(Copied { first, entries });
+        for read in std::mem::take(&mut self.copies) {
+            let entries = self.read(read)?;
+            self.batch.copied.push(Copied {
+                first: read.0,
+                entries,
+            });
         }
         for install in self.discards.drain(..) {
             if let Err(error) = install.discard(&mut self.disk) {
@@ -332,6 +351,20 @@ impl<D: Disk> Replica<D> {
             }
         }
         Ok(())
+    }
+
+    /// Reads entries, and records any damage for repair. The outer error is a failure to write.
+    fn read(
+        &mut self,
+        (first, last, bytes_max): (Index, Index, u64),
+    ) -> Result<Result<Vec<Entry>, WalError>, WalError> {
+        let entries = self.wal.read_entries(first, last, bytes_max).map(copy_out);
+        if let Err(WalError::Damaged(damage)) = &entries {
+            let damage = self.wal.retire_segment(damage.clone())?;
+            self.damage.retain(|it| it.path != damage.path);
+            self.damage.push(damage);
+        }
+        Ok(entries)
     }
 
     fn latch_failure(&mut self, result: Result<(), WalError>) -> Result<(), WalError> {

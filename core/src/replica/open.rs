@@ -6,10 +6,11 @@
 use super::{Replica, preflight};
 use crate::apply::{self, State};
 use crate::boundary::SnapshotRecord;
-use crate::checkpoint::{self, DATABASE, DIRECTORY, SnapshotRecoveryError};
+use crate::checkpoint::{self, DATABASE, DIRECTORY, DatabaseError, SnapshotRecoveryError};
 use crate::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile as _};
 use crate::lease;
 use crate::node::{LogContents, RecoverError, Recovered};
+use crate::repair::is_damage_report;
 use crate::wal::{self, Metadata, Repair, Wal, WalError};
 
 /// The state of a member's disk.
@@ -100,6 +101,22 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Whether the member's own data is damaged or missing, so that a copy from its peers would
+    /// help. Data that only this version cannot use does not count.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Recover(RecoverError::Image(error))
+            | Self::Settle(SnapshotRecoveryError::Image(error)) => {
+                !matches!(error, DatabaseError::Version(_))
+            }
+            Self::Recover(RecoverError::Mismatch(message)) => is_damage_report(message),
+            Self::Log(WalError::Damaged(_))
+            | Self::Recover(RecoverError::Rows(_))
+            | Self::ImageWithoutLog => true,
+            _ => false,
+        }
+    }
+
     /// Whether a disk operation failed, as opposed to the data being invalid.
     pub fn is_disk_error(&self) -> bool {
         matches!(
@@ -133,7 +150,9 @@ pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>
         };
     }
     let base = preflight(&mut disk, &log)?.map(|result| result.base);
-    let mut recovered = wal::recover(disk.clone(), log)?;
+    let (mut recovered, skipped) = wal::recover_skipping_covered_damage(disk.clone(), log)?;
+    let skipped = skipped.map(|damage| recovered.wal.retire_segment(damage));
+    let damage = Vec::from_iter(skipped.transpose()?);
     let (log, _) = take_log(&mut recovered);
     checkpoint::recover_snapshots(&mut disk, log.snapshot_index)?;
     let checkpoint_file = read_checkpoint(&mut disk)?;
@@ -144,6 +163,7 @@ pub fn open<D: Disk + Clone>(mut disk: D, log: wal::Options) -> Result<Opened<D>
         repair: recovered.repair,
         replica: Replica {
             base,
+            damage,
             ..Replica::new(disk, recovered.metadata, recovered.wal)
         },
     };

@@ -44,7 +44,8 @@ pub(crate) fn preflight<D: Disk + Clone>(
     if (is_trusted && checkpoint::has_no_pending_snapshot(disk)?) || !wal::exists(disk, options)? {
         return Ok(None);
     }
-    let mut recovered = wal::recover(DryRun::new(disk.clone()), options.clone())?;
+    let dry_run = DryRun::new(disk.clone());
+    let (mut recovered, _) = wal::recover_skipping_covered_damage(dry_run, options.clone())?;
     let (log, record) = take_log(&mut recovered);
     if log.is_incomplete_bootstrap() {
         return Ok(None);

@@ -18,6 +18,8 @@ pub(crate) struct ClosedSegment {
     /// obsolete, because a later segment can overwrite them.
     pub(crate) first: Index,
     pub(crate) last: Index,
+    /// The path of the segment with the next sequence number, if it exists.
+    pub(super) successor: Option<String>,
 }
 
 /// Lists the closed WAL segments, oldest first. Every segment except the newest is closed, because
@@ -29,13 +31,16 @@ pub(crate) fn closed_segments(
     let names = disk.list(&options.directory)?;
     let firsts = names
         .iter()
-        .filter_map(|name| Some((name, segment::parse_name(name)?.1)));
+        .filter_map(|name| Some((name, segment::parse_name(name)?)));
     let with_next = firsts.clone().zip(firsts.skip(1));
-    let segments = with_next.map(|((name, first), (_, next))| ClosedSegment {
-        path: options.path(name),
-        first,
-        last: Index(next.0.saturating_sub(1)),
-    });
+    let segments = with_next.map(
+        |((name, (sequence, first)), (next_name, next))| ClosedSegment {
+            path: options.path(name),
+            first,
+            last: Index(next.1.0.saturating_sub(1)),
+            successor: (next.0.checked_sub(1) == Some(sequence)).then(|| options.path(next_name)),
+        },
+    );
     Ok(segments.collect())
 }
 

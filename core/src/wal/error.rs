@@ -1,6 +1,8 @@
 //! WAL error types.
 
 use crate::disk::DiskError;
+use crate::repair::{DamagedData, FileDamage, REMEDY};
+use crate::types::Index;
 
 /// An error from opening, reading or writing the WAL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -16,14 +18,32 @@ pub enum WalError {
     Damaged(Damage),
 }
 
+impl WalError {
+    /// Describes this error in the closed segment `path` as damage to repair. `next_first` is the
+    /// first index of the next segment.
+    pub(crate) fn to_file_damage(&self, path: &str, next_first: Index) -> FileDamage {
+        let (offset, problem) = match self {
+            Self::Damaged(it) => (
+                Some(it.offset),
+                format!("expected {}, found {}", it.expected, it.found),
+            ),
+            other => (None, other.to_string()),
+        };
+        FileDamage {
+            path: path.to_owned(),
+            offset,
+            problem,
+            data: DamagedData::Segment(next_first),
+        }
+    }
+}
+
 /// The location and description of WAL corruption.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{path} is damaged at offset {offset}: expected {expected}, found {found}. This is not a torn \
      write from a power loss. Acknowledged entries may be missing, so the member will not start. \
-     No file was modified. If the cluster has a quorum without it, remove this member and \
-     add it again with an empty data directory. Otherwise restore the file from a copy of this \
-     disk, or restore the cluster from a snapshot"
+     No file was modified. {REMEDY}"
 )]
 pub struct Damage {
     /// The path of the corrupt segment.

@@ -14,7 +14,7 @@
 use std::ops::Range;
 
 /// The size of the length word that starts each frame. Frames are also aligned to this size.
-pub(super) const LENGTH_BYTES: usize = 8;
+pub(crate) const LENGTH_BYTES: usize = 8;
 
 /// The unit of atomic disk writes: a power loss keeps or drops whole sectors.
 const SECTOR_BYTES: usize = 512;
@@ -87,6 +87,13 @@ pub(super) fn read(bytes: &[u8], offset: usize) -> ParsedFrame {
         record: start..start + record_bytes,
         next,
     }
+}
+
+/// Returns the size of the frame that starts `bytes`, according to its untrusted length word.
+pub(super) fn claimed_bytes(bytes: &[u8]) -> usize {
+    let word = bytes.first_chunk().map_or(0, |it| u64::from_le_bytes(*it));
+    let record_bytes = (word & RECORD_LENGTH_MASK) as usize;
+    LENGTH_BYTES + record_bytes + padding(record_bytes)
 }
 
 /// Splits `body` at disk sector boundaries, and returns whether any piece consists only of zeros.

@@ -30,6 +30,9 @@
 //! position. A valid CRC record after the invalid frame proves that the frame had been synced, so
 //! it is corruption and not a torn tail.
 //!
+//! **Covered damage.** A member can start despite corruption if the records after it include a hard
+//! state, a snapshot record and every entry after that snapshot. The corrupt data is then obsolete.
+//!
 //! **Failed fsync.** The writer stops after a failed fsync. The page cache, however, still serves
 //! the unwritten data and marks it clean, so a restarted process could read it, acknowledge it, and
 //! lose it in a power failure. Recovery therefore rewrites and syncs everything from the last CRC
@@ -47,13 +50,18 @@ pub(crate) mod segment;
 mod skip;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod write;
 
 pub use crate::compat::wal::*;
 pub(crate) use closed::{ClosedSegment, closed_segments, entries_in};
 pub use error::{Damage, WalError};
+pub(crate) use frame::LENGTH_BYTES as FRAME_ALIGNMENT;
+pub(crate) use recover::recover_skipping_covered_damage;
 pub use recover::{Recovered, Repair, exists, recover};
+pub(crate) use segment::is_segment_file;
 pub use skip::skip_entry;
+pub(crate) use verify::SegmentVerifier;
 pub use write::{Purge, SegmentRequest, Wal};
 
 use bytes::Bytes;

@@ -222,13 +222,17 @@ impl Mismatch {
 
     /// Converts the mismatch into a corruption error at `offset` in the segment `path`.
     pub(super) fn at(self, path: &str, offset: u64) -> WalError {
+        WalError::Damaged(self.damage_at(path, offset))
+    }
+
+    pub(super) fn damage_at(self, path: &str, offset: u64) -> Damage {
         let Self { expected, found } = self;
-        WalError::Damaged(Damage {
+        Damage {
             path: path.to_owned(),
             offset,
             expected,
             found,
-        })
+        }
     }
 }
 

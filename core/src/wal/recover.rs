@@ -8,7 +8,7 @@ use prost::Message;
 use quorate_proto::etcdserverpb;
 use quorate_proto::raftpb::{Entry, HardState};
 
-use super::error::WalError;
+use super::error::{Damage, WalError};
 use super::frame::{self, ZEROS};
 use super::record::{Encoder, Mismatch};
 use super::scan::{Scan, Tail};
@@ -73,9 +73,26 @@ pub fn exists<D: Disk>(disk: &D, options: &Options) -> Result<bool, WalError> {
 ///
 /// If the WAL has corruption that a power loss cannot explain, returns an error without modifying
 /// any file.
-pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, WalError> {
+pub fn recover<D: Disk>(disk: D, options: Options) -> Result<Recovered<D>, WalError> {
+    recover_with(disk, options, false).map(|(recovered, _)| recovered)
+}
+
+/// Like [`recover`], but skips corruption in data that a snapshot record has made obsolete. Also
+/// returns the last such corruption, which stays in the WAL until its segment is purged.
+pub(crate) fn recover_skipping_covered_damage<D: Disk>(
+    disk: D,
+    options: Options,
+) -> Result<(Recovered<D>, Option<Damage>), WalError> {
+    recover_with(disk, options, true)
+}
+
+fn recover_with<D: Disk>(
+    mut disk: D,
+    options: Options,
+    skips_damage: bool,
+) -> Result<(Recovered<D>, Option<Damage>), WalError> {
     let mut segments = open_segments(&mut disk, &options)?;
-    let (mut scan, tail) = scan_segments(&mut segments)?;
+    let (mut scan, tail) = scan_segments(&mut segments, skips_damage)?;
     let gap = segments
         .windows(2)
         .rposition(|pair| is_gap(&pair[0], &pair[1]));
@@ -89,7 +106,9 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
     // A missing segment is not necessarily an error, because the remaining segments can be enough
     // for recovery. If they are not, report the missing segment as the cause.
     let snapshots = choose_snapshots(&mut scan, first)
-        .map_err(|mismatch| missing.unwrap_or_else(|| mismatch.at(&last.path, last.length)))?;
+        .map_err(|mismatch| missing.unwrap_or_else(|| mismatch.at(&last.path, last.length)));
+    let skipped = check_skipped(&mut scan, snapshots.as_deref().unwrap_or_default())?;
+    let snapshots = snapshots?;
     let begin = snapshots.last().expect("a snapshot was chosen").index;
     let cached = scan.take_entries_after(begin);
     let metadata = scan.metadata.expect("every segment has metadata");
@@ -123,7 +142,7 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
         crc_due: true,
         failed: None,
     };
-    Ok(Recovered {
+    let recovered = Recovered {
         metadata: Metadata {
             member: MemberId(identity.node_id),
             cluster: ClusterId(identity.cluster_id),
@@ -137,12 +156,36 @@ pub fn recover<D: Disk>(mut disk: D, options: Options) -> Result<Recovered<D>, W
         older: wal.log.terms_up_to(begin),
         wal,
         repair,
-    })
+    };
+    Ok((recovered, skipped))
+}
+
+/// Returns the corruption that the scan skipped, if any. Fails with it unless the records after it
+/// hold all that the member needs: its identity, its hard state, and the log after a snapshot.
+fn check_skipped(
+    scan: &mut Scan,
+    snapshots: &[SnapshotRecord],
+) -> Result<Option<Damage>, WalError> {
+    let Some(skipped) = scan.skipped.take() else {
+        return Ok(None);
+    };
+    let is_covered = snapshots
+        .last()
+        .is_some_and(|it| skipped.complete_from <= it.index.next());
+    if is_covered && skipped.has_hard_state && scan.metadata.is_some() {
+        Ok(Some(skipped.damage))
+    } else {
+        Err(WalError::Damaged(skipped.damage))
+    }
 }
 
 /// Scans all segments, oldest first.
-fn scan_segments<F: DiskFile>(segments: &mut [Segment<F>]) -> Result<(Scan, Tail), WalError> {
+fn scan_segments<F: DiskFile>(
+    segments: &mut [Segment<F>],
+    skips_damage: bool,
+) -> Result<(Scan, Tail), WalError> {
     let mut scan = Scan::default();
+    scan.skips_damage = skips_damage;
     let mut tail = Tail::default();
     let count = segments.len();
     for at in 0..count {
@@ -152,7 +195,7 @@ fn scan_segments<F: DiskFile>(segments: &mut [Segment<F>]) -> Result<(Scan, Tail
         let segment = &mut segments[at];
         let mut content = segment.file.content()?;
         let is_last = at + 1 == count;
-        tail = scan.add_segment(&segment.path, segment.sequence, &mut content, is_last)?;
+        tail = scan.add_segment(segment, &mut content, is_last)?;
         segment.length = tail.length;
         content.release();
         // Keep a handle to the segment's memory map. The collected entries point into the map, so

@@ -4,19 +4,24 @@
 //! This module classifies each frame as valid, end of data, torn write or corruption.
 
 use bytes::Bytes;
+use prost::Message as _;
 use quorate_proto::raftpb::{Entry, HardState};
 use quorate_proto::walpb;
 
-use super::error::WalError;
+use super::error::{Damage, WalError};
 use super::frame::{self, ParsedFrame, ZEROS};
 use super::log::{EntryIndex, Misplaced, Position};
 use super::record::{self, Mismatch, RecordBody};
+use super::segment::Segment;
 use crate::disk;
 use crate::types::{Index, Term};
 
 /// The number of frames in a segment header: one for the CRC record and one for the metadata
 /// record. Both frames are synced before the segment gets its final name, so they cannot be torn.
 const HEADER_FRAMES: u64 = 2;
+
+/// The scan skips at most this many damaged places, because each costs a search of its segment.
+const SKIPS_MAX: usize = 16;
 
 /// The state accumulated from the records scanned so far.
 #[derive(Debug, Default)]
@@ -44,6 +49,32 @@ pub(super) struct Scan {
     entries: Vec<Entry>,
     /// The position of the last record scanned.
     last_record: Option<Position>,
+    /// Whether to skip unreadable frames. Recovery must then check that they were obsolete.
+    pub(super) skips_damage: bool,
+    /// The last unreadable data that was skipped.
+    pub(super) skipped: Option<Skipped>,
+}
+
+/// Unreadable data that the scan has skipped, and what the records after it prove.
+#[derive(Debug)]
+pub(super) struct Skipped {
+    pub(super) damage: Damage,
+    /// The number of places that were skipped, including this one.
+    count: usize,
+    /// Whether a hard state follows, which supersedes any that was skipped.
+    pub(super) has_hard_state: bool,
+    /// No entry at or after this index was skipped, except for entries that were later overwritten.
+    pub(super) complete_from: Index,
+}
+
+/// A place at which valid records continue.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Chain {
+    /// The offset of the frame whose stored CRC validates the record that follows it.
+    pub(super) after: usize,
+    /// The offset of that next record, and the running CRC before it.
+    start: usize,
+    pub(super) checksum: u32,
 }
 
 /// A WAL snapshot record that is ahead of the Raft log or conflicts with it. The record takes
@@ -91,53 +122,58 @@ enum WalkEnd {
     Torn(Mismatch),
     /// An invalid frame that a torn write cannot explain.
     Damaged(Mismatch),
+    /// A valid record that contradicts the earlier ones.
+    Inconsistent(Mismatch),
 }
 
 impl Scan {
     /// Scans one segment. Only the last segment may have a torn tail.
-    pub(super) fn add_segment(
+    pub(super) fn add_segment<F>(
         &mut self,
-        path: &str,
-        sequence: u64,
+        segment: &Segment<F>,
         content: &mut disk::Content,
         is_last: bool,
     ) -> Result<Tail, WalError> {
-        let WalkResult {
-            offset,
-            frames,
-            end,
-        } = self.walk(sequence, content);
-        let length = offset as u64;
-        let is_clean = matches!(end, WalkEnd::Clean) && is_zero_from(content, offset);
-        let bytes = content.bytes();
-        let mismatch = match end {
-            WalkEnd::Damaged(mismatch) => return Err(mismatch.at(path, length)),
-            _ if frames < HEADER_FRAMES => {
-                Mismatch::new("a complete segment header", "the end of the data")
+        self.crc_offset = 0;
+        if let Some(skipped) = &mut self.skipped {
+            skipped.complete_from = skipped.complete_from.min(segment.first);
+        }
+        let mut start = 0;
+        loop {
+            let walked = self.walk(segment.sequence, content, start);
+            let offset = walked.offset;
+            let is_unreadable = !matches!(walked.end, WalkEnd::Inconsistent(_));
+            let damage = match classify_end(walked, content, is_last) {
+                Ok(tail) => return Ok(tail),
+                Err(mismatch) => mismatch.damage_at(&segment.path, offset as u64),
+            };
+            let skips = self.skipped.as_ref().map_or(0, |it| it.count);
+            if !self.skips_damage || !is_unreadable || skips == SKIPS_MAX {
+                return Err(WalError::Damaged(damage));
             }
-            WalkEnd::Clean if is_clean => {
+            let chain = find_chain(content.bytes(), offset);
+            if chain.is_none() && is_last {
+                return Err(WalError::Damaged(damage));
+            }
+            // A single record can hold at most the next entry.
+            let is_single = chain.is_some_and(|it| it.after == offset) && offset > 0 && skips == 0;
+            let complete_from = match self.log.range() {
+                Some((_, last)) if is_single && self.pending.is_empty() => last.next().next(),
+                _ => Index(u64::MAX),
+            };
+            self.skip_gap();
+            self.skipped = Some(Skipped {
+                damage,
+                count: skips + 1,
+                has_hard_state: false,
+                complete_from,
+            });
+            let Some(chain) = chain else {
+                let length = offset as u64;
                 return Ok(Tail { length, torn: None });
-            }
-            WalkEnd::Clean => {
-                Mismatch::new("a frame (more data follows)", "a frame length of zero")
-            }
-            WalkEnd::Torn(mismatch) => mismatch,
-        };
-        if !is_last || frames < HEADER_FRAMES {
-            return Err(mismatch.at(path, length));
+            };
+            (start, self.checksum) = (chain.start, Some(chain.checksum));
         }
-        if let Some(crc_offset) = find_crc_record(bytes, offset) {
-            let found = format!(
-                "{} (the CRC record at offset {crc_offset} proves that this data had been fsynced)",
-                mismatch.found
-            );
-            return Err(Mismatch { found, ..mismatch }.at(path, length));
-        }
-        let torn = Some(format!(
-            "expected {}, found {}",
-            mismatch.expected, mismatch.found
-        ));
-        Ok(Tail { length, torn })
     }
 
     /// Resets the scan after a missing segment, as if all earlier segments had been purged. The
@@ -148,15 +184,18 @@ impl Scan {
         *self = Self {
             metadata: self.metadata.take(),
             hard_state: self.hard_state,
+            crc_offset: self.crc_offset,
+            skips_damage: self.skips_damage,
+            skipped: self.skipped.take(),
             ..Self::default()
         };
     }
 
-    /// Adds a segment's records to the scan state, up to the first invalid frame or the end of the
-    /// data.
-    fn walk(&mut self, sequence: u64, content: &mut disk::Content) -> WalkResult {
+    /// Adds a segment's records from offset `start` on to the scan state, up to the first invalid
+    /// frame or the end of the data.
+    fn walk(&mut self, sequence: u64, content: &mut disk::Content, start: usize) -> WalkResult {
         let bytes = &content.bytes().clone();
-        let (mut offset, mut frames) = (0, 0);
+        let (mut offset, mut frames) = (start, if start == 0 { 0 } else { HEADER_FRAMES });
         let end = loop {
             let (record, next) = match frame::read(bytes, offset) {
                 ParsedFrame::End => break WalkEnd::Clean,
@@ -192,7 +231,7 @@ impl Scan {
                         checksum: crc_before,
                     };
                     if let Err(mismatch) = self.add_record(frames, content, position) {
-                        break WalkEnd::Damaged(mismatch);
+                        break WalkEnd::Inconsistent(mismatch);
                     }
                     self.checksum = Some(checksum);
                     frames += 1;
@@ -236,6 +275,13 @@ impl Scan {
             }
         }
         self.last_record = Some(position);
+        match (&mut self.skipped, &content) {
+            (Some(skipped), RecordBody::State(_)) => skipped.has_hard_state = true,
+            (Some(skipped), RecordBody::Entry(entry)) => {
+                skipped.complete_from = skipped.complete_from.min(Index(entry.index));
+            }
+            _ => {}
+        }
         match content {
             RecordBody::Crc(_) => self.crc_offset = position.offset,
             RecordBody::Metadata(metadata) => match &self.metadata {
@@ -389,6 +435,69 @@ impl Scan {
                 ),
             })
     }
+}
+
+/// Decides whether the place at which decoding stopped is the end of the data or a torn tail.
+/// Otherwise, returns the corruption.
+fn classify_end(
+    walked: WalkResult,
+    content: &mut disk::Content,
+    is_last: bool,
+) -> Result<Tail, Mismatch> {
+    let WalkResult {
+        offset,
+        frames,
+        end,
+    } = walked;
+    let length = offset as u64;
+    let mismatch = match end {
+        WalkEnd::Damaged(mismatch) | WalkEnd::Inconsistent(mismatch) => return Err(mismatch),
+        _ if frames < HEADER_FRAMES => {
+            return Err(Mismatch::new(
+                "a complete segment header",
+                "the end of the data",
+            ));
+        }
+        WalkEnd::Clean if is_zero_from(content, offset) => return Ok(Tail { length, torn: None }),
+        WalkEnd::Clean => Mismatch::new("a frame (more data follows)", "a frame length of zero"),
+        WalkEnd::Torn(mismatch) => mismatch,
+    };
+    if !is_last {
+        return Err(mismatch);
+    }
+    if let Some(crc_offset) = find_crc_record(content.bytes(), offset) {
+        let found = format!(
+            "{} (the CRC record at offset {crc_offset} proves that this data had been fsynced)",
+            mismatch.found
+        );
+        return Err(Mismatch { found, ..mismatch });
+    }
+    let torn = Some(format!(
+        "expected {}, found {}",
+        mismatch.expected, mismatch.found
+    ));
+    Ok(Tail { length, torn })
+}
+
+/// Searches from offset `from` for a frame whose stored CRC validates the next record. The frame's
+/// own data can be damaged.
+pub(super) fn find_chain(bytes: &Bytes, from: usize) -> Option<Chain> {
+    let frame_at = |offset| match frame::read(bytes, offset) {
+        ParsedFrame::Frame { record, next } => Some((bytes.slice(record), next)),
+        _ => None,
+    };
+    (from..frame::content_end(bytes))
+        .step_by(frame::LENGTH_BYTES)
+        .find_map(|after| {
+            let (first, start) = frame_at(after)?;
+            let checksum = walpb::Record::decode(first).ok()?.crc;
+            record::decode(frame_at(start)?.0, Some(checksum)).ok()?;
+            Some(Chain {
+                after,
+                start,
+                checksum,
+            })
+        })
 }
 
 /// Whether all bytes from `offset` to the end of the file are zero.

@@ -86,6 +86,11 @@ pub(super) fn parse_name(name: &str) -> Option<(u64, Index)> {
     Some((parse_number(sequence)?, Index(parse_number(first)?)))
 }
 
+/// Returns whether `name` is a segment, or the copy of one whose torn tail was repaired.
+pub(crate) fn is_segment_file(name: &str) -> bool {
+    parse_name(name.strip_suffix(".broken").unwrap_or(name)).is_some()
+}
+
 fn parse_number(text: &str) -> Option<u64> {
     let plain = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     plain.then(|| u64::from_str_radix(text, 16).expect("16 hex digits fit in a u64"))

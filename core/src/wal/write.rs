@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_proto::raftpb::{ConfState, HardState};
 
-use super::error::WalError;
+use super::error::{Damage, WalError};
 use super::log::{EntryIndex, Position};
 use super::record::{ENTRY_OVERHEAD_BYTES, Encoder, STATE_BYTES_MAX};
 use super::segment::{self, Segment};
@@ -13,6 +13,7 @@ use super::{Metadata, Options};
 use crate::boundary::{SnapshotRecord, Write};
 use crate::disk::{Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error};
 use crate::museum::failpoint;
+use crate::repair::FileDamage;
 use crate::types::{Index, Term};
 
 /// The temporary file name of the next segment, which the WAL's caller preallocates in the
@@ -312,6 +313,19 @@ impl<D: Disk> Wal<D> {
             directory: self.options.directory.clone(),
             segments,
         })
+    }
+
+    /// Prepares to drop the segment in which `damage` was found, by closing it if it is the active
+    /// one. A later checkpoint can then purge it.
+    pub(crate) fn retire_segment(&mut self, damage: Damage) -> Result<FileDamage, WalError> {
+        let at = self.segments.iter().position(|it| it.path == damage.path);
+        let next = at.expect("damage is found only in open segments") + 1;
+        if next == self.segments.len() {
+            let result = self.roll_over();
+            self.record_failure(result)?;
+        }
+        let (path, next_first) = (&self.segments[next - 1].path, self.segments[next].first);
+        Ok(WalError::Damaged(damage).to_file_damage(path, next_first))
     }
 
     /// Returns the index of the last entry. If the log has no entries, returns the index of the

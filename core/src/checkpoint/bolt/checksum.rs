@@ -7,11 +7,20 @@
 //! If bbolt later modifies the file, bbolt's first write transaction erases one copy and advances
 //! the transaction ID. Quorate recognizes such a file and skips verification.
 
-use super::read::Database;
+use bytes::Bytes;
+
+use super::locate::BlockSums;
+use super::read::{Database, current_meta};
 use super::{META_BYTES, Meta, PAGE_HEADER_BYTES, PAGE_SIZE, TXID};
 use crate::checkpoint::DatabaseError;
 
 const CHECKSUM_BYTES: usize = 16;
+
+/// The offset of the checksum record in a meta page.
+const CHECKSUM_AT: usize = PAGE_HEADER_BYTES + META_BYTES;
+
+/// The size of the two meta pages, which the checksum does not cover.
+pub(crate) const HEADER_BYTES: usize = 2 * PAGE_SIZE;
 
 /// The number of bytes checksummed between progress callbacks.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -35,6 +44,11 @@ impl FileChecksum {
         bytes[12..].copy_from_slice(&self_crc.to_le_bytes());
         bytes
     }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let sum = u32::from_le_bytes(*bytes.get(MAGIC.len()..)?.first_chunk()?);
+        Some(Self { sum }).filter(|it| it.encode() == bytes)
+    }
 }
 
 impl Database {
@@ -51,52 +65,118 @@ impl Database {
         &self,
         mut on_read: impl FnMut(usize),
     ) -> Result<(), DatabaseError> {
-        if self.meta.txid > TXID || self.meta.page_size as usize != PAGE_SIZE {
+        let Some(mut verifier) = Verifier::new(&self.bytes)? else {
             return Ok(());
+        };
+        for chunk in self.bytes[HEADER_BYTES..].chunks(CHUNK_BYTES) {
+            on_read(verifier.update(chunk));
         }
-        let stored = [0, 1].map(|page| {
-            let at = page * PAGE_SIZE + PAGE_HEADER_BYTES + META_BYTES;
-            self.bytes.get(at..at + CHECKSUM_BYTES).unwrap_or_default()
-        });
-        if stored
-            .iter()
-            .all(|checksum| checksum.iter().all(|byte| *byte == 0))
-        {
-            return Ok(());
-        }
-        for (page, txid) in [(0, TXID), (1, TXID - 1)] {
-            let at = page * PAGE_SIZE + PAGE_HEADER_BYTES;
-            let meta = self.bytes.get(at..at + META_BYTES).unwrap_or_default();
-            let is_intact = Meta::decode(meta).is_ok_and(|meta| meta.txid == txid);
-            if !is_intact {
-                return Err(corruption_error(
-                    page as u64,
-                    "a meta page was modified after the file was written",
-                ));
-            }
-        }
-        let length = usize::try_from(self.length()).expect("the file fits in the address space");
-        let mut sum = crc32fast::Hasher::new();
-        for chunk in self.bytes[2 * PAGE_SIZE..length].chunks(CHUNK_BYTES) {
-            sum.update(chunk);
-            on_read(chunk.len());
-        }
-        let sum = sum.finalize();
-        let expected = FileChecksum { sum }.encode();
-        if stored.iter().any(|checksum| *checksum != expected) {
-            return Err(corruption_error(
-                0,
-                "checksum mismatch: the data pages were modified after the file was written",
-            ));
-        }
-        Ok(())
+        verifier.finish()
     }
 }
 
-fn corruption_error(page: u64, problem: &str) -> DatabaseError {
+/// Verifies the whole-file checksum of a file that is read in parts.
+#[derive(Debug)]
+pub(crate) struct Verifier {
+    header: Bytes,
+    /// The number of bytes in use.
+    length: u64,
+    sums: BlockSums,
+}
+
+impl Verifier {
+    /// Checks the meta pages at the start of `file`. Returns `None` if the file has no checksum.
+    pub(crate) fn new(file: &Bytes) -> Result<Option<Self>, DatabaseError> {
+        let meta = match current_meta(file) {
+            Ok(meta) if meta.txid > TXID || meta.page_size as usize != PAGE_SIZE => {
+                return Ok(None);
+            }
+            meta => meta?,
+        };
+        let header = file.slice(..HEADER_BYTES.min(file.len()));
+        if [0, 1]
+            .iter()
+            .flat_map(|page| stored_checksum(&header, *page))
+            .all(|byte| *byte == 0)
+        {
+            return Ok(None);
+        }
+        for (page, txid) in [(0, TXID), (1, TXID - 1)] {
+            let at = page * PAGE_SIZE + PAGE_HEADER_BYTES;
+            let meta = header.get(at..at + META_BYTES).unwrap_or_default();
+            if !Meta::decode(meta).is_ok_and(|meta| meta.txid == txid) {
+                let problem = "a meta page was modified after the file was written";
+                return Err(corruption_error(at as u64, problem));
+            }
+        }
+        Ok(Some(Self {
+            header,
+            length: meta.high_water.saturating_mul(PAGE_SIZE as u64),
+            sums: BlockSums::new(),
+        }))
+    }
+
+    /// Returns the offset of the bytes that [`Self::update`] expects next.
+    pub(crate) fn offset(&self) -> u64 {
+        HEADER_BYTES as u64 + self.sums.bytes()
+    }
+
+    /// Adds the next bytes of the file, and returns how many of them the checksum covers.
+    pub(crate) fn update(&mut self, chunk: &[u8]) -> usize {
+        let covered = self
+            .length
+            .saturating_sub(self.offset())
+            .min(chunk.len() as u64) as usize;
+        self.sums.update(&chunk[..covered]);
+        covered
+    }
+
+    /// Checks the checksum, after the whole file has been added.
+    pub(crate) fn finish(&self) -> Result<(), DatabaseError> {
+        if self.offset() < self.length {
+            let problem = format!("the file ends here, but had {} bytes", self.length);
+            return Err(corruption_error(self.offset(), &problem));
+        }
+        let stored = [0, 1].map(|page| stored_checksum(&self.header, page));
+        if let Some(page) = stored
+            .iter()
+            .position(|it| FileChecksum::decode(it).is_none())
+        {
+            let problem = "checksum mismatch: the stored checksum is damaged";
+            return Err(corruption_error(
+                (page * PAGE_SIZE + CHECKSUM_AT) as u64,
+                problem,
+            ));
+        }
+        let mut stored = stored.into_iter().filter_map(FileChecksum::decode);
+        let Some(stored) = stored.find(|it| it.sum != self.sums.sum()) else {
+            return Ok(());
+        };
+        let table = &self.header[CHECKSUM_AT + CHECKSUM_BYTES..];
+        let (block, byte) = self.sums.locate(table, stored.sum);
+        let in_file = |offset: u64| HEADER_BYTES as u64 + offset;
+        let problem = format!(
+            "checksum mismatch: data between offsets {} and {} was modified after the file was \
+             written",
+            in_file(block.start),
+            in_file(block.end)
+        );
+        Err(corruption_error(
+            in_file(byte.unwrap_or(block.start)),
+            &problem,
+        ))
+    }
+}
+
+fn stored_checksum(header: &[u8], page: usize) -> &[u8] {
+    let at = page * PAGE_SIZE + CHECKSUM_AT;
+    header.get(at..at + CHECKSUM_BYTES).unwrap_or_default()
+}
+
+fn corruption_error(offset: u64, problem: &str) -> DatabaseError {
     DatabaseError::Damaged {
-        page,
-        offset: page * PAGE_SIZE as u64,
+        page: offset / PAGE_SIZE as u64,
+        offset,
         bucket: String::new(),
         problem: problem.to_owned(),
     }
@@ -108,7 +188,7 @@ fn corruption_error(page: u64, problem: &str) -> DatabaseError {
 pub(in crate::checkpoint) fn without_checksum(file: &[u8]) -> Vec<u8> {
     let mut file = file.to_vec();
     for page in [0, PAGE_SIZE] {
-        let checksum = &mut file[page + PAGE_HEADER_BYTES + META_BYTES..][..CHECKSUM_BYTES];
+        let checksum = &mut file[page + CHECKSUM_AT..page + PAGE_SIZE];
         assert_eq!(checksum[..8], MAGIC, "the writer always adds a checksum");
         checksum.fill(0);
     }
@@ -117,8 +197,6 @@ pub(in crate::checkpoint) fn without_checksum(file: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::super::{MemoryFile, Writer};
     use super::*;
 
@@ -148,6 +226,40 @@ mod tests {
                 && !(PAGE_HEADER_BYTES..PAGE_HEADER_BYTES + META_BYTES + CHECKSUM_BYTES)
                     .contains(&in_page);
             assert_eq!(is_accepted(&corrupted), is_unused, "byte {byte}");
+        }
+    }
+
+    #[test]
+    fn error_names_the_damaged_byte_or_its_block() {
+        let mut writer = Writer::new(MemoryFile::default()).unwrap();
+        writer.bucket(b"key").unwrap();
+        for number in 0..50_u32 {
+            writer.put(&number.to_be_bytes(), &[7; 100_001]).unwrap();
+        }
+        let large = writer.finish().unwrap().0.0;
+        let offset_of = |file: Vec<u8>| match Database::open(file.into()).unwrap().verify_checksum()
+        {
+            Err(DatabaseError::Damaged { offset, .. }) => offset as usize,
+            other => panic!("{other:?}"),
+        };
+        for intact in [sample_file(), large] {
+            let last = intact.len() - 1;
+            for (at, mask) in [
+                (HEADER_BYTES, 1),
+                (last / 2, 0xff),
+                (last / 3 * 2, 0x80),
+                (last, 3),
+            ] {
+                let mut damaged = intact.clone();
+                damaged[at] ^= mask;
+                assert_eq!(offset_of(damaged.clone()), at);
+                // The first release wrote no table.
+                damaged[CHECKSUM_AT + CHECKSUM_BYTES..PAGE_SIZE].fill(0);
+                assert!(mask.count_ones() > 1 || offset_of(damaged) == at);
+            }
+            let mut damaged = intact.clone();
+            damaged[last / 2..][..64].fill(0x55);
+            assert!((last / 2).abs_diff(offset_of(damaged)) < 4 * PAGE_SIZE);
         }
     }
 

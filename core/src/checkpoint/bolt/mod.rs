@@ -31,9 +31,12 @@
 //! ```text
 //! checksum  magic u64 | CRC-32 of all pages from 2 on u32 | CRC-32 of these 12 bytes u32
 //! ```
+//!
+//! In page 0, a table that locates damage follows the checksum (see `locate`).
 
 mod check;
 mod checksum;
+mod locate;
 mod page;
 mod read;
 mod write;
@@ -43,6 +46,7 @@ pub use check::Pages;
 use checksum::FileChecksum;
 #[cfg(test)]
 pub(super) use checksum::without_checksum;
+pub(crate) use checksum::{HEADER_BYTES, Verifier};
 pub use read::{Bucket, Database, Item, Items};
 pub use write::{MemoryFile, Writer, Written};
 

@@ -143,7 +143,7 @@ impl Database {
 }
 
 /// Returns the valid meta page with the highest transaction ID, as bbolt does.
-fn current_meta(bytes: &Bytes) -> Result<Meta, DatabaseError> {
+pub(super) fn current_meta(bytes: &Bytes) -> Result<Meta, DatabaseError> {
     let location = PageLocation::new(0, 0);
     let first = meta_at(bytes, 0);
     // If the first meta page is invalid, the page size is unknown, so probe for the second meta

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 
+use super::locate::BlockSums;
 use super::{
     BUCKET_HEADER_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, FLAG_META,
     FileChecksum, ITEM_BUCKET, Meta,
@@ -59,7 +60,7 @@ impl<F: DiskFile> Writer<F> {
             buffer: Vec::new(),
             buffer_page: FREELIST_PAGE,
             next_page: FREELIST_PAGE,
-            sum: crc32fast::Hasher::new(),
+            sum: BlockSums::new(),
         };
         pages.append(&Node::new(FLAG_FREELIST))?;
         Ok(Self {
@@ -348,7 +349,7 @@ struct PageWriter<F> {
     /// The next page ID to allocate.
     next_page: u64,
     /// The running CRC-32 of all pages written to the file so far.
-    sum: crc32fast::Hasher,
+    sum: BlockSums,
 }
 
 impl<F: DiskFile> PageWriter<F> {
@@ -386,13 +387,16 @@ impl<F: DiskFile> PageWriter<F> {
             txid,
         };
         let checksum = FileChecksum {
-            sum: self.sum.finalize(),
+            sum: self.sum.sum(),
         };
         let mut meta_pages = Vec::with_capacity(2 * PAGE_SIZE);
         for (page, txid) in [(0, TXID), (1, TXID - 1)] {
             Node::new(FLAG_META).encode(page, 0, &mut meta_pages);
             meta_pages.extend_from_slice(&meta(txid).encode());
             meta_pages.extend_from_slice(&checksum.encode());
+            if page == 0 {
+                meta_pages.extend_from_slice(&self.sum.encode());
+            }
             meta_pages.resize((page as usize + 1) * PAGE_SIZE, 0);
         }
         self.file.write_at(0, &meta_pages)?;

@@ -10,7 +10,8 @@ use bytes::Bytes;
 
 use super::{Arena, Data, Header, Location};
 use crate::mvcc::codec::Base;
-use crate::mvcc::stored_record::StoredRecord;
+use crate::mvcc::stored_record::{StoredRecord, check_file_backed};
+use crate::repair::FileDamage;
 
 /// A batch of history rows (stored key versions). The batch is captured while the store's lock is
 /// held, and can be read after the lock is released.
@@ -98,6 +99,14 @@ impl Arena {
 }
 
 impl RowBatch {
+    /// Reads the file-backed values, and reports the first one that has changed on disk.
+    pub(in crate::mvcc) fn find_damaged_value(&self) -> Option<FileDamage> {
+        let mut bases = self.runs.iter().flat_map(|run| run.bases.iter().flatten());
+        bases.find(|base| base.is_file_backed())?;
+        self.rows()
+            .find_map(|row| check_file_backed(row.stored, row.base?))
+    }
+
     /// Iterates over the rows (key versions), in the order in which they were passed to
     /// `Arena::read_batch`.
     pub(in crate::mvcc) fn rows(&self) -> impl Iterator<Item = BatchRow<'_>> {

@@ -1,0 +1,60 @@
+//! Reports of damaged files.
+
+use std::fmt;
+
+use crate::types::Index;
+
+/// What an operator can do about a member that has lost state. It ends every such error message.
+pub const REMEDY: &str = "If the other members have a quorum, start this member with \
+    --auto-rejoin, or run `quoratectl member remove` and add it again with an empty data \
+    directory. Otherwise, run `quorateutl recover` on a member whose data is intact, or restore a \
+    backup";
+
+/// Returns whether an error or panic message reports that the member has lost state.
+pub fn is_damage_report(message: &str) -> bool {
+    message.ends_with(REMEDY)
+}
+
+/// Damage in one of a member's files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FileDamage {
+    /// The path of the file.
+    pub path: String,
+    /// The offset of the damaged byte, or of the record or value that contains it, if known.
+    pub offset: Option<u64>,
+    /// A description of the damage.
+    pub problem: String,
+    /// The data that is affected.
+    pub data: DamagedData,
+}
+
+/// The data that a [`FileDamage`] affects, which determines the repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DamagedData {
+    /// The checkpoint. Any new checkpoint replaces it.
+    Checkpoint,
+    /// A closed WAL segment. A checkpoint at or after the given index lets it be purged.
+    Segment(Index),
+    /// A value that the store reads from the file. There is no copy in memory, so local repair is
+    /// impossible.
+    Value,
+}
+
+impl FileDamage {
+    /// Returns the message for damage that local repair cannot fix.
+    pub fn with_remedy(&self) -> String {
+        format!("{self}. {REMEDY}")
+    }
+}
+
+impl fmt::Display for FileDamage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is damaged", self.path)?;
+        if let Some(offset) = self.offset {
+            write!(f, " at offset {offset}")?;
+        }
+        write!(f, ": {}", self.problem)
+    }
+}
