@@ -5,6 +5,8 @@
 # output says so. ETCD names etcd's binary: it goes through the same as the measure, and a cluster is moved from it to
 # Quorate and back. SEED sets the load. QUORATE_BIN names a directory of built binaries.
 #
+# A second cluster has its files damaged, and must repair itself.
+#
 # Then clusters of etcd 3.5, 3.6 and 3.7 follow the plan that `quoratectl check migration` prints, there and back. These
 # etcds are built with Go; without it the output says that this is skipped.
 set -euo pipefail
@@ -14,6 +16,7 @@ cd "$(dirname "$0")/.."
 bin=${QUORATE_BIN:-target/release}
 server=$bin/quorate
 "$bin/quorate-bench" lifecycle --server "$server" --seed "${SEED:-1}" ${ETCD:+--beside "$ETCD"}
+"$bin/quorate-bench" repair --server "$server" --seed "${SEED:-1}"
 if [ -n "${ETCD:-}" ]; then
     "$bin/quorate-bench" migrate --server "$server" --etcd "$ETCD" --seed "${SEED:-1}"
 fi

@@ -74,16 +74,22 @@ impl Fleet {
             process.try_launch()?;
         }
         fleet.wait_until_all_ready().await?;
-        for listed in api::list(&fleet.urls()[0]).await? {
-            let has_peer_url = |it: &&mut Member| listed.peer_urls.contains(&it.process.peer_url);
-            let member = fleet.members.iter_mut().find(has_peer_url);
-            member.ok_or("the member list has an unknown member")?.id = listed.id;
-        }
-        if fleet.members.iter().any(|member| member.id == 0) {
-            return Err("an initial member is missing from the member list".into());
-        }
+        fleet.update_ids().await?;
         fleet.publish_urls();
         Ok(fleet)
+    }
+
+    /// Reads the members' IDs from the member list. A member that has rejoined has a new one.
+    pub(crate) async fn update_ids(&mut self) -> Result<(), String> {
+        for listed in api::list(&self.urls()[0]).await? {
+            let has_peer_url = |it: &&mut Member| listed.peer_urls.contains(&it.process.peer_url);
+            let member = self.members.iter_mut().find(has_peer_url);
+            member.ok_or("the member list has an unknown member")?.id = listed.id;
+        }
+        if self.members.iter().any(|member| member.id == 0) {
+            return Err("a member is missing from the member list".into());
+        }
+        Ok(())
     }
 
     /// Adds a learner with an empty data directory, starts it, and promotes it once it has caught
@@ -315,9 +321,12 @@ impl Fleet {
 impl Member {
     /// Returns the number of snapshots that this member has received, according to its log output.
     pub(crate) fn snapshots_received(&self) -> usize {
-        self.log()
-            .matches("received and saved database snapshot")
-            .count()
+        self.times_logged("received and saved database snapshot")
+    }
+
+    /// Counts the occurrences of `text` in the logs of all of this member's processes.
+    pub(crate) fn times_logged(&self, text: &str) -> usize {
+        self.log().matches(text).count()
     }
 
     /// Whether this member has no connection to the peer with ID `other`, according to its latest

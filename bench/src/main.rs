@@ -25,7 +25,7 @@ use clap::{Parser, Subcommand};
 
 use benchmarks::{compare, floor, kubernetes, memory, pauses, scaling};
 use conformance::{auth_matrix, differential, encodings};
-use faults::{hostile, kill, lifecycle, migrate};
+use faults::{hostile, kill, lifecycle, migrate, repair};
 
 /// Benchmarks and compatibility tests that compare Quorate with etcd.
 #[derive(Parser)]
@@ -67,6 +67,8 @@ enum Command {
     Kill(kill::Options),
     /// Test a cluster under load through membership changes, restarts, partitions and a full quota.
     Lifecycle(lifecycle::Options),
+    /// Damage the files of a cluster under load, and test that it repairs itself.
+    Repair(repair::Options),
     /// Start a member, send it abusive traffic, and measure the effect on well-behaved clients.
     Hostile(hostile::Options),
     /// Run one attack. Used internally by `hostile`.
@@ -110,6 +112,7 @@ async fn execute(command: Command) -> Result<bool, String> {
         Command::Load(options) => compare::load::run(&options),
         Command::Kill(options) => kill::run(options).await,
         Command::Lifecycle(options) => lifecycle::run(options).await,
+        Command::Repair(options) => repair::run(options).await,
         Command::Hostile(options) => hostile::run(&options).await,
         Command::HostileAttack(options) => hostile::attacker::run(&options).await,
         Command::Migrate(options) => migrate::run(&options).await,

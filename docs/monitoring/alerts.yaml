@@ -233,3 +233,37 @@ groups:
         annotations:
           summary: "Two clusters with the same ID share the backup target of {{ $labels.instance }}."
           description: "Give the other cluster its own --backup-dir, and remove its timelines. quorateutl backup list shows them."
+
+      - alert: QuorateDiskDamage
+        expr: |
+          increase(quorate_repair_files_total{job=~".*(quorate|etcd).*"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has repaired a damaged file."
+          description: "No data was lost, but the disk may be failing. The member's log names the file."
+
+      - alert: QuorateDamageNotRepaired
+        expr: |
+          quorate_repair_damaged_files{job=~".*(quorate|etcd).*"} + quorate_repair_damaged_value{job=~".*(quorate|etcd).*"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged data, and may not survive a restart."
+          description: "Run quoratectl check health, and read the member's log."
+
+      - alert: QuorateMemberRejoined
+        expr: |
+          increase(quorate_rejoin_replacements_total{job=~".*(quorate|etcd).*"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A member lost its data, and the leader {{ $labels.instance }} has replaced it."
+          description: "The leader's log names the member and the cause. Check that member's disk."
+
+      - alert: QuorateRejoinBlocked
+        expr: |
+          quorate_rejoin_waiting_peers{job=~".*(quorate|etcd).*"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A member has lost its data and cannot rejoin the cluster."
+          description: "Run quoratectl check health. The member's log gives the reason and the command to run."

@@ -10,11 +10,12 @@ use futures_util::future::join_all;
 use http::StatusCode;
 use quorate_core::boundary::{GatheredHashes, Input};
 use quorate_core::corruption::{
-    Finding, FindingKind, MemberHash, PeerHash, PeerHashError, compare_at_start,
+    Finding, FindingKind, MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
 };
 use quorate_core::error::RequestError;
 use quorate_core::mvcc::View;
 use quorate_core::node::Recovered;
+use quorate_core::repair::Cause;
 use quorate_core::types::{ClusterId, MemberId, Revision};
 use quorate_core::wal::Metadata;
 use quorate_net::peer::{CallError, Endpoint, PeerClient, Transport, TransportConfig};
@@ -24,7 +25,7 @@ use tracing::{error, info, warn};
 
 use crate::config::Config;
 use crate::queue::Queue;
-use crate::state::ServerState;
+use crate::state::{self, ServerState};
 
 /// A request from the Raft node to fetch the KV hashes of some members for a corruption check.
 #[derive(Debug)]
@@ -106,7 +107,11 @@ pub(crate) async fn hash_local(
     let view = state.view.clone();
     let started = std::time::Instant::now();
     let hashed = tokio::task::spawn_blocking(move || hash(&view, revision)).await;
-    let hashed = hashed.map_err(|_| RequestError::Stopped)??;
+    let hashed = hashed.map_err(|_| RequestError::Stopped)?;
+    if matches!(hashed, Err(RequestError::Other(_))) {
+        state.repair.findings.push(state::Finding::FailedHash);
+    }
+    let hashed = hashed?;
     state.metrics.hash_revision.observe(started.elapsed());
     Ok(hashed)
 }
@@ -170,13 +175,14 @@ fn classify_error(error: CallError) -> PeerHashError {
 /// Enabled by the `InitialCorruptCheck` feature gate.
 ///
 /// # Errors
-/// Returns etcd's error message if the hashes differ.
+/// Returns etcd's error message if the hashes differ, and the reason to rejoin if a quorum of voters
+/// outvotes this member.
 pub(crate) async fn initial_check(
     config: &Config,
     transport: &TransportConfig,
     metadata: Metadata,
     recovered: &Recovered,
-) -> Result<(), String> {
+) -> Result<(), (String, Option<Cause>)> {
     let local_id = format!("{:x}", metadata.member.0);
     let request_timeout = config.request_timeout();
     info!(
@@ -186,7 +192,7 @@ pub(crate) async fn initial_check(
     );
     let view = recovered.view();
     let hashed = hash(&view, Revision(0))
-        .map_err(|error| format!("{local_id} failed to fetch hash ({error})"))?;
+        .map_err(|error| (format!("{local_id} failed to fetch hash ({error})"), None))?;
     if !view.is_hash_comparable_at(hashed.hash.hash_revision) {
         info!(
             "local-member-id" = local_id,
@@ -223,7 +229,9 @@ pub(crate) async fn initial_check(
     if findings.iter().any(|finding| finding.kind.is_corruption()) {
         let reason = format!("{local_id} found data inconsistency with peers");
         error!(error = reason, "checkInitialHashKV failed");
-        return Err(reason);
+        let voters = recovered.members().into_iter().filter(|it| !it.is_learner);
+        let voters: Vec<_> = voters.map(|member| member.id).collect();
+        return Err((reason, find_divergence(hashed.hash, &peers, &voters)));
     }
     info!(
         "local-member-id" = local_id,

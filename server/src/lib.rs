@@ -79,6 +79,8 @@ mod process;
 pub mod program;
 #[doc(hidden)]
 pub mod queue;
+#[cfg(not(madsim))]
+mod restart;
 mod retention;
 mod rpc;
 pub mod run;

@@ -10,15 +10,18 @@
 //! | `checkpoints`  | Writes checkpoints                                       |
 //! | `snapshots`    | Stores received snapshots                                |
 //! | `packing`      | Compresses values, or replaces them with file references |
+//! | `scrubber`     | Verifies the checkpoint and the closed WAL segments      |
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::boundary::{self, RequestIds};
 use quorate_core::checkpoint;
 use quorate_core::lease;
 use quorate_core::node::{Node, Recovered};
 use quorate_core::replica::{self, Copied, Replica};
+use quorate_core::scrub::Scrubber;
 use quorate_core::wal::{self, Metadata};
 use quorate_net::peer::{Identity, Transport, TransportConfig};
 use quorate_net::rt::Bound;
@@ -36,6 +39,7 @@ use crate::driver::compression::CompressionWorker;
 use crate::driver::consensus::{Consensus, OutputSinks};
 use crate::driver::incremental_sync::{CancelFlag, IncrementalSyncDisk};
 use crate::driver::peers::PeerOutbox;
+use crate::driver::scrubber::ScrubWorker;
 use crate::driver::snapshots::SnapshotReceiver;
 use crate::driver::{checkpointer, snapshots, wal_writer};
 use crate::event_loop::{EventLoop, LoopParts};
@@ -50,7 +54,7 @@ use crate::queue::Queue;
 #[cfg(not(madsim))]
 use crate::spans::CallTracer;
 use crate::start_error::StartError;
-use crate::state::{Limits, ServerState};
+use crate::state::{Finding, Limits, ServerState};
 use crate::vitals::Vitals;
 
 /// The maximum number of IO threads. Benchmarks showed no gain from more.
@@ -106,6 +110,7 @@ struct Driver {
     checkpoint_queue: Arc<Queue<checkpointer::Work>>,
     snapshot_queue: Arc<Queue<snapshots::Work>>,
     compression_queue: Arc<Queue<Infallible>>,
+    scrub_queue: Arc<Queue<Finding>>,
     /// The flag that shutdown sets to cancel a checkpoint in progress. Finishing a large checkpoint
     /// could exceed the shutdown timeout.
     cancel_checkpoint: CancelFlag,
@@ -116,10 +121,11 @@ struct Driver {
     checkpoint_thread: Thread,
     snapshot_thread: Thread,
     compression_thread: Thread,
+    scrub_thread: Thread,
 }
 
 /// The handles that the consensus and storage threads use to communicate with the peer and backup
-/// threads. Also holds the lease settings, which are needed to load a received snapshot.
+/// threads, and their settings.
 struct DriverLinks {
     transport: Arc<Transport>,
     /// The queue of the thread that stores incoming snapshots.
@@ -130,6 +136,7 @@ struct DriverLinks {
     /// Carries Raft entries from the WAL thread to the thread that uploads automatic backups.
     copies: mpsc::UnboundedSender<Copied>,
     lease: lease::Config,
+    scrub_interval: Option<Duration>,
 }
 
 /// The listeners and connection settings for peer traffic.
@@ -186,6 +193,9 @@ impl Member {
         let node_config = node_config(config, tuning, metadata, tickets.node_generator());
         let mut node = create_node(config, node_config, recovered, clock);
         node.set_policies(config.policies);
+        if config.repair().auto_rejoin {
+            node.stop_if_diverged();
+        }
         let authenticator = Authenticator::new(config, node.auth(), clock)?;
         let state = Arc::new(server_state(launch, metadata, &node, authenticator)?);
         let mut factory = LoopPartsFactory::new(tickets, clock, state);
@@ -220,6 +230,7 @@ impl Member {
                 hash_queries,
                 copies,
                 lease: bootstrap::lease_config(config),
+                scrub_interval: config.repair().scrub_interval,
             },
             stop_sender,
         )?;
@@ -352,6 +363,14 @@ impl Driver {
         let compression_queue = Arc::new(Queue::default());
         let compression_worker =
             CompressionWorker::new(&node.view(), disk.clone(), replica.wal_options().clone());
+        let scrub_queue = Arc::clone(&state.repair.findings);
+        let scrubber = |pause| Scrubber::new(disk.clone(), replica.wal_options().clone(), pause);
+        let scrubber = ScrubWorker::new(
+            links.scrub_interval.map(scrubber),
+            Arc::clone(&state),
+            Arc::clone(&inbox),
+            stop_sender.clone(),
+        );
         let consensus = Consensus::new(node, factory.parts.clock, Arc::clone(&state), sinks);
         let (wal_inbox, wal_state) = (Arc::clone(&inbox), Arc::clone(&state));
         let writer =
@@ -376,6 +395,7 @@ impl Driver {
             Arc::clone(&compression_queue),
             compression_worker,
         )?;
+        let scrub_thread = host::start_worker("scrubber", Arc::clone(&scrub_queue), scrubber)?;
         let consensus = host::start_worker("consensus", Arc::clone(&inbox), consensus)?;
         // Wake the Raft node immediately, so that a sole voter elects itself without waiting for
         // the first Raft tick.
@@ -386,12 +406,14 @@ impl Driver {
             checkpoint_queue: checkpoints,
             snapshot_queue,
             compression_queue,
+            scrub_queue,
             cancel_checkpoint,
             consensus_thread: consensus,
             wal_thread,
             checkpoint_thread,
             snapshot_thread,
             compression_thread,
+            scrub_thread,
         })
     }
 
@@ -403,10 +425,12 @@ impl Driver {
         self.snapshot_queue.close();
         self.wal_queue.close();
         self.compression_queue.close();
+        self.scrub_queue.close();
         self.wal_thread.join().await;
         self.checkpoint_thread.join().await;
         self.snapshot_thread.join().await;
         self.compression_thread.join().await;
+        self.scrub_thread.join().await;
     }
 }
 

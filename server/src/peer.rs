@@ -7,21 +7,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::HeaderValue;
 use hyper::body::Body;
 use quorate_core::boundary::{Input, Request, Response};
 use quorate_core::error::RequestError;
 use quorate_core::node::REMOVED;
+use quorate_core::repair::{PeerState, RejoinRequest};
 use quorate_core::types::{LeaseId, MemberId, Revision};
 use quorate_net::peer::{
-    Identity, IncomingSnapshot, LocalNode, PeerEvent, PeerStatus, PeerTls, Service, Transport,
-    TransportConfig, Versions,
+    CallError, Endpoint, Identity, IncomingSnapshot, LocalNode, PeerClient, PeerEvent, PeerStatus,
+    PeerTls, Service, Transport, TransportConfig, Versions,
 };
 use quorate_net::rt::{Bound, JoinSet, Listener};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
-use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use crate::config::ETCD_VERSION;
@@ -32,7 +34,7 @@ use crate::host::{Runtime, Thread};
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::services;
-use crate::state::ServerState;
+use crate::state::{Command, ServerState};
 
 /// How often the leader polls the versions of its peers. etcd uses a similar interval.
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(4);
@@ -42,6 +44,11 @@ const VERSIONS_INTERVAL: Duration = Duration::from_secs(4);
 /// membership wait exactly five seconds, so any delay in noticing a new connection could get their
 /// change rejected.
 const ACTIVITY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The timeout of the leader's call to the peer URL of a member that wants to rejoin.
+const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The limit on such calls for one request. A member has one or two peer URLs.
+const PEER_URLS_CHECKED_MAX: usize = 8;
 
 /// The handle of the running peer thread.
 #[derive(Debug)]
@@ -174,11 +181,13 @@ async fn serve(
         hash_queries,
         Arc::clone(&transport),
         state,
-        inbox,
+        Arc::clone(&inbox),
     ));
     let local = LocalPeerNode {
         event_loop,
         snapshots,
+        inbox,
+        client: transport.client().clone(),
     };
     let service = Service::new(transport, Arc::new(local));
     let service = Arc::new(service.with_connections_max(listeners.connections_max));
@@ -265,9 +274,27 @@ struct LocalPeerNode {
     /// The event loop through which requests from peers reach the consensus thread.
     event_loop: EventLoop,
     snapshots: SnapshotReceiver,
+    inbox: Arc<Queue<Input>>,
+    client: PeerClient,
 }
 
 impl LocalPeerNode {
+    /// Returns whether the peer URLs in `request` lead to the process that sent it. No URL may lead
+    /// to another process, which could be the member that the request would replace.
+    async fn is_at_address(&self, request: &RejoinRequest) -> bool {
+        let urls = request.peer_urls.iter().take(PEER_URLS_CHECKED_MAX);
+        let calls = urls
+            .filter_map(|url| Endpoint::parse(url).ok())
+            .map(async |endpoint| {
+                match timeout(ADDRESS_CHECK_TIMEOUT, self.client.waiting_state(&endpoint)).await {
+                    Err(_) | Ok(Err(CallError::Unreachable(_))) => None,
+                    Ok(state) => Some(state.is_ok_and(|state| request.is_confirmed_by(&state))),
+                }
+            });
+        let results: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
+        results.contains(&true) && !results.contains(&false)
+    }
+
     fn state(&self) -> &ServerState {
         self.event_loop.state()
     }
@@ -353,6 +380,19 @@ impl LocalNode for LocalPeerNode {
             compact_revision: hashed.hash.compact_revision.0,
             hash_revision: hashed.hash.hash_revision.0,
         })
+    }
+
+    async fn rejoin(&self, request: RejoinRequest) -> Option<PeerState> {
+        let is_leader = self.state().leader() == Some(self.state().member);
+        let is_at_address = is_leader && self.is_at_address(&request).await;
+        let (reply, response) = oneshot::channel();
+        let command = Command::Rejoin {
+            request,
+            is_at_address,
+            reply,
+        };
+        self.state().repair.send(&self.inbox, command);
+        response.await.ok()
     }
 
     async fn downgrade_enabled(&self) -> Result<bool, RequestError> {

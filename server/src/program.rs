@@ -4,11 +4,12 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
+use quorate_core::repair::{REMEDY, is_damage_report};
 use quorate_daemon::log::{flush, print_last_message};
 
 use crate::config::{self, ConfigRejection, Outcome};
 use crate::log::{self, lines};
-use crate::{allocator, disk, proxy, run};
+use crate::{allocator, disk, proxy, restart, run};
 
 /// The exit code for an invalid command line.
 const USAGE_EXIT_CODE: u8 = 2;
@@ -20,6 +21,10 @@ pub fn main() -> ExitCode {
     allocator::log_failures();
     // Abort on any panic, because a member with a dead thread would still look alive.
     std::panic::set_hook(Box::new(|panic| {
+        // A reader of a damaged value has no way to return an error.
+        if let Some(report) = panic.payload_as_str().filter(|it| is_damage_report(it)) {
+            restart::exit_or_restart(report);
+        }
         lines::fatal("panic", panic);
         let backtrace = std::backtrace::Backtrace::force_capture();
         print_last_message(format!("{panic}\n{backtrace}\n"));
@@ -90,7 +95,8 @@ fn serve(config: &config::Config, arguments: &[String]) -> ExitCode {
             arguments,
         );
     }
-    if let Err(error) = disk::sigbus::install_handler() {
+    let restarts = config.repair().auto_rejoin.then(restart::enable);
+    if let Err(error) = disk::sigbus::install_handler().and(restarts.unwrap_or(Ok(()))) {
         lines::fatal("cannot start", &error);
         return ExitCode::FAILURE;
     }
@@ -98,6 +104,19 @@ fn serve(config: &config::Config, arguments: &[String]) -> ExitCode {
     lines::notices(&config.notices);
     match run::run(config, arguments) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(run::StartError::Stopped(report)) if is_damage_report(&report) => {
+            restart::exit_or_restart(&report)
+        }
+        Err(run::StartError::Bootstrap(error)) if error.is_damage() => {
+            let report = error.to_string();
+            let report = report.trim_end_matches(REMEDY).trim_end_matches(". ");
+            let directory = config.data_dir.display();
+            lines::fatal(
+                "cannot start",
+                &format_args!("data directory {directory}: {report}. {REMEDY}"),
+            );
+            ExitCode::FAILURE
+        }
         Err(error) => {
             let message = match error {
                 run::StartError::Stopped(_) => "exiting after a fatal error",

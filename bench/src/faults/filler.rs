@@ -12,7 +12,7 @@ const VALUE_BYTES: usize = 1 << 20;
 const VALUES_PER_COMPACTION: usize = 24;
 /// The functions below give up after writing this many values, which is about 2 GiB.
 const VALUES_MAX: usize = 2000;
-const KEY: &str = "filler";
+pub(super) const KEY: &str = "filler";
 
 /// Writes large values until `is_enough` returns `true`, and compacts the store periodically.
 pub(super) async fn fill_until(

@@ -1,5 +1,5 @@
-//! Fault tests. [`kill`], [`lifecycle`] and [`migrate`] check client histories across crashes and
-//! membership changes, and [`hostile`] sends abusive traffic.
+//! Fault tests. [`kill`], [`lifecycle`], [`migrate`] and [`repair`] check client histories across
+//! crashes, membership changes and disk damage, and [`hostile`] sends abusive traffic.
 //!
 //! The first three tests are built from these modules:
 //!
@@ -14,5 +14,6 @@ pub(crate) mod hostile;
 pub(crate) mod kill;
 pub(crate) mod lifecycle;
 pub(crate) mod migrate;
+pub(crate) mod repair;
 mod step_runner;
 mod write_log;

@@ -132,6 +132,19 @@ impl StepRunner {
         self.fleet.remove(name).await
     }
 
+    /// Stops the workload clients that connect to the named member.
+    pub(super) async fn detach_clients(&mut self, name: &str) -> Result<(), String> {
+        let url = &self.fleet.member(name).process.client_url;
+        self.clients.detach(std::slice::from_ref(url));
+        self.reset_downtime().await
+    }
+
+    /// Returns the number of client requests that have failed so far.
+    pub(super) fn failed_requests(&self) -> usize {
+        let (rejected, unknown) = count_failures(&self.clients.recorder.history().calls);
+        rejected + unknown
+    }
+
     /// Runs `work` as the test step called `name`. Then waits until all members serve reads, all
     /// members report the same KV hash, and client writes succeed.
     pub(super) async fn step(

@@ -80,6 +80,13 @@ pub struct RunningPeer {
     pub(crate) verdict: Verdict,
 }
 
+impl RunningPeer {
+    /// Returns the peer's decision on the request.
+    pub fn verdict(&self) -> &Verdict {
+        &self.verdict
+    }
+}
+
 /// An entry in a peer's member list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ListedMember {

@@ -6,7 +6,7 @@ use quorate_proto::raftpb::Message;
 
 use crate::boundary::Input;
 use crate::checkpoint::{self, CheckpointDone, CheckpointError, Job};
-use crate::disk::{Content, Disk, DiskError};
+use crate::disk::{Content, Disk, DiskError, DiskErrorKind};
 use crate::lease;
 use crate::node::{ReceivedSnapshot, RecoverError};
 use crate::repair::FileDamage;
@@ -27,9 +27,14 @@ pub fn write_checkpoint<D: Disk>(
 /// Verifies the checkpoint. Call this before sending it as a snapshot: an etcd follower would
 /// install a damaged file, and a Quorate follower would reject it only after the whole transfer.
 pub fn verify_checkpoint<D: Disk>(disk: &mut D) -> Result<(), FileDamage> {
-    let mut file = disk
-        .map(checkpoint::DATABASE)
-        .map_err(|it| checkpoint::unreadable(&it))?;
+    let mut file = match disk.map(checkpoint::DATABASE) {
+        Ok(file) => file,
+        Err(error) if error.kind == DiskErrorKind::NotFound => {
+            return Err(checkpoint::unreadable(&error));
+        }
+        // The file may be intact. The caller gets the same error when it opens the snapshot.
+        Err(_) => return Ok(()),
+    };
     checkpoint::verify_checksum(file.bytes().clone(), |bytes| file.on_read(bytes))
         .map_err(checkpoint::file_damage)
 }

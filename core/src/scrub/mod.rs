@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::checkpoint::bolt::{HEADER_BYTES, Verifier};
 use crate::checkpoint::{self, DATABASE};
-use crate::disk::{Disk, DiskErrorKind};
+use crate::disk::{Disk, DiskError};
 use crate::repair::FileDamage;
 use crate::wal::{self, ClosedSegment, SegmentVerifier, WalError};
 
@@ -147,14 +147,20 @@ impl<D: Disk> Scrubber<D> {
             }
             File::Segment(segment, verifier) => match verifier.step(disk, segment, step_bytes) {
                 Ok(verified) => Ok(verified),
-                Err(WalError::Disk(error)) if error.kind != DiskErrorKind::Failed => Ok(None),
+                Err(WalError::Disk(error)) if !is_read_error(&error) => Ok(None),
                 Err(error) => Err(error.to_file_damage(&segment.path, segment.last.next())),
             },
         }
     }
 }
 
-/// Reads a part of the checkpoint. Returns `None` if there is no file. An I/O error is damage.
+/// Returns whether the device failed to deliver data. A failure to open a file is no damage: the
+/// file was purged, or the process is out of descriptors.
+fn is_read_error(error: &DiskError) -> bool {
+    error.operation == "read"
+}
+
+/// Reads a part of the checkpoint. Returns `None` if the file cannot be opened.
 fn read_checkpoint(
     disk: &mut impl Disk,
     offset: u64,
@@ -162,7 +168,7 @@ fn read_checkpoint(
 ) -> Result<Option<Bytes>, FileDamage> {
     match disk.read_uncached(DATABASE, offset, length) {
         Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind != DiskErrorKind::Failed => Ok(None),
+        Err(error) if !is_read_error(&error) => Ok(None),
         Err(error) => Err(FileDamage {
             offset: Some(offset),
             ..checkpoint::unreadable(&error)

@@ -329,3 +329,9 @@ async fn with_deadline<T>(deadline: Option<Instant>, future: impl Future<Output 
         None => Some(future.await),
     }
 }
+
+/// Returns whether `member` is a learner that replaces a voter whose data was lost. Such a learner
+/// promotes itself once it has caught up.
+pub fn is_rejoining(member: &quorate_proto::etcdserverpb::Member) -> bool {
+    member.is_learner && quorate_core::repair::is_rejoining_voter(quorate_core::MemberId(member.id))
+}

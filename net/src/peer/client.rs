@@ -9,6 +9,7 @@ use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Body;
 use prost::Message as _;
+use quorate_core::repair::{PeerState, RejoinRequest};
 use quorate_core::{ClusterId, LeaseId, MemberId, Revision};
 use quorate_proto::{decode, etcdserverpb as pb, leasepb};
 use thiserror::Error;
@@ -25,6 +26,9 @@ pub(crate) const JSON: &str = "application/json";
 
 /// Path prefix for promoting a learner. The learner's ID follows in decimal.
 pub(crate) const PROMOTE_PATH: &str = "/members/promote/";
+
+/// The path of the rejoin protocol, which etcd lacks.
+pub(crate) const REJOIN_PATH: &str = "/members/rejoin";
 
 /// Error from a request to a peer.
 #[derive(Debug, Error)]
@@ -216,6 +220,32 @@ impl PeerClient {
         let request = request(Method::POST, uri, headers, Full::default());
         let response = call(&self.http, request, RESPONSE_BYTES_MAX).await?;
         json::read_members(&response.ok()?.body).map_err(CallError::malformed)
+    }
+
+    /// Asks the peer at `endpoint` for a place in its cluster, and returns the peer's state.
+    pub async fn rejoin(
+        &self,
+        endpoint: &Endpoint,
+        rejoin: &RejoinRequest,
+    ) -> Result<PeerState, CallError> {
+        let body = serde_json::to_vec(rejoin).expect("a rejoin request always serializes");
+        let uri = endpoint.uri(REJOIN_PATH);
+        let request = request(Method::POST, uri, HeaderMap::new(), Full::from(body));
+        match call(&self.http, request, RESPONSE_BYTES_MAX).await?.ok() {
+            Ok(response) => serde_json::from_slice(&response.body).map_err(CallError::malformed),
+            Err(CallError::NotFound(_)) => {
+                let (cluster, members) = self.members(endpoint).await?;
+                Ok(PeerState::unsupported(cluster, &members))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the state of the process at `endpoint`. Fails unless that process is waiting for a
+    /// place in a cluster.
+    pub async fn waiting_state(&self, endpoint: &Endpoint) -> Result<PeerState, CallError> {
+        let response = self.get(endpoint, REJOIN_PATH).await?;
+        serde_json::from_slice(&response.body).map_err(CallError::malformed)
     }
 
     /// Sends a `GET` request without headers or body, and expects 200 OK.

@@ -48,7 +48,7 @@ pub use identity::{Identity, MIN_CLUSTER_VERSION, Refusal, SERVER_VERSION};
 pub use json::Versions;
 pub use security::PeerTls;
 pub use send_queue::SendQueueBody;
-pub use service::{LocalNode, PeerBody, Service};
+pub use service::{LocalNode, PeerBody, Service, SharedJoiner};
 pub use snapshot::IncomingSnapshot;
 pub use status::PeerStatus;
 pub use transport::{PeerEvent, Transport};

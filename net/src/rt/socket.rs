@@ -133,6 +133,16 @@ impl Bound {
         Ok(Self::Unix(listener, SocketFile(path.to_owned())))
     }
 
+    /// Returns a listener for the same socket on the current thread's runtime. Dropping it leaves
+    /// the socket open.
+    pub fn share(&self) -> io::Result<Listener> {
+        Listener::adopt(match self {
+            Self::Tcp(listener) => Self::Tcp(listener.try_clone()?),
+            // The empty path keeps the copy from deleting the socket file.
+            Self::Unix(listener, _) => Self::Unix(listener.try_clone()?, SocketFile("".into())),
+        })
+    }
+
     /// Returns the listening address or socket path, for display.
     pub fn local_address(&self) -> io::Result<String> {
         match self {

@@ -40,6 +40,13 @@ pub(super) async fn join<D: Disk + Clone>(
         .map(|(name, urls)| (name.as_str(), urls.as_slice()))
         .collect();
     let member = find_local_id(&listed, &config.name, &running)?;
+    // etcd would start here, and panic on the leader's first heartbeat or vote a second time.
+    if running
+        .iter()
+        .any(|it| it.id == member.0 && !it.client_urls.is_empty())
+    {
+        return Err(BootstrapError::AlreadyBootstrapped(member));
+    }
     check_versions(&client, &running, member).await?;
     let metadata = Metadata { member, cluster };
     info!(

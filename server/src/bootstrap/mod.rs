@@ -11,6 +11,9 @@
 //!   provide the IDs, and the leader sends the data.
 //! - A checkpoint without a WAL is an error, because only the WAL identifies the member.
 //!
+//! With `--auto-rejoin`, a member whose data is missing or damaged asks its peers instead (see
+//! `rejoin`).
+//!
 //! Bootstrap never silently falls back to an empty state. An unreadable or invalid file causes an
 //! error that names the file, before anything on disk is modified.
 
@@ -18,6 +21,8 @@ mod discovery;
 mod join;
 #[cfg(not(madsim))]
 mod prefetch;
+#[cfg(not(madsim))]
+mod rejoin;
 #[cfg(not(madsim))]
 mod srv;
 
@@ -30,6 +35,8 @@ use quorate_core::checkpoint::MemberRecord;
 use quorate_core::disk::{Disk, DiskError};
 use quorate_core::lease;
 use quorate_core::node::{RecoverError, Recovered};
+use quorate_core::rejoin::{JOURNAL, Journal, cause_of_opened};
+use quorate_core::repair::{Cause, REMEDY};
 use quorate_core::replica::{
     self, EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, Replica, Work,
 };
@@ -40,6 +47,8 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 pub(crate) use discovery::DiscoveryError;
+#[cfg(not(madsim))]
+pub(crate) use rejoin::rejoin;
 #[cfg(not(madsim))]
 pub(crate) use srv::discover_by_srv;
 
@@ -100,7 +109,10 @@ pub enum BootstrapError {
     Open(#[from] OpenError),
     /// The data directory is empty, but the cluster reports that this member has run before, so it
     /// has lost its data.
-    #[error("member {:x} has already been bootstrapped", .0.0)]
+    #[error(
+        "member {:x} has already been bootstrapped, but its data directory is empty. {REMEDY}",
+        .0.0
+    )]
     AlreadyBootstrapped(MemberId),
     /// An interrupted bootstrap left a WAL without entries, and the member or cluster ID in that
     /// WAL differs from the ID derived from the flags.
@@ -136,15 +148,59 @@ pub enum BootstrapError {
     Incompatible,
 }
 
+impl BootstrapError {
+    /// Returns whether the member's own data is damaged.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Open(error) if error.is_damage())
+    }
+}
+
+/// The result of opening the data directory.
+pub(crate) enum Outcome<D: Disk> {
+    Ready(Box<BootstrapState<D>>),
+    /// The member has no usable data, and `--auto-rejoin` is set.
+    Rejoin(Journal),
+}
+
 /// Recovers the member from its data directory. If the directory is empty, creates or joins a
 /// cluster.
 pub(crate) async fn open_or_create<D: SharedDisk>(
     config: &Config,
     transport: &TransportConfig,
+    mut disk: D,
+    log: wal::Options,
+    progress: &StartupProgress,
+) -> Result<Outcome<D>, BootstrapError> {
+    let auto_rejoin = config.repair().auto_rejoin;
+    match Journal::load(&mut disk)? {
+        Some(journal) if auto_rejoin => return Ok(Outcome::Rejoin(journal)),
+        Some(journal) => {
+            return Err(BootstrapError::Config(ConfigError(format!(
+                "{JOURNAL} shows that this member has stopped using its data: {}. {REMEDY}",
+                journal.cause()
+            ))));
+        }
+        None => {}
+    }
+    match open(config, transport, disk, log, progress).await {
+        Err(error) if auto_rejoin && error.is_damage() => {
+            let error = error.to_string();
+            let damage = error.trim_end_matches(REMEDY).trim_end_matches(". ");
+            Ok(Outcome::Rejoin(Journal::new(Cause::Damaged(
+                damage.to_owned(),
+            ))))
+        }
+        outcome => outcome,
+    }
+}
+
+async fn open<D: SharedDisk>(
+    config: &Config,
+    transport: &TransportConfig,
     disk: D,
     log: wal::Options,
     progress: &StartupProgress,
-) -> Result<BootstrapState<D>, BootstrapError> {
+) -> Result<Outcome<D>, BootstrapError> {
     progress.enter(Phase::Log);
     #[cfg(not(madsim))]
     let prefetched = prefetch::spawn(disk.clone(), lease_config(config));
@@ -153,7 +209,10 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
         Opened::Ready(_) => Phase::Checkpoint,
         Opened::Empty(_) | Opened::Begun(_) => Phase::Others,
     });
-    match opened {
+    if let Some(cause) = cause_of_opened(&opened).filter(|_| config.repair().auto_rejoin) {
+        return Ok(Outcome::Rejoin(Journal::new(cause)));
+    }
+    let state = match opened {
         Opened::Empty(empty) if config.joins_existing_cluster => {
             join::join(config, transport, empty).await
         }
@@ -175,7 +234,8 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
             let prefetched = None;
             restart(config, existing, prefetched, request_ids_start_ms)
         }
-    }
+    };
+    Ok(Outcome::Ready(Box::new(state?)))
 }
 
 /// Logs what was found in the data directory, including any WAL repair.
@@ -303,9 +363,7 @@ async fn create_cluster<D: Disk + Clone>(
     empty: EmptyDisk<D>,
 ) -> Result<BootstrapState<D>, BootstrapError> {
     let (members, metadata) = initial_members(config).await?;
-    if is_already_bootstrapped(transport, &members, metadata.member).await {
-        return Err(BootstrapError::AlreadyBootstrapped(metadata.member));
-    }
+    check_not_bootstrapped(transport, &members, metadata).await?;
     let replica = empty.begin(metadata)?;
     let recovered = Recovered::fresh(&members, lease_config(config));
     Ok(BootstrapState::new(recovered, replica))
@@ -337,14 +395,15 @@ async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata
     Ok(discovered.initial_members()?)
 }
 
-/// Returns whether a peer reports that the member `local` has run before. A member publishes its
-/// client URLs when it starts, so a peer that lists client URLs for `local` proves an earlier run.
-/// The member might have voted during that run, so it must not start with an empty WAL.
-async fn is_already_bootstrapped(
+/// Fails if a peer reports that this member has run before, or was replaced. A member publishes its
+/// client URLs when it starts, so a peer that lists client URLs for it proves an earlier run. The
+/// member might have voted during that run, so it must not start with an empty WAL.
+async fn check_not_bootstrapped(
     transport: &TransportConfig,
     members: &[MemberRecord],
-    local: MemberId,
-) -> bool {
+    metadata: Metadata,
+) -> Result<(), BootstrapError> {
+    let local = metadata.member;
     let client = PeerClient::new(transport);
     let others = members.iter().filter(|member| member.id != local);
     let endpoints: Vec<_> = others
@@ -357,11 +416,30 @@ async fn is_already_bootstrapped(
         .iter()
         .map(|endpoint| timeout(MEMBER_LIST_TIMEOUT, client.members(endpoint)));
     let responses = join_all(requests).await;
-    responses.into_iter().flatten().flatten().any(|(_, known)| {
-        known
+    let own_urls = members
+        .iter()
+        .find(|it| it.id == local)
+        .map(|it| &it.peer_urls);
+    for (cluster, known) in responses.into_iter().flatten().flatten() {
+        let has_own_urls = |urls| cluster == metadata.cluster && Some(urls) == own_urls;
+        match known
             .iter()
-            .any(|member| member.id == local.0 && !member.client_urls.is_empty())
-    })
+            .find(|it| it.id == local.0 || has_own_urls(&it.peer_urls))
+        {
+            Some(entry) if !entry.client_urls.is_empty() => {
+                return Err(BootstrapError::AlreadyBootstrapped(MemberId(entry.id)));
+            }
+            Some(entry) if entry.id != local.0 => {
+                return Err(BootstrapError::Config(ConfigError(format!(
+                    "the cluster is already running, and this member was added to it as {:x}; \
+                     start it with --initial-cluster-state=existing or --auto-rejoin",
+                    entry.id
+                ))));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 fn unix_ms() -> u64 {

@@ -53,6 +53,7 @@ pub(super) fn check(settings: &Settings, origin: Origin) -> Result<Vec<Notice>, 
         "promote-learners-after",
         "replace-members-after",
         "leave-slow-disk-after",
+        "scrub-interval",
     ] {
         if settings.duration(flag) < 0 {
             let given = duration::format_nanos(settings.duration(flag));

@@ -16,8 +16,7 @@ pub(crate) enum Section {
     Features,
     /// Quorate-only flags for continuous backup.
     Backup,
-    /// Quorate-only flags that make the leader promote learners, replace unreachable voters or
-    /// transfer leadership automatically.
+    /// Quorate-only flags for automatic membership changes, leadership transfers and repair.
     Policies,
     Unsafe,
     Meta,
@@ -248,6 +247,8 @@ pub(crate) const FLAGS: &[Flag] = &[
     flag(Policies, "promote-learners-after", Duration, "0s", Works, "Promote a learner to voter once it has been in sync with the leader for this long (0 to disable)."),
     flag(Policies, "replace-members-after", Duration, "0s", Works, "Replace a voter with an in-sync learner once the voter has been unreachable for this long (0 to disable)."),
     flag(Policies, "leave-slow-disk-after", Duration, "0s", Works, "Transfer leadership when an entry has waited this long for the leader's disk (0 to disable)."),
+    flag(Policies, "auto-rejoin", Bool, "false", Works, "If this member's data is missing, diverged or damaged beyond repair, rejoin the cluster under a new ID and copy the data from the leader. A new cluster then forms only once all initial members have started."),
+    flag(Policies, "scrub-interval", Duration, "10m0s", Works, "Longest pause between background verifications of the checkpoint and WAL (0 to disable)."),
 
     flag(Unsafe, "unsafe-no-fsync", Bool, "false", Works, "Disable fsync. A power loss can then lose acknowledged writes or all data."),
     flag(Unsafe, "force-new-cluster", Bool, "false", Works, "Start a new single-member cluster from this member's data, removing all other members."),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use quorate_etcd_cli::go::duration;
 use serde_json::Value as Json;
 
+use super::repair::Repair;
 use super::settings::{Settings, Value};
 
 /// The names of the flags that [`LoggedFlags`] stores.
@@ -32,14 +33,21 @@ const LOGGED_FLAGS: [&str; 18] = [
 
 /// The configured or default values of the flags that are logged at startup, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LoggedFlags(BTreeMap<&'static str, Json>);
+pub struct LoggedFlags {
+    values: BTreeMap<&'static str, Json>,
+    /// These settings live here because `Config` is a released struct that cannot gain fields.
+    pub(super) repair: Repair,
+}
 
 impl LoggedFlags {
     pub(super) fn new(settings: &Settings) -> Self {
         let values = LOGGED_FLAGS
             .into_iter()
             .map(|flag| (flag, json(settings.value(flag))));
-        Self(values.collect())
+        Self {
+            values: values.collect(),
+            repair: Repair::new(settings),
+        }
     }
 
     /// Returns the value of `--flag`.
@@ -47,7 +55,7 @@ impl LoggedFlags {
     /// # Panics
     /// Panics if `flag` is not one of the logged flags.
     pub fn get(&self, flag: &str) -> Json {
-        self.0[flag].clone()
+        self.values[flag].clone()
     }
 }
 

@@ -9,6 +9,7 @@ use quorate_etcd_cli::go::duration;
 use quorate_net::peer::limits;
 
 use super::checks::{self, Origin};
+use super::repair::Repair;
 use super::settings::Settings;
 #[cfg(not(madsim))]
 use super::{Backups, Security, Tracing};
@@ -279,6 +280,11 @@ impl Config {
                     .with("given-cost", cost),
             ),
         }
+    }
+
+    /// Returns the settings of self-repair.
+    pub(crate) fn repair(&self) -> Repair {
+        self.announced.repair
     }
 
     /// Returns `--election-timeout`, rounded down to a whole number of heartbeat intervals.

@@ -28,6 +28,7 @@ mod logged_flags;
 mod logging;
 mod member;
 mod notice;
+mod repair;
 #[cfg(not(madsim))]
 mod security;
 mod settings;

@@ -16,6 +16,7 @@ mod mappings;
 pub(crate) mod sigbus;
 pub(crate) mod space;
 mod truncation;
+mod uncached;
 mod zeros;
 
 use std::fs::{File, OpenOptions, TryLockError};
@@ -234,13 +235,25 @@ impl Disk for MmapDisk {
         Ok(mapped.into_content(|| {}))
     }
 
+    fn read_uncached(
+        &mut self,
+        path: &str,
+        offset: u64,
+        length: usize,
+    ) -> Result<Bytes, DiskError> {
+        let file =
+            uncached::open(&self.full_path(path)).map_err(|error| failed("open", path, &error))?;
+        uncached::read(&file, offset, length).map_err(|error| failed("read", path, &error))
+    }
+
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let database = (to == DATABASE)
             .then(|| self.lock_new_database(from))
             .transpose()?;
         std::fs::rename(self.full_path(from), self.full_path(to))
             .map_err(|error| failed("rename", from, &error))?;
-        if database.is_some() {
+        // A file that is set aside must not stay open, or deleting it would free no space.
+        if database.is_some() || from == DATABASE {
             let locks = self.locks.database.lock();
             let mut locks = locks.unwrap_or_else(PoisonError::into_inner);
             if let Some(replaced) = std::mem::replace(&mut *locks, database) {

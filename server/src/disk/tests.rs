@@ -452,7 +452,7 @@ fn file_backed_value_survives_unlinking_its_file() {
 }
 
 #[test]
-#[should_panic(expected = "member/snap/db: the value of revision 2 has changed on the disk")]
+#[should_panic(expected = "value of revision 2 has changed on the disk")]
 fn corrupt_file_backed_value_panics() {
     let (_directory, mut disk) = disk();
     let view = recover_with_value(&mut disk, &[7; 5_000]);

@@ -20,14 +20,15 @@ use quorate_core::boundary::{Input, Output};
 use quorate_core::member::version::major_minor;
 use quorate_core::node::{Node, ProposalBatcher, Status};
 use quorate_core::policy::Decision;
+use quorate_core::repair::{FileDamage, is_rejoining_voter};
 use quorate_core::replica;
 use quorate_core::types::Time;
 use tracing::{error, info, warn};
 
-use super::checkpointer;
 use super::inline::InlinePolicy;
 use super::peers::PeerOutbox;
 use super::tickets::slot_of;
+use super::{checkpointer, repair};
 use crate::clock::{Clock, stopwatch};
 use crate::config::ETCD_VERSION;
 use crate::corruption_check::{self, HashQuery};
@@ -71,6 +72,8 @@ pub(crate) struct Consensus {
     outputs: Vec<Output>,
     store_advanced: bool,
     published: Status,
+    /// The unrepaired damage that has been logged.
+    damage: Vec<FileDamage>,
 }
 
 impl Worker for Consensus {
@@ -145,6 +148,7 @@ impl Consensus {
             outputs: Vec::new(),
             store_advanced: false,
             published,
+            damage: Vec::new(),
         }
     }
 
@@ -162,8 +166,10 @@ impl Consensus {
         for input in inputs.drain(..) {
             self.node.handle(now, input);
         }
+        repair::run_commands(&mut self.node, now, &self.state);
         let mut outputs = std::mem::take(&mut self.outputs);
         self.node.flush(&mut outputs);
+        repair::report_damage(&self.node, &mut self.damage, &self.state);
         self.apply_token_changes(&mut outputs);
         self.publish();
         self.record_metrics();
@@ -197,6 +203,11 @@ impl Consensus {
                 log_leader(&self.published, &status);
             }
             log_versions(&self.published, &status);
+            // A restart replays the promotion before the member is published.
+            let is_promoted = self.published.is_learner && !status.is_learner;
+            if is_promoted && status.is_published && is_rejoining_voter(self.state.member) {
+                info!("finished rejoining; this member is a voter again");
+            }
             self.state.publish(status.clone());
             self.published = status;
         }
@@ -271,6 +282,9 @@ impl Consensus {
             Output::Peers(peers) => self.sinks.peers.update(peers),
             Output::Stop(reason) => {
                 error!(reason = %reason, "stopping the member");
+                if let Some(cause) = self.node.lost_state() {
+                    self.state.repair.lost_state.get_or_init(|| cause.clone());
+                }
                 // The send fails only if the main thread is gone, in which case the process is
                 // already exiting.
                 let _ = self.sinks.stop.send(reason);

@@ -7,6 +7,8 @@ pub(crate) mod consensus;
 pub(crate) mod incremental_sync;
 mod inline;
 pub(crate) mod peers;
+mod repair;
+pub(crate) mod scrubber;
 mod segments;
 pub(crate) mod snapshots;
 #[cfg(all(test, not(madsim)))]

@@ -21,7 +21,7 @@ use crate::host::{self, SharedDisk, Worker};
 use crate::log::lines;
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
-use crate::state::ServerState;
+use crate::state::{Finding, ServerState};
 
 /// An fsync that takes longer than this is logged.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
@@ -73,6 +73,7 @@ impl<D: SharedDisk> WalWriter<D> {
     ) -> Self {
         replica.set_stopwatch(stopwatch);
         replica.defer_purges();
+        report_damage(&mut replica, &state);
         Self {
             replica,
             inbox,
@@ -104,6 +105,7 @@ impl<D: SharedDisk> WalWriter<D> {
         syncs.inspect(|syncs| syncs.end(stopwatch()));
         self.report_batch();
         self.inbox.append(&mut self.completions);
+        report_damage(&mut self.replica, &self.state);
         for copied in self.replica.take_copied() {
             // The send fails if the backup has already stopped.
             let _ = self.copies.send(copied);
@@ -157,6 +159,12 @@ impl<D: SharedDisk> WalWriter<D> {
         {
             self.segments.preallocate(request);
         }
+    }
+}
+
+fn report_damage<D: SharedDisk>(replica: &mut Replica<D>, state: &ServerState) {
+    for damage in replica.take_damage() {
+        state.repair.findings.push(Finding::File(damage));
     }
 }
 

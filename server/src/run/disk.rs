@@ -44,9 +44,11 @@ pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk,
     replica::prepare(&mut disk).map_err(to_start_error)?;
     if let Some(path) = &config.dedicated_wal_dir {
         let options = wal_options(config, Tuning::default())?;
-        open_wal_directory(&mut disk, &options).map_err(|error| StartError::DataDirectory {
-            path: config.data_dir.clone(),
-            error: format!("--wal-dir {}: {error}", path.display()),
+        open_wal_directory(&mut disk, &options, config.repair().auto_rejoin).map_err(|error| {
+            StartError::DataDirectory {
+                path: config.data_dir.clone(),
+                error: format!("--wal-dir {}: {error}", path.display()),
+            }
         })?;
     }
     Ok(disk)
@@ -54,7 +56,11 @@ pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk,
 
 /// Creates and locks the directory that `--wal-dir` names.
 #[cfg(not(madsim))]
-fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(), String> {
+fn open_wal_directory(
+    disk: &mut MmapDisk,
+    options: &wal::Options,
+    auto_rejoin: bool,
+) -> Result<(), String> {
     let has_wal = |options| wal::exists(disk, options).map_err(|error| error.to_string());
     let default = wal::Options::default();
     // Check that the WAL is not simply somewhere else. Otherwise, a mistyped `--wal-dir` or an
@@ -67,7 +73,7 @@ fn open_wal_directory(disk: &mut MmapDisk, options: &wal::Options) -> Result<(),
                 disk.root().join(&default.directory).display()
             ));
         }
-        if disk.root().join(checkpoint::DATABASE).exists() {
+        if !auto_rejoin && disk.root().join(checkpoint::DATABASE).exists() {
             return Err(format!(
                 "the directory holds no WAL, but {} exists; check that the path is correct and \
                  that its volume is mounted",

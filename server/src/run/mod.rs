@@ -16,7 +16,10 @@ mod startup_server;
 use std::sync::Arc;
 
 use quorate_core::node::REMOVED;
+use quorate_core::rejoin::Journal;
+use quorate_core::repair::REMEDY;
 use quorate_core::wal;
+use quorate_net::peer::TransportConfig;
 use quorate_net::rt::JoinSet;
 use tokio::sync::mpsc;
 use tracing::warn;
@@ -26,7 +29,7 @@ use self::disk::wal_options;
 use self::listeners::Listeners;
 #[cfg(not(madsim))]
 use self::startup_server::StartupServer;
-use crate::bootstrap::{self, BootstrapError};
+use crate::bootstrap::{self, BootstrapError, BootstrapState, Outcome};
 use crate::config::Config;
 use crate::corruption_check;
 use crate::host::SharedDisk;
@@ -40,9 +43,9 @@ use crate::peer_security;
 use crate::shutdown::{self, Signals};
 pub use crate::start_error::StartError;
 use crate::state::ServerState;
-use crate::vitals::Phase;
 #[cfg(not(madsim))]
 use crate::vitals::Watchdog;
+use crate::vitals::{Phase, StartupProgress};
 #[cfg(not(madsim))]
 use crate::{certificates, client_security};
 
@@ -89,7 +92,7 @@ where
 async fn run_on<D: SharedDisk>(
     launch: LaunchContext<'_>,
     tuning: Tuning,
-    disk: D,
+    mut disk: D,
     listeners: Listeners,
 ) -> Result<(), StartError> {
     let config = launch.config;
@@ -121,7 +124,7 @@ async fn run_on<D: SharedDisk>(
     let transport = peer_security::transport_config(config)?;
     lines::starting(config, initialized);
     let initial_state = tokio::select! {
-        bootstrapped = bootstrap::open_or_create(config, &transport, disk.clone(), wal_settings, start) => bootstrapped?,
+        state = initial_state(config, &transport, &listeners, (disk.clone(), wal_settings), start) => state?,
         // Handle shutdown signals during bootstrap, because bootstrap might wait forever for the
         // other initial members.
         name = signals.next() => {
@@ -136,7 +139,13 @@ async fn run_on<D: SharedDisk>(
         let checked =
             corruption_check::initial_check(config, &transport, metadata, &initial_state.recovered)
                 .await;
-        checked.map_err(StartError::Inconsistent)?;
+        match checked {
+            Err((_, Some(cause))) if config.repair().auto_rejoin => {
+                Journal::condemn(&mut disk, cause.clone()).map_err(BootstrapError::from)?;
+                return Err(StartError::Stopped(format!("{cause}. {REMEDY}")));
+            }
+            checked => checked.map_err(|(reason, _)| StartError::Inconsistent(reason))?,
+        }
     }
 
     let (stop_sender, mut stop_receiver) = mpsc::unbounded_channel();
@@ -147,7 +156,7 @@ async fn run_on<D: SharedDisk>(
             ..launch.clone()
         },
         tuning,
-        disk,
+        disk.clone(),
         initial_state,
         PeerNetwork {
             transport,
@@ -215,7 +224,6 @@ async fn run_on<D: SharedDisk>(
         member.flush_backup().await;
         shutdown::prepare_to_stop(&member.event_loop).await;
     }
-    #[cfg(not(madsim))]
     let state = Arc::clone(member.event_loop.state());
     member.close().await;
     #[cfg(not(madsim))]
@@ -223,7 +231,36 @@ async fn run_on<D: SharedDisk>(
         spans.close();
     }
     lines::closed(config);
+    if let Some(cause) = state
+        .repair
+        .lost_state
+        .get()
+        .filter(|_| config.repair().auto_rejoin)
+    {
+        Journal::condemn(&mut disk, cause.clone()).map_err(BootstrapError::from)?;
+    }
     failure.map_or(Ok(()), Err)
+}
+
+/// Recovers the member, bootstraps it, or lets it rejoin its cluster.
+#[cfg_attr(madsim, expect(unused_variables, reason = "rejoins need real sockets"))]
+async fn initial_state<D: SharedDisk>(
+    config: &Config,
+    transport: &TransportConfig,
+    listeners: &Listeners,
+    (disk, log): (D, wal::Options),
+    progress: &StartupProgress,
+) -> Result<BootstrapState<D>, StartError> {
+    match bootstrap::open_or_create(config, transport, disk.clone(), log.clone(), progress).await? {
+        Outcome::Ready(state) => Ok(*state),
+        #[cfg(not(madsim))]
+        Outcome::Rejoin(journal) => {
+            progress.enter(Phase::Others);
+            bootstrap::rejoin(config, transport, &listeners.peers, (disk, log), journal).await
+        }
+        #[cfg(madsim)]
+        Outcome::Rejoin(journal) => Err(StartError::Stopped(journal.cause().to_string())),
+    }
 }
 
 /// Waits until the cluster knows this member's name and client URLs.

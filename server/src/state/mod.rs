@@ -7,6 +7,7 @@
 
 mod headers;
 mod limits;
+mod repair;
 pub(crate) mod transfers;
 mod watch_counts;
 
@@ -22,6 +23,8 @@ use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::headers::{is_v38_client, with_client_version};
 pub use self::limits::Limits;
+use self::repair::RepairChannels;
+pub(crate) use self::repair::{Command, Finding};
 use self::transfers::{SnapshotStream, Transfers};
 pub use self::watch_counts::WatchCounts;
 pub(crate) use self::watch_counts::WatchGauges;
@@ -58,6 +61,7 @@ pub struct ServerState {
     /// Whether a peer has reported that this member was removed from the cluster. The report can
     /// arrive before the removal appears in the local Raft log.
     pub(crate) is_removed: watch::Sender<bool>,
+    pub(crate) repair: RepairChannels,
     /// The exporter of RPC trace spans, if distributed tracing is enabled.
     pub spans: Option<CallTracer>,
     status: watch::Sender<Arc<Status>>,
@@ -112,6 +116,7 @@ impl ServerState {
             backup_permit: Arc::new(Semaphore::new(1)),
             snapshot_transfers: Transfers::default(),
             is_removed: watch::Sender::new(false),
+            repair: RepairChannels::default(),
             spans: None,
             status: watch::Sender::new(Arc::new(status.clone())),
             leader_sender: watch::Sender::new(status.leader),

@@ -10,6 +10,7 @@
 
 pub(crate) mod cpu;
 mod memory;
+mod repair;
 mod start;
 mod syncs;
 #[cfg(not(madsim))]
@@ -18,6 +19,7 @@ mod watchdog;
 use std::sync::{Mutex, PoisonError};
 
 pub use self::cpu::CpuWaits;
+pub(crate) use self::repair::Repair;
 pub use self::start::{Activity, Phase, STARTUP_STALL_TIMEOUT, StartupProgress};
 pub use self::syncs::SyncLatency;
 #[cfg(not(madsim))]
@@ -37,6 +39,7 @@ pub struct Vitals {
     /// The CPU scheduling delay of the latency-critical threads.
     pub waits: CpuWaits,
     pub(crate) memory: memory::Memory,
+    pub(crate) repair: Repair,
     certificates: Mutex<Vec<Certificate>>,
 }
 

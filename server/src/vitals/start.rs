@@ -134,7 +134,10 @@ impl StartupProgress {
     }
 
     fn enter_at(&self, phase: Phase, now: Duration) {
-        self.phases().started.push((phase, now));
+        let started = &mut self.phases().started;
+        if started.last().is_none_or(|(last, _)| *last != phase) {
+            started.push((phase, now));
+        }
     }
 
     fn durations_at(&self, now: Duration) -> Vec<(Phase, Duration)> {

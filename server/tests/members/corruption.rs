@@ -18,7 +18,7 @@ const CORRUPT: &str = "etcdserver: corrupt cluster";
 
 /// Changes the newest value in a stopped member's checkpoint. The rewritten checkpoint is
 /// well-formed, so only a comparison with peers can detect the change.
-fn corrupt_newest_value(member: &Member) {
+pub(crate) fn corrupt_newest_value(member: &Member) {
     let mut disk = MmapDisk::open(&member.data_dir).unwrap();
     let db_file = disk.open(DATABASE).unwrap();
     let db_file = db_file.read().unwrap();

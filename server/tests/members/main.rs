@@ -34,6 +34,7 @@ mod profiles;
 mod proxy;
 mod quota;
 mod raft_entries;
+mod rejoin;
 mod slow_readers;
 mod snapshots;
 mod sockets;

@@ -16,7 +16,7 @@ fn tls_cluster(size: usize) -> Cluster {
 }
 
 /// Configures mutual peer TLS on `member`, with the certificate `name` issued by `ca`.
-fn with_mutual_tls(member: Member, ca: &CertificateAuthority, name: &str) -> Member {
+pub(crate) fn with_mutual_tls(member: Member, ca: &CertificateAuthority, name: &str) -> Member {
     member
         .with_flag("--peer-cert-file", ca.path(&format!("{name}.pem")))
         .with_flag("--peer-key-file", ca.path(&format!("{name}.key")))
@@ -26,7 +26,7 @@ fn with_mutual_tls(member: Member, ca: &CertificateAuthority, name: &str) -> Mem
 
 /// Configures a cluster whose peers use mutual TLS. The cluster has one member for each certificate
 /// name in `names`.
-fn mutual_tls_cluster(ca: &CertificateAuthority, names: &[&str]) -> Cluster {
+pub(crate) fn mutual_tls_cluster(ca: &CertificateAuthority, names: &[&str]) -> Cluster {
     let mut names = names.iter();
     tls_cluster(names.len()).map(|member| with_mutual_tls(member, ca, names.next().unwrap()))
 }

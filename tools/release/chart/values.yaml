@@ -35,6 +35,9 @@ allowPeerUrlChange: false
 # Defaults to "new" on install and "existing" on upgrade.
 initialClusterState: ""
 initialClusterToken: etcd-cluster-k8s
+# Lets a member whose volume is lost or damaged rejoin the cluster by itself. A new cluster then forms only once all
+# of its pods have started.
+autoRejoin: true
 
 auth:
   rbac:

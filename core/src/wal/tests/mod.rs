@@ -1,5 +1,6 @@
 //! End-to-end WAL tests on an in-memory disk with fault injection.
 
+mod covered;
 mod crash;
 mod damage;
 mod directory;

@@ -68,7 +68,7 @@ impl Finding {
     }
 }
 
-fn finding(problem: impl Into<String>, remedy: impl Into<String>) -> Finding {
+pub(super) fn finding(problem: impl Into<String>, remedy: impl Into<String>) -> Finding {
     Finding {
         problem: problem.into(),
         remedy: remedy.into(),
@@ -113,8 +113,8 @@ pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
             let corrupt = finding(
                 format!("data corruption (alarm CORRUPT): {}", error.trim()),
                 "run `quoratectl endpoint hashkv --cluster` to find the member whose hash \
-                 differs; replace it (`member remove`, then `member add` with an empty data \
-                 directory), then run `quoratectl alarm disarm`",
+                 differs; restart it with --auto-rejoin, or replace it (`member remove`, then \
+                 `member add` with an empty data directory) and run `quoratectl alarm disarm`",
             );
             findings.push(corrupt.critical());
         }

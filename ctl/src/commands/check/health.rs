@@ -3,11 +3,12 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use quorate_net::client::Client;
+use quorate_net::client::{Client, is_rejoining};
 use quorate_proto::etcdserverpb as pb;
 use serde::Serialize;
 
 use super::diagnosis::{self, Finding, MemberState};
+use super::repair;
 use crate::commands::endpoint;
 use crate::failure::{Failure, describe_error};
 use crate::globals::{CallTimeout, Context};
@@ -32,6 +33,7 @@ struct Problem {
 /// the reason.
 pub(in crate::commands) struct Member {
     pub(super) id: u64,
+    is_rejoining: bool,
     pub(in crate::commands) name: String,
     pub(in crate::commands) client: Result<Client, String>,
 }
@@ -47,13 +49,12 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let session = context.open(CallTimeout::FromFlag).await?;
     let members = members(&session.client).await?;
     let states = join_all(members.iter().map(fetch_state)).await;
-    let statuses = states.iter().flatten().map(|state| &state.status);
-    let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
+    let reachable: Vec<_> = states.iter().flatten().collect();
     let now = unix_now();
     let report: Vec<_> = members
         .iter()
         .zip(&states)
-        .map(|(member, state)| diagnose(member, state, committed, now))
+        .map(|(member, state)| diagnose(member, state, &reachable, now))
         .collect();
     session.printer.report(&report, || format_report(&report))?;
     Failure::silent_if(report.iter().any(|member| !member.problems.is_empty()))
@@ -94,6 +95,7 @@ pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>,
         };
         Member {
             id: member.id,
+            is_rejoining: is_rejoining(&member),
             name: member.name,
             client: found,
         }
@@ -126,9 +128,16 @@ pub(super) async fn fetch_state(member: &Member) -> Result<MemberState, String> 
 fn diagnose(
     member: &Member,
     state: &Result<MemberState, String>,
-    committed: u64,
+    reachable: &[&MemberState],
     now: i64,
 ) -> MemberHealth {
+    let committed = reachable
+        .iter()
+        .map(|it| it.status.raft_index)
+        .max()
+        .unwrap_or(0);
+    let identity = (member.name.as_str(), member.is_rejoining);
+    let rejoin = repair::check_rejoin(identity, state.as_ref().ok(), reachable);
     let (role, findings) = match state {
         Ok(state) => {
             let role = match &state.status {
@@ -136,12 +145,14 @@ fn diagnose(
                 status if status.is_learner => "learner",
                 _ => "follower",
             };
-            (role, diagnosis::diagnose_member(state, committed, now))
+            let mut findings = Vec::from_iter(rejoin.into_iter().chain(repair::check_files(state)));
+            findings.extend(diagnosis::diagnose_member(state, committed, now));
+            (role, findings)
         }
-        Err(error) => (
-            "unknown",
-            vec![diagnosis::diagnose_unreachable(error, member.id)],
-        ),
+        Err(error) => {
+            let unreachable = || diagnosis::diagnose_unreachable(error, member.id);
+            ("unknown", vec![rejoin.unwrap_or_else(unreachable)])
+        }
     };
     let problem = |finding: Finding| Problem {
         cause: finding.problem,

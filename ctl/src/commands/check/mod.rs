@@ -13,6 +13,7 @@ mod metrics;
 mod migration;
 mod perf;
 mod progress;
+mod repair;
 mod writers;
 
 use std::ffi::OsString;

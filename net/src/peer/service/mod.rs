@@ -7,6 +7,7 @@
 //! GET  /raft/probing            health probe
 //! GET  /members, /members/hashkv, /version, /downgrade/enabled    queries
 //! POST /leases, /leases/internal, /members/promote/ID             forwarded client requests
+//! POST /members/rejoin          asks for a place in the cluster; Quorate only
 //! ```
 //!
 //! This server only validates requests. It then passes them to the rest of the member, either as
@@ -16,12 +17,13 @@
 //! etcd member exits when it receives 403 or 410. The server therefore returns these codes only if
 //! the sender was removed from the cluster, or if a message is addressed to another member.
 
+mod accept;
 mod leases;
 mod queries;
 mod raft;
+mod rejoin;
 mod responses;
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -29,27 +31,25 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{Either, Full};
 use hyper::body::Body;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use quorate_core::repair::{PeerState, RejoinRequest};
 use quorate_core::{LeaseId, MemberId, RequestError, Revision};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
-use tracing::debug;
 
+use self::accept::{Acceptor, serve_http};
+pub use self::rejoin::SharedJoiner;
 use self::responses::{error_response, full_response, require_method};
-use super::client::PROMOTE_PATH;
+use super::client::{PROMOTE_PATH, REJOIN_PATH};
 use super::endpoint::Connection;
 use super::identity::X_CLUSTER_ID;
 use super::json::Versions;
-use super::limits::{CONNECTIONS_MAX, IO_TIMEOUT};
+use super::limits::CONNECTIONS_MAX;
 use super::probe;
 use super::security::PeerTls;
 use super::send_queue::SendQueueBody;
 use super::snapshot::IncomingSnapshot;
 use super::transport::Transport;
-use crate::half_close::HalfClose;
-use crate::rt::{ConnectionLimit, JoinSet, Listener, Timer};
+use crate::rt::Listener;
 
 /// The operations of the local member that the peer service depends on.
 pub trait LocalNode: Send + Sync + 'static {
@@ -101,6 +101,11 @@ pub trait LocalNode: Send + Sync + 'static {
 
     /// Performs a linearizable read and returns whether a cluster downgrade is in progress.
     fn downgrade_enabled(&self) -> impl Future<Output = Result<bool, RequestError>> + Send;
+
+    /// Handles the request of a peer that has no usable data. Returns `None` if this member cannot.
+    fn rejoin(&self, _request: RejoinRequest) -> impl Future<Output = Option<PeerState>> + Send {
+        std::future::ready(None)
+    }
 }
 
 /// The body of a peer response: either a complete buffer or a message stream.
@@ -159,57 +164,26 @@ impl<N: LocalNode> Service<N> {
         tls: Option<PeerTls>,
         stop: impl Future<Output = ()>,
     ) {
-        let write_timeout = self.transport.config().write_timeout;
-        let mut stop = std::pin::pin!(stop);
-        let limit = ConnectionLimit::new("peer", self.connections_max);
-        let mut connections = JoinSet::new();
-        loop {
-            let (stream, remote, permit) = tokio::select! {
-                () = &mut stop => return,
-                Some(_) = connections.join_next() => continue,
-                accepted = limit.accept(&listener) => accepted,
-            };
-            if let Err(error) = stream.set_nodelay(true) {
-                debug!(%error, "peer connection closed");
-                continue;
-            }
-            let service = Arc::clone(&self);
-            let tls = tls.clone();
-            connections.spawn(async move {
-                let connection = match tls {
-                    None => Connection::new(stream, write_timeout),
-                    Some(tls) => tls
-                        .accept(stream, remote)
-                        .await
-                        .map(|secured| Connection::from_boxed(secured, write_timeout)),
-                };
-                // `PeerTls::accept` has already logged a failed handshake.
-                if let Ok(connection) = connection {
-                    service.serve_connection(connection).await;
-                }
-                drop(permit);
-            });
+        let acceptor = Acceptor {
+            listener,
+            tls,
+            connections_max: self.connections_max,
+            write_timeout: self.transport.config().write_timeout,
+        };
+        let serve = move |connection| Arc::clone(&self).serve_connection(connection);
+        tokio::select! {
+            () = stop => {}
+            () = acceptor.run(serve) => {}
         }
     }
 
     /// Serves one connection until it closes.
     pub async fn serve_connection(self: Arc<Self>, connection: Connection) {
-        let half_close = HalfClose::default();
-        let handler = service_fn(|request| {
-            let (service, guard) = (Arc::clone(&self), half_close.guard(&request));
-            async move {
-                let _guard = guard;
-                Ok::<_, Infallible>(service.handle(request).await)
-            }
-        });
-        let served = http1::Builder::new()
-            .timer(Timer::new())
-            .header_read_timeout(IO_TIMEOUT)
-            .serve_connection(TokioIo::new(half_close.wrap(connection)), handler)
-            .await;
-        if let Err(error) = served {
-            debug!(%error, "peer connection closed");
-        }
+        let handle = move |request| {
+            let service = Arc::clone(&self);
+            async move { service.handle(request).await }
+        };
+        serve_http(connection, handle).await;
     }
 
     /// Routes one request to its handler and returns the response.
@@ -231,6 +205,7 @@ impl<N: LocalNode> Service<N> {
             "/members" => require_method(&Method::GET, &parts)
                 .unwrap_or_else(|| self.with_cluster_id(self.members())),
             "/members/hashkv" => self.hash_kv(&parts, body).await,
+            REJOIN_PATH => self.rejoin(&parts, body).await,
             "/version" => require_method(&Method::GET, &parts).unwrap_or_else(|| self.version()),
             "/downgrade/enabled" => self.downgrade_enabled(&parts).await,
             "/leases" | "/leases/internal" => self.lease(&parts, body).await,

@@ -64,15 +64,21 @@ impl JsonLines {
             .map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// Removes all complete messages from the buffer and returns a `{"result":...}` line for each.
-    fn take_lines(&mut self) -> Result<Vec<u8>, Status> {
-        let mut lines = Vec::new();
-        while let Some(message) = self.take_message()? {
-            lines.extend_from_slice(b"{\"result\":");
-            write_json(&message, &mut lines)?;
-            lines.extend_from_slice(b"}\n");
-        }
-        Ok(lines)
+    /// Removes the first complete message from the buffer and returns its `{"result":...}` line.
+    fn take_line(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some(message) = self.take_message()? else {
+            return Ok(None);
+        };
+        let mut line = b"{\"result\":".to_vec();
+        write_json(&message, &mut line)?;
+        line.extend_from_slice(b"}\n");
+        Ok(Some(line.into()))
+    }
+
+    /// Ends the stream, and returns its error line unless `status` is OK.
+    fn end(&mut self, status: &Status) -> Option<Bytes> {
+        (self.body, self.buffer) = (None, BytesMut::new());
+        (status.code() != Code::Ok).then(|| error_line(status).into())
     }
 }
 
@@ -80,42 +86,32 @@ impl http_body::Body for JsonLines {
     type Data = Bytes;
     type Error = Status;
 
+    /// Returns one line per frame. As with etcd, each line is then its own HTTP chunk, which clients
+    /// such as `etcd3gw` parse as one JSON document.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        loop {
+        let line = loop {
+            match self.take_line() {
+                Ok(None) => {}
+                Ok(line) => break line,
+                Err(error) => break self.end(&error),
+            }
             let Some(body) = &mut self.body else {
-                return Poll::Ready(None);
+                break None;
             };
-            let final_status = match ready!(Pin::new(body).poll_frame(context)) {
-                None => Some(Status::ok("")),
-                Some(Err(error)) => Some(error),
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(frames) => {
-                        self.buffer.extend_from_slice(&frames);
-                        None
-                    }
-                    Err(frame) => frame
-                        .trailers_ref()
-                        .and_then(Status::from_header_map)
-                        .or(Some(Status::ok(""))),
-                },
-            };
-            let (mut lines, final_status) = match (self.take_lines(), final_status) {
-                (Ok(lines), final_status) => (lines, final_status),
-                (Err(error), _) => (Vec::new(), Some(error)),
-            };
-            if let Some(final_status) = final_status {
-                self.body = None;
-                if final_status.code() != Code::Ok {
-                    lines.extend_from_slice(&error_line(&final_status));
+            match ready!(Pin::new(body).poll_frame(context)).map(|it| it.map(Frame::into_data)) {
+                Some(Ok(Ok(frames))) => self.buffer.extend_from_slice(&frames),
+                Some(Ok(Err(frame))) => {
+                    let status = frame.trailers_ref().and_then(Status::from_header_map);
+                    break self.end(&status.unwrap_or_else(|| Status::ok("")));
                 }
+                Some(Err(error)) => break self.end(&error),
+                None => break self.end(&Status::ok("")),
             }
-            if !lines.is_empty() {
-                return Poll::Ready(Some(Ok(Frame::data(lines.into()))));
-            }
-        }
+        };
+        Poll::Ready(line.map(|line| Ok(Frame::data(line))))
     }
 }
 
@@ -127,4 +123,22 @@ pub(super) fn write_json(message: &DynamicMessage, out: &mut Vec<u8>) -> Result<
     message
         .serialize_with_options(&mut serializer, &options)
         .map_err(|error| Status::internal(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn each_message_is_its_own_frame_even_if_they_arrive_together() {
+        let pool = prost_reflect::DescriptorPool::global();
+        let descriptor = pool.get_message_by_name("google.protobuf.Empty").unwrap();
+        let three_empty_messages = http_body_util::Full::new(Bytes::from_static(&[0; 15]));
+        let mut body = JsonLines::new(descriptor, Body::new(three_empty_messages));
+        let frames = std::iter::from_fn(|| body.frame().now_or_never()?);
+        let lines: Vec<_> = frames.map(|it| it.unwrap().into_data().unwrap()).collect();
+        assert_eq!(lines, ["{\"result\":{}}\n"; 3]);
+    }
 }

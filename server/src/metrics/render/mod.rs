@@ -2,6 +2,7 @@
 //! help text.
 
 mod clients;
+mod repair;
 mod vitals;
 mod work;
 

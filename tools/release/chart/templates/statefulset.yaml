@@ -93,6 +93,9 @@ spec:
             - { name: ETCD_INITIAL_CLUSTER, value: {{ include "quorate.initialCluster" . | quote }} }
             - { name: ETCD_INITIAL_CLUSTER_TOKEN, value: {{ .Values.initialClusterToken | quote }} }
             - { name: ETCD_INITIAL_CLUSTER_STATE, value: {{ include "quorate.initialClusterState" . }} }
+            {{- if ne (toString .Values.autoRejoin) "false" }}
+            - { name: QUORATE_AUTO_REJOIN, value: "true" }
+            {{- end }}
             {{- if eq (include "quorate.pages" .) "metrics" }}
             - { name: ETCD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:{{ $ports.metrics }}" }
             {{- end }}

@@ -125,9 +125,23 @@ fn values_that_the_first_release_lacked_may_be_missing() {
     let values = json!({
         "removedMembers": null,
         "allowPeerUrlChange": null,
+        "autoRejoin": null,
         "auth": {"rbac": {"job": null}},
     });
-    Release::upgrade(&values).unwrap();
+    let release = Release::upgrade(&values).unwrap();
+    assert_eq!(release.variable("QUORATE_AUTO_REJOIN"), Some("true"));
+}
+
+#[test]
+#[ignore = "needs helm: run ci/chart.sh"]
+fn members_rejoin_automatically_unless_that_is_disabled() {
+    for (values, expected) in [
+        (json!({}), Some("true")),
+        (json!({"autoRejoin": false}), None),
+    ] {
+        let release = Release::install(&values).unwrap();
+        assert_eq!(release.variable("QUORATE_AUTO_REJOIN"), expected);
+    }
 }
 
 #[test]

@@ -27,16 +27,18 @@ const IGNORED: [&str; 16] = [
 /// Quorate does not support etcd's legacy discovery flags, and etcd does not support Quorate's own
 /// flags. `force-new-cluster` is removed because it would make the member leave its cluster at
 /// every start.
-const DROPPED_ON_RESTART: [&str; 9] = [
+const DROPPED_ON_RESTART: [&str; 11] = [
     "discovery",
     "discovery-proxy",
     "force-new-cluster",
+    "auto-rejoin",
     "backup-dir",
     "backup-image-interval",
     "backup-retention",
     "leave-slow-disk-after",
     "promote-learners-after",
     "replace-members-after",
+    "scrub-interval",
 ];
 
 /// A flag parsed from a command line.

@@ -1,0 +1,233 @@
+//! Self-repair test: damages one member of a real cluster at a time, under load, and waits until
+//! the cluster has healed without an operator. The client history is checked for linearizability.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use quorate_sim_real::operator as api;
+use quorate_sim_real::server::Server;
+use quorate_testkit::retry::until;
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::filler::{KEY, fill_until};
+use super::step_runner::{LoadOptions, StepRunner};
+use crate::error::Context as _;
+use crate::fleet::Fleet;
+
+const REPAIRED: &str = "repaired a damaged file";
+const REJOINED: &str = "finished rejoining";
+
+/// This many MiB of entries push older ones out of the leader's log cache.
+const LOG_CACHE_MIB: usize = 20;
+/// This many MiB of incompressible values make a member read the oldest ones from its files.
+const RESIDENT_MIB: usize = 48;
+
+/// Options of the `repair` subcommand.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Quorate binary to test.
+    #[arg(long)]
+    server: PathBuf,
+    /// MiB of incompressible data to add before a member loses its data directory.
+    #[arg(long, default_value_t = 0)]
+    data_mib: usize,
+    #[command(flatten)]
+    load: LoadOptions,
+    /// Extra arguments for every member.
+    #[arg(last = true)]
+    extra: Vec<String>,
+}
+
+/// Runs the test. Returns `true` if there was no violation.
+pub(crate) async fn run(options: Options) -> Result<bool, String> {
+    let flags = ["--auto-rejoin", "--quota-backend-bytes=8589934592"].map(String::from);
+    let server = Server::new(&options.server, &[&flags[..], &options.extra].concat())?;
+    let mut runner = StepRunner::start(&options.load, &server, 3, None).await?;
+    let mut random = SmallRng::seed_from_u64(1);
+    runner
+        .step("running leader, damaged checkpoint", leader_checkpoint)
+        .await?;
+    runner
+        .step("running leader, damaged WAL entry", async |it| {
+            leader_wal(it, &mut random).await
+        })
+        .await?;
+    runner
+        .step("stopped, damaged entry in the checkpoint", async |it| {
+            covered_entry(it, &mut random).await
+        })
+        .await?;
+    runner
+        .step("running, damaged file-backed value", async |it| {
+            value(it, &mut random).await
+        })
+        .await?;
+    runner
+        .step("stopped, damaged checkpoint", stopped_checkpoint)
+        .await?;
+
+    put_random(&runner.fleet, options.data_mib, &mut random).await?;
+    let follower = runner.fleet.follower().await?;
+    runner.detach_clients(&follower).await?;
+    let failed_before = runner.failed_requests();
+    runner
+        .step("data directory lost", async |runner| {
+            runner.fleet.lose_disk(&follower)?;
+            start_and_heal(&mut runner.fleet, &follower, REJOINED).await
+        })
+        .await?;
+    let failed = runner.failed_requests() - failed_before;
+    println!("  failed requests on the other members during that rejoin: {failed}");
+    runner.finish().await
+}
+
+async fn leader_checkpoint(runner: &mut StepRunner) -> Result<(), String> {
+    let follower = runner.fleet.follower().await?;
+    runner.fleet.stop(&follower).await?;
+    let leader = runner.fleet.leader().await?;
+    let url = runner.fleet.member(&leader).process.client_url.clone();
+    let index = api::status(&url).await?.raft_index;
+    let is_purged = async |fleet: &Fleet| Ok(fleet.member(&leader).first_wal_index()? > index);
+    fill_until(
+        &runner.fleet,
+        &mut runner.write_log,
+        "purging the WAL",
+        is_purged,
+    )
+    .await?;
+    api::defragment(&url).await?;
+    let repairs = runner.fleet.member(&leader).times_logged(REPAIRED);
+    flip_checkpoint(&runner.fleet, &leader)?;
+    runner.fleet.start(&follower).await?;
+    wait_for_log(&runner.fleet, &leader, REPAIRED, repairs).await
+}
+
+async fn leader_wal(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), String> {
+    let fleet = &mut runner.fleet;
+    let follower = fleet.follower().await?;
+    fleet.stop(&follower).await?;
+    let leader = fleet.leader().await?;
+    // A fresh checkpoint keeps the next one from purging the entry.
+    api::defragment(&fleet.member(&leader).process.client_url).await?;
+    let needle = put_random(fleet, LOG_CACHE_MIB, random).await?;
+    let repairs = fleet.member(&leader).times_logged(REPAIRED);
+    flip_value(fleet, &leader, "member/wal", &needle)?;
+    fleet.start(&follower).await?;
+    wait_for_log(fleet, &leader, REPAIRED, repairs).await
+}
+
+async fn covered_entry(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), String> {
+    let fleet = &mut runner.fleet;
+    let follower = fleet.follower().await?;
+    let url = fleet.member(&follower).process.client_url.clone();
+    let needle = put_random(fleet, 1, random).await?;
+    api::read(&url).await?;
+    fleet.stop(&follower).await?;
+    flip_value(fleet, &follower, "member/wal", &needle)?;
+    start_and_heal(fleet, &follower, REPAIRED).await
+}
+
+async fn value(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), String> {
+    let fleet = &mut runner.fleet;
+    let follower = fleet.follower().await?;
+    let url = fleet.member(&follower).process.client_url.clone();
+    let needle = put_random(fleet, RESIDENT_MIB, random).await?;
+    api::read(&url).await?;
+    // After a restart, the oldest large values are read from the checkpoint.
+    fleet.stop(&follower).await?;
+    fleet.start(&follower).await?;
+    let rejoins = fleet.member(&follower).times_logged(REJOINED);
+    let repairs = fleet.member(&follower).times_logged(REPAIRED);
+    flip_value(fleet, &follower, "member/snap", &needle)?;
+    until("waiting for the scrubber to find the damage", async || {
+        let member = fleet.member(&follower);
+        // The value is in memory for a moment after startup, and local repair then suffices.
+        let is_healed =
+            member.times_logged(REJOINED) > rejoins || member.times_logged(REPAIRED) > repairs;
+        is_healed
+            .then_some(())
+            .ok_or_else(|| "it is not repaired".to_owned())
+    })
+    .await?;
+    fleet.update_ids().await
+}
+
+async fn stopped_checkpoint(runner: &mut StepRunner) -> Result<(), String> {
+    let fleet = &mut runner.fleet;
+    let leader = fleet.leader().await?;
+    fleet.stop(&leader).await?;
+    flip_checkpoint(fleet, &leader)?;
+    start_and_heal(fleet, &leader, REJOINED).await
+}
+
+/// Starts a stopped member, and waits until it has logged `outcome` once more.
+async fn start_and_heal(fleet: &mut Fleet, name: &str, outcome: &str) -> Result<(), String> {
+    let before = fleet.member(name).times_logged(outcome);
+    fleet.start(name).await?;
+    wait_for_log(fleet, name, outcome, before).await?;
+    fleet.update_ids().await
+}
+
+async fn wait_for_log(fleet: &Fleet, name: &str, text: &str, before: usize) -> Result<(), String> {
+    until(&format!("waiting for {name} to log {text:?}"), async || {
+        let is_logged = fleet.member(name).times_logged(text) > before;
+        is_logged
+            .then_some(())
+            .ok_or_else(|| "it has not".to_owned())
+    })
+    .await
+}
+
+/// Writes `count` incompressible values of 1 MiB, and returns the start of the first one.
+async fn put_random(fleet: &Fleet, count: usize, random: &mut SmallRng) -> Result<Vec<u8>, String> {
+    let (mut value, mut needle) = (vec![0; 1 << 20], None);
+    let url = &fleet.urls()[0];
+    for _ in 0..count {
+        random.fill(&mut value[..]);
+        needle.get_or_insert_with(|| value[..32].to_vec());
+        until("writing a large value", async || {
+            api::put(url, KEY, &value).await
+        })
+        .await?;
+    }
+    Ok(needle.unwrap_or_default())
+}
+
+fn flip_checkpoint(fleet: &Fleet, name: &str) -> Result<(), String> {
+    let path = fleet.member(name).process.data_dir.join("member/snap/db");
+    flip(&path, path.metadata().context(path.display())?.len() / 2)
+}
+
+/// Flips a bit in the value that starts with `needle`, in a file of the member's `directory`.
+fn flip_value(fleet: &Fleet, name: &str, directory: &str, needle: &[u8]) -> Result<(), String> {
+    let directory = fleet.member(name).process.data_dir.join(directory);
+    for entry in directory.read_dir().context(directory.display())?.flatten() {
+        let bytes = std::fs::read(entry.path()).unwrap_or_default();
+        if let Some(offset) = bytes
+            .windows(needle.len())
+            .position(|it| it[0] == needle[0] && it == needle)
+        {
+            return flip(&entry.path(), offset as u64 + 1000);
+        }
+    }
+    Err(format!(
+        "no file in {} holds the value",
+        directory.display()
+    ))
+}
+
+fn flip(path: &Path, offset: u64) -> Result<(), String> {
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .open(path)
+        .context(path.display())?;
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset)
+        .context(path.display())?;
+    file.write_all_at(&[byte[0] ^ 1], offset)
+        .context(path.display())
+}
