@@ -99,10 +99,8 @@ async fn leader_checkpoint(runner: &mut StepRunner) -> Result<(), String> {
     )
     .await?;
     api::defragment(&url).await?;
-    let repairs = runner.fleet.member(&leader).times_logged(REPAIRED);
     flip_checkpoint(&runner.fleet, &leader)?;
-    runner.fleet.start(&follower).await?;
-    wait_for_log(&runner.fleet, &leader, REPAIRED, repairs).await
+    catch_up(&mut runner.fleet, &follower, &leader).await
 }
 
 async fn leader_wal(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), String> {
@@ -113,10 +111,19 @@ async fn leader_wal(runner: &mut StepRunner, random: &mut SmallRng) -> Result<()
     // A fresh checkpoint keeps the next one from purging the entry.
     api::defragment(&fleet.member(&leader).process.client_url).await?;
     let needle = put_random(fleet, LOG_CACHE_MIB, random).await?;
-    let repairs = fleet.member(&leader).times_logged(REPAIRED);
     flip_value(fleet, &leader, "member/wal", &needle)?;
-    fleet.start(&follower).await?;
-    wait_for_log(fleet, &leader, REPAIRED, repairs).await
+    catch_up(fleet, &follower, &leader).await
+}
+
+/// Starts a follower that needs the damaged data of `leader`, which must then repair itself.
+async fn catch_up(fleet: &mut Fleet, follower: &str, leader: &str) -> Result<(), String> {
+    let repairs = fleet.member(leader).times_logged(REPAIRED);
+    fleet.start(follower).await?;
+    if fleet.leader().await? != leader {
+        println!("  the leader changed, so nothing may have read the damaged data");
+        return Ok(());
+    }
+    wait_for_log(fleet, leader, REPAIRED, repairs).await
 }
 
 async fn covered_entry(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), String> {
@@ -125,6 +132,7 @@ async fn covered_entry(runner: &mut StepRunner, random: &mut SmallRng) -> Result
     let url = fleet.member(&follower).process.client_url.clone();
     let needle = put_random(fleet, 1, random).await?;
     api::read(&url).await?;
+    api::defragment(&url).await?;
     fleet.stop(&follower).await?;
     flip_value(fleet, &follower, "member/wal", &needle)?;
     start_and_heal(fleet, &follower, REPAIRED).await
@@ -136,6 +144,7 @@ async fn value(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), Str
     let url = fleet.member(&follower).process.client_url.clone();
     let needle = put_random(fleet, RESIDENT_MIB, random).await?;
     api::read(&url).await?;
+    api::defragment(&url).await?;
     // After a restart, the oldest large values are read from the checkpoint.
     fleet.stop(&follower).await?;
     fleet.start(&follower).await?;

@@ -333,3 +333,35 @@ fn entries_for_followers_and_backups_keep_no_segment_mapped() {
     assert_eq!(disk.live_maps(), 0);
     assert_eq!(copied[0].entries, Ok(write(2).entries));
 }
+
+#[test]
+fn read_of_a_damaged_entry_returns_nothing_and_closes_its_segment() {
+    let (disk, mut replica) = new_replica();
+    let run = |replica: &mut Replica<TestDisk>, work| {
+        let mut results = Vec::new();
+        replica.append(&mut vec![work]).unwrap();
+        replica.finish(&mut results).unwrap();
+        results
+    };
+    run(&mut replica, Work::Append(write(2)));
+    let (path, _) = disk.files("member/wal").pop_first().unwrap();
+    disk.clone()
+        .open(&path)
+        .unwrap()
+        .write_at(200, b"?")
+        .unwrap();
+    let results = run(&mut replica, read(1, 2));
+    assert!(matches!(&results[..], [Input::EntriesRead { entries, .. }] if entries.is_empty()));
+    let damage: Vec<_> = replica
+        .take_damage()
+        .into_iter()
+        .map(|it| (it.path, it.data))
+        .collect();
+    assert_eq!(
+        damage,
+        [(path, crate::repair::DamagedData::Segment(Index(3)))]
+    );
+    run(&mut replica, Work::Append(write(4)));
+    let results = run(&mut replica, read(3, 4));
+    assert!(matches!(&results[..], [Input::EntriesRead { entries, .. }] if entries.len() == 2));
+}

@@ -36,9 +36,9 @@ fn member_disk() -> TestDisk {
     while wal.segment_count() < 3 {
         let index = wal.last_index().0 + 1;
         let write = Write {
-            entries: vec![Entry::normal(1, index, vec![7; 150].into())],
+            entries: vec![Entry::normal(5, index, vec![7; 150].into())],
             hard_state: Some(HardState {
-                term: 1,
+                term: 5,
                 vote: 1,
                 commit: index,
             }),

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::closed::ClosedSegment;
 use super::error::WalError;
 use super::frame::{self, ParsedFrame};
-use super::record::{self, Mismatch};
+use super::record::{self, Mismatch, RecordBody};
 use super::scan::find_chain;
 use crate::disk::Disk;
 
@@ -16,6 +16,8 @@ const HEADER_BYTES_MAX: usize = 512;
 #[derive(Debug, Default)]
 pub(crate) struct SegmentVerifier {
     offset: u64,
+    /// The number of frames before `offset`.
+    frames: u64,
     /// The running CRC at `offset`.
     checksum: Option<u32>,
     /// The offset at which the frames end, once it is known. Only zeros may follow.
@@ -51,7 +53,12 @@ impl SegmentVerifier {
             match frame::read(chunk, at) {
                 ParsedFrame::End => self.end = Some(self.offset),
                 ParsedFrame::Frame { record, next } => {
-                    self.checksum = Some(record::decode(chunk.slice(record), self.checksum)?.1);
+                    let (body, checksum) = record::decode(chunk.slice(record), self.checksum)?;
+                    // The checksum does not cover the type, and any data is valid metadata.
+                    if matches!(body, RecordBody::Metadata(_)) != (self.frames == 1) {
+                        return Err(Mismatch::new("metadata only in the header", "another type"));
+                    }
+                    (self.checksum, self.frames) = (Some(checksum), self.frames + 1);
                     (at, self.offset) = (next, start + next as u64);
                 }
                 ParsedFrame::Truncated if at > 0 => return Ok(()),

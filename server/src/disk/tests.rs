@@ -453,7 +453,7 @@ fn file_backed_value_survives_unlinking_its_file() {
 
 #[test]
 #[should_panic(expected = "value of revision 2 has changed on the disk")]
-fn corrupt_file_backed_value_panics() {
+fn corrupt_file_backed_value_fails_the_hash_and_panics_its_reader() {
     let (_directory, mut disk) = disk();
     let view = recover_with_value(&mut disk, &[7; 5_000]);
     let mut file = disk.open(DATABASE).unwrap();
@@ -463,6 +463,13 @@ fn corrupt_file_backed_value_panics() {
         .windows(99)
         .position(|it| it == [7; 99]);
     file.write_at(at.unwrap() as u64 + 50, &[8]).unwrap();
+    let damage = view.find_damaged_value().unwrap();
+    assert_eq!(damage.offset, at.map(|at| at as u64));
+    let hashed = view.hash_kv(quorate_core::Revision(0));
+    assert_eq!(
+        hashed.map_err(|it| it.message() == damage.to_string()),
+        Err(true)
+    );
     view.get(b"key");
 }
 

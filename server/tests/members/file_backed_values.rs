@@ -1,6 +1,9 @@
 //! Tests that a member serves large, incompressible values from its memory-mapped files.
 
-use quorate_testkit::Member;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+
+use quorate_testkit::{Member, assert_contains, requests, wait_until};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -30,4 +33,40 @@ async fn incompressible_values_are_served_from_mapped_files() {
         let found = member.get(&number.to_string()).await.unwrap();
         assert!(found == value_of(number), "value {number}");
     }
+}
+
+#[tokio::test]
+async fn reading_a_damaged_value_stops_the_member_with_a_remedy() {
+    let flags = ["--unsafe-no-fsync", "--scrub-interval=0"];
+    let mut member = Member::single().with_args(&flags).started();
+    let mut value = vec![0_u8; VALUE_BYTES];
+    SmallRng::seed_from_u64(1).fill(&mut value[..]);
+    for number in 0..50 {
+        member.put(&number.to_string(), &value).await;
+    }
+    member.defragment().await;
+    let path = member.data_dir.join("member/snap/db");
+    let file = File::options().read(true).write(true).open(path).unwrap();
+    // The checkpoint holds the values in order, with little in between.
+    let flip = |number: u64| {
+        let (offset, mut byte) = ((2 * number + 1) * VALUE_BYTES as u64 / 2, [0]);
+        file.read_exact_at(&mut byte, offset).unwrap();
+        file.write_all_at(&[!byte[0]], offset).unwrap();
+    };
+    // The oldest values move to the file in the background, except for one that is flipped just
+    // then. A value that is still in memory must read correctly.
+    let mut numbers = (0..8).cycle();
+    wait_until("the member reads a value from the file", async || {
+        let number = numbers.next().unwrap();
+        flip(number);
+        let read = member.kv().range(requests::get(&number.to_string())).await;
+        flip(number);
+        read.map(|it| assert!(it.into_inner().kvs[0].value == value))
+            .is_err()
+    })
+    .await;
+    let (status, log) = member.wait_exit();
+    assert_eq!(status.code(), Some(1), "{log}");
+    assert_contains(&log, "member/snap/db is damaged at offset");
+    assert_contains(&log, "restore a backup");
 }

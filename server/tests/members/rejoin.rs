@@ -256,7 +256,7 @@ async fn scrubber_repairs_the_checkpoint_of_a_running_member() {
     file.write_all_at(b"?", 10_000).unwrap();
     member.wait_for_log("repaired a damaged file");
     assert!(member.has_logged("member/snap/db is damaged at offset 10000"));
-    let metrics = http::get(&member.client_address(), "/metrics").body;
+    let metrics = http::get(&member.client_address(), "/metrics").text;
     assert_contains(&metrics, "quorate_repair_files_total 1\n");
     member.kill();
     member.start();

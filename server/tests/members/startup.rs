@@ -23,7 +23,8 @@ fn checkpoint_without_a_wal_fails_startup() {
 #[test]
 fn corrupt_wal_is_reported_by_name_and_not_modified() {
     let mut member = Member::single().started();
-    member.terminate();
+    // A graceful stop would write a checkpoint, which makes the damaged record obsolete.
+    member.kill();
     let name = "member/wal/0000000000000000-0000000000000000.wal";
     let path = member.data_dir.join(name);
     let mut bytes = std::fs::read(&path).unwrap();

@@ -42,7 +42,8 @@ fn is_skipped(disk: &TestDisk, path: &str, range: Range<usize>, damage: fn(&mut 
     let files = disk.files("member/wal");
     match recover_skipping_covered_damage(disk.clone(), options(4096)) {
         Ok((found, Some(skipped))) => {
-            assert_eq!(skipped.path, path);
+            // A lost tail shows only in the CRC record of the next segment.
+            assert!(skipped.path.as_str() >= path);
             assert_eq!(found.hard_state, intact.hard_state, "{path} {range:?}");
             assert_eq!(found.entries, intact.entries, "{path} {range:?}");
             assert_eq!(found.snapshots.last(), intact.snapshots.last());

@@ -209,7 +209,7 @@ fn corruption_error_names_file_offset_and_remedy() {
         " at offset ",
         "expected checksum ",
         "No file was modified",
-        "remove this member",
+        "quoratectl member remove",
     ] {
         assert!(error.contains(part), "{part}: {error}");
     }

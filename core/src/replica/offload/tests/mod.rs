@@ -301,7 +301,7 @@ fn values_stay_in_memory_if_their_segments_are_deleted() {
 
 #[test]
 #[should_panic(
-    expected = "member/wal/0000000000000000-0000000000000000.wal: the value of revision 2"
+    expected = "member/wal/0000000000000000-0000000000000000.wal is damaged: the 3000-byte value"
 )]
 fn corrupt_file_backed_value_panics_with_its_path() {
     let mut member = Member::new();
