@@ -12,14 +12,14 @@ pub(super) fn check_files(state: &MemberState) -> Option<Finding> {
     if metrics.value("quorate_repair_damaged_value", "")? > 0.0 {
         return Some(finding(
             "damaged value: this member will exit when it needs the value",
-            "the member's log names the file; restore a backup, and replace the disk",
+            "the log names the file; restore a backup, and replace the disk",
         ));
     }
     let files = metrics.value("quorate_repair_damaged_files", "")?;
     (files > 0.0).then(|| {
         finding(
             format!("damaged files: {files} not yet replaced with a new checkpoint"),
-            "wait; if the repair does not finish, check the member's log and free disk space",
+            "wait; if the repair does not finish, check the log and free disk space",
         )
     })
 }
@@ -32,16 +32,16 @@ pub(super) fn check_rejoin(
     all: &[&MemberState],
 ) -> Option<Finding> {
     let problem = match (waiting(name, all), own) {
-        (Some(_), Some(_)) => {
+        (Some((_, true)), Some(_)) => {
             return Some(finding(
-                "duplicate process: another process with this member's name asks to replace it",
+                "duplicate process: another process with this name asks to replace it",
                 "stop the other process; the leader keeps refusing it",
             ));
         }
         (Some((cause, true)), None) => {
             return Some(finding(
                 format!("cannot rejoin: its data is {cause}, and the leader refuses to replace it"),
-                "the member's log gives the reason and the command to run",
+                "its log gives the reason and the command to run",
             ));
         }
         (Some((cause, false)), None) => {
@@ -49,7 +49,8 @@ pub(super) fn check_rejoin(
         }
         _ if !is_rejoining_learner => return None,
         (None, None) => "step 2 of 3: it is copying the data from the leader".to_owned(),
-        (None, Some(own)) => {
+        // The leader may have reported a request before it admitted the member.
+        (_, Some(own)) => {
             let committed = all.iter().map(|it| it.status.raft_index).max()?;
             let lag = committed.saturating_sub(own.status.raft_applied_index);
             format!("step 3 of 3: it has {lag} entries to apply before it becomes a voter")
@@ -123,6 +124,7 @@ mod tests {
         assert!(problem(("b", true), Some(&learner), &idle).contains("50 entries"));
         assert!(problem(("b", false), None, &refusing).starts_with("cannot rejoin"));
         assert!(problem(("b", false), Some(&idle), &refusing).starts_with("duplicate process"));
+        assert_eq!(problem(("b", false), Some(&idle), &waiting), "");
         assert_eq!(problem(("c", false), None, &waiting), "");
         assert_eq!(problem(("b", false), Some(&idle), &idle), "");
     }
