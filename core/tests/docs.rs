@@ -34,6 +34,8 @@ fn manual() -> Vec<PathBuf> {
 fn all_pages() -> Vec<PathBuf> {
     let others = [
         "CHANGELOG.md",
+        "bench/README.md",
+        "lib/backup/README.md",
         "CONTRIBUTING.md",
         "SECURITY.md",
         "scenarios/README.md",

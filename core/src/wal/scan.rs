@@ -4,10 +4,10 @@
 //! This module classifies each frame as valid, end of data, torn write or corruption.
 
 use bytes::Bytes;
-use prost::Message as _;
 use quorate_proto::raftpb::{Entry, HardState};
 use quorate_proto::walpb;
 
+use super::chain::find_chain;
 use super::error::{Damage, WalError};
 use super::frame::{self, ParsedFrame, ZEROS};
 use super::log::{EntryIndex, Misplaced, Position};
@@ -65,16 +65,6 @@ pub(super) struct Skipped {
     pub(super) has_hard_state: bool,
     /// No entry at or after this index was skipped, except for entries that were later overwritten.
     pub(super) complete_from: Index,
-}
-
-/// A place at which valid records continue.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Chain {
-    /// The offset of the frame whose stored CRC validates the record that follows it.
-    pub(super) after: usize,
-    /// The offset of that next record, and the running CRC before it.
-    start: usize,
-    pub(super) checksum: u32,
 }
 
 /// A WAL snapshot record that is ahead of the Raft log or conflicts with it. The record takes
@@ -477,27 +467,6 @@ fn classify_end(
         mismatch.expected, mismatch.found
     ));
     Ok(Tail { length, torn })
-}
-
-/// Searches from offset `from` for a frame whose stored CRC validates the next record. The frame's
-/// own data can be damaged.
-pub(super) fn find_chain(bytes: &Bytes, from: usize) -> Option<Chain> {
-    let frame_at = |offset| match frame::read(bytes, offset) {
-        ParsedFrame::Frame { record, next } => Some((bytes.slice(record), next)),
-        _ => None,
-    };
-    (from..frame::content_end(bytes))
-        .step_by(frame::LENGTH_BYTES)
-        .find_map(|after| {
-            let (first, start) = frame_at(after)?;
-            let checksum = walpb::Record::decode(first).ok()?.crc;
-            record::decode(frame_at(start)?.0, Some(checksum)).ok()?;
-            Some(Chain {
-                after,
-                start,
-                checksum,
-            })
-        })
 }
 
 /// Whether all bytes from `offset` to the end of the file are zero.

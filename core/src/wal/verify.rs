@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
+use super::chain::find_chain;
 use super::closed::ClosedSegment;
 use super::error::WalError;
 use super::frame::{self, ParsedFrame};
 use super::record::{self, Mismatch, RecordBody};
-use super::scan::find_chain;
 use crate::disk::Disk;
 
 /// This many bytes hold a segment's CRC record and metadata record.

@@ -176,7 +176,8 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
         Some(journal) if auto_rejoin => return Ok(Outcome::Rejoin(journal)),
         Some(journal) => {
             return Err(BootstrapError::Config(ConfigError(format!(
-                "{JOURNAL} shows that this member has stopped using its data: {}. {REMEDY}",
+                "this member has stopped using its data: {}. To salvage that data if no other copy \
+                 is left, delete {JOURNAL}. {REMEDY}",
                 journal.cause()
             ))));
         }

@@ -1,4 +1,4 @@
-//! The backup writer, as a sans-IO state machine. See `docs/internals/backups.md`.
+//! The backup writer, as a sans-IO state machine. See `lib/backup/README.md`.
 //!
 //! A follower writes nothing. A new leader first runs a `TimelineSearch` to select a timeline,
 //! which is the directory that holds the backup of one Raft log. It then runs a `Session`, which
