@@ -22,8 +22,6 @@ mod join;
 #[cfg(not(madsim))]
 mod prefetch;
 #[cfg(not(madsim))]
-mod rejoin;
-#[cfg(not(madsim))]
 mod srv;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -47,8 +45,6 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 pub(crate) use discovery::DiscoveryError;
-#[cfg(not(madsim))]
-pub(crate) use rejoin::rejoin;
 #[cfg(not(madsim))]
 pub(crate) use srv::discover_by_srv;
 
@@ -77,7 +73,7 @@ pub(crate) struct BootstrapState<D: Disk> {
 }
 
 impl<D: Disk> BootstrapState<D> {
-    fn new(recovered: Recovered, replica: Replica<D>) -> Self {
+    pub(crate) fn new(recovered: Recovered, replica: Replica<D>) -> Self {
         let member = replica.metadata().member;
         let request_ids_start_ms =
             recovered.request_ids_begin_ms(member, unix_ms(), host::entropy());
@@ -358,7 +354,7 @@ pub(crate) fn log_reconciliation(reconciliation: &Reconciliation) {
     }
 }
 
-async fn create_cluster<D: Disk + Clone>(
+pub(crate) async fn create_cluster<D: Disk + Clone>(
     config: &Config,
     transport: &TransportConfig,
     empty: EmptyDisk<D>,

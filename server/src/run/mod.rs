@@ -11,6 +11,8 @@ mod descriptors;
 mod disk;
 mod listeners;
 #[cfg(not(madsim))]
+mod rejoin;
+#[cfg(not(madsim))]
 mod startup_server;
 
 use std::sync::Arc;
@@ -256,7 +258,7 @@ async fn initial_state<D: SharedDisk>(
         #[cfg(not(madsim))]
         Outcome::Rejoin(journal) => {
             progress.enter(Phase::Others);
-            bootstrap::rejoin(config, transport, &listeners.peers, (disk, log), journal).await
+            rejoin::rejoin(config, transport, &listeners.peers, (disk, log), journal).await
         }
         #[cfg(madsim)]
         Outcome::Rejoin(journal) => Err(StartError::Stopped(journal.cause().to_string())),

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::node::Applied;
+use quorate_core::repair::Verdict;
 
 use super::*;
 use crate::vitals::{Certificate, Phase};
@@ -108,6 +109,12 @@ fn populated_metrics() -> (Metrics, Gauges) {
         begins: 1,
         ends: 2,
     }]);
+    let request = r#"{"name":"b","peer_urls":[],"cause":"missing","new_id":1,"replaces":null}"#;
+    let (request, verdict) = (serde_json::from_str(request), Verdict::NotLeader);
+    metrics
+        .vitals
+        .repair
+        .on_verdict(&request.unwrap(), &verdict);
     let thread = metrics.thread();
     for request_type in REQUEST_TYPES {
         thread.request_done(request_type, true, Duration::from_millis(1));

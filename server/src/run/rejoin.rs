@@ -16,7 +16,7 @@ use quorate_net::rt::{Bound, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use super::{BootstrapError, BootstrapState, create_cluster, lease_config};
+use crate::bootstrap::{BootstrapError, BootstrapState, create_cluster, lease_config};
 use crate::clock::Clock;
 use crate::config::{Config, resolve, texts};
 use crate::disk::space;
@@ -32,7 +32,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Waits until this member has a place in a cluster, and returns its initial state.
-pub(crate) async fn rejoin<D: Disk + Clone>(
+pub(super) async fn rejoin<D: Disk + Clone>(
     config: &Config,
     transport: &TransportConfig,
     listeners: &[(Bound, bool)],
