@@ -78,7 +78,7 @@ impl JsonLines {
     /// Ends the stream, and returns its error line unless `status` is OK.
     fn end(&mut self, status: &Status) -> Option<Bytes> {
         (self.body, self.buffer) = (None, BytesMut::new());
-        (status.code() != Code::Ok).then(|| error_line(status).into())
+        (status.code() != Code::Ok).then(|| error_line(status))
     }
 }
 
