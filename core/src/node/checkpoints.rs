@@ -229,11 +229,11 @@ impl Checkpoints {
         self.durable_index = index;
         self.record = Some(record.clone());
         // Dropping a damaged segment is worth another snapshot for a follower that needs it.
-        let purge_before = if self.damage.is_empty() {
-            purge_before
-        } else {
-            index.next()
-        };
+        let segments = self.damage.iter().filter_map(|it| match it.data {
+            DamagedData::Segment(next_first) if next_first <= index => Some(next_first.next()),
+            _ => None,
+        });
+        let purge_before = segments.fold(purge_before, Index::max);
         self.forget_repaired_damage();
         cx.consensus
             .write_snapshot_record(record, purge_before, &mut cx.out);

@@ -10,7 +10,8 @@
 //!   some members have no hash.
 //!
 //! The alarm can name the wrong member. While it is active, a member that can rejoin its cluster
-//! therefore runs a *self-check*, and stops if a quorum of voters agrees on another hash.
+//! therefore runs a *self-check*, and stops if a quorum of voters agrees on another hash. As leader,
+//! it clears the alarm once all members agree.
 //!
 //! Only one check runs at a time. [`crate::corruption`] interprets the hashes.
 
@@ -22,8 +23,8 @@ use super::context::Context;
 use super::reads::ReadPurpose;
 use crate::boundary::{GatheredHashes, Output};
 use crate::corruption::{
-    CompactionAgreement, Finding, InitialHash, PeerHash, compare_compaction, compare_with_leader,
-    find_divergence,
+    CompactionAgreement, Finding, InitialHash, MemberHash, PeerHash, compare_compaction,
+    compare_with_leader, find_divergence,
 };
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision, Ticket, Time};
@@ -161,18 +162,7 @@ impl CorruptionChecks {
             (Stage::Compactions(hashes), _) => {
                 self.compare_compactions(cx, hashes, &gathered.peers)
             }
-            (Stage::SelfCheck, Some(Ok(own))) => {
-                let voters: Vec<_> = cx.state.membership.voters().map(|it| it.id).collect();
-                if cx
-                    .state
-                    .store
-                    .view()
-                    .is_hash_comparable_at(own.hash.hash_revision)
-                    && let Some(cause) = find_divergence(own.hash, &gathered.peers, &voters)
-                {
-                    cx.lifecycle.on_lost_state(cause, &mut cx.out);
-                }
-            }
+            (Stage::SelfCheck, Some(Ok(own))) => finish_self_check(cx, own, &gathered.peers),
             // Hashing the local store failed. The next scheduled check retries.
             _ => {}
         }
@@ -246,6 +236,30 @@ impl CorruptionChecks {
             peers,
         });
     }
+}
+
+/// Stops this member if the voters outvote it. The leader clears the alarm once all members agree,
+/// because the diverged member can also be repaired by a snapshot or lose its disk.
+fn finish_self_check(cx: &mut Context, own: MemberHash, peers: &[PeerHash]) {
+    let voters: Vec<_> = cx.state.membership.voters().map(|it| it.id).collect();
+    let view = cx.state.store.view();
+    if view.is_hash_comparable_at(own.hash.hash_revision)
+        && let Some(cause) = find_divergence(own.hash, peers, &voters)
+    {
+        return cx.lifecycle.on_lost_state(cause, &mut cx.out);
+    }
+    if cx.consensus.is_leader() && peers.iter().all(|peer| peer.answer == Ok(own)) {
+        for member in corrupt_members(cx) {
+            cx.clear_alarm(member, pb::AlarmType::Corrupt);
+        }
+    }
+}
+
+/// Returns the members that the active CORRUPT alarms name.
+pub(super) fn corrupt_members(cx: &Context) -> Vec<MemberId> {
+    let alarms = cx.state.alarms.iter();
+    let corrupt = alarms.filter(|(_, kind)| *kind == pb::AlarmType::Corrupt as i32);
+    corrupt.map(|(member, _)| MemberId(*member)).collect()
 }
 
 fn report(cx: &mut Context, findings: Vec<Finding>) {

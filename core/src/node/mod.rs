@@ -435,6 +435,7 @@ impl Node {
                 self.enter(Phase::LeaseTimer);
                 Leases::propose_expirations(&mut self.cx);
                 self.enter(Phase::Background);
+                self.replacements.add_once_removed(&mut self.cx);
                 let elected_at = self.leadership.elected_at();
                 self.versions.propose_when_due(&mut self.cx, elected_at);
             }

@@ -43,8 +43,8 @@ impl Node {
         let cx = &mut self.cx;
         cx.now = cx.now.max(now);
         let verdict = self.replacements.on_request(cx, request, is_at_address);
-        // Bootstrap uses term 1, and a member that joins starts at term 0.
-        let is_pristine = cx.consensus.term() == Term(1);
+        // Bootstrap uses term 1, and so does a restore, which has data. A join starts at term 0.
+        let is_pristine = cx.consensus.term() == Term(1) && cx.state.store.revision().0 <= 1;
         let members = &self.announcer.lists().members;
         PeerState::running(cx.config.cluster, is_pristine, members, verdict)
     }

@@ -1,8 +1,8 @@
 //! The leader's side of a rejoin: decides whether a member may be replaced, and replaces it.
 //!
-//! Each request advances the replacement by at most one Raft proposal. The next step follows from
-//! the request and the applied membership, so requests can be lost or repeated, and the leader can
-//! change at any time. [`crate::rejoin`] describes the whole protocol.
+//! The next step of a replacement follows from the request and the applied membership, so requests
+//! can be lost or repeated, and the leader can change at any time.
+//! [`crate::rejoin`] describes the whole protocol.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 
 use super::context::Context;
+use super::corruption::corrupt_members;
 use super::membership::{check_urls, proposal};
 use crate::checkpoint::MemberRecord;
 use crate::member::{MembersChange, quorum};
@@ -42,6 +43,8 @@ struct Observation {
     since: Time,
     last_request_at: Time,
     last_heard: BTreeMap<MemberId, Time>,
+    /// The request whose removal has been proposed in this term, until its learner is proposed.
+    removing: Option<RejoinRequest>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -78,14 +81,31 @@ impl Replacements {
             .unwrap_or_else(|obstacle| obstacle)
     }
 
+    /// Adds the learner as soon as the old ID is removed, without waiting for the next request. In
+    /// between, only the requester's journal shows that it belongs to the cluster.
+    pub(super) fn add_once_removed(&mut self, cx: &mut Context) {
+        if let Some(observation) = &mut self.observation
+            && observation.term == cx.consensus.term()
+            && let Some(request) = observation.removing.take_if(|_| is_settled(cx))
+            && find_entry(cx, &request) == Ok(None)
+        {
+            // The next request meets any obstacle again, and reports it.
+            let _ = self.add(cx, &request);
+        }
+    }
+
     fn observe(&mut self, cx: &Context, request: &RejoinRequest) {
         let (now, term) = (cx.now, cx.consensus.term());
-        self.observation.take_if(|it| it.term != term);
+        // Another leader may have started on another member, which `active` would then block.
+        if self.observation.take_if(|it| it.term != term).is_some() {
+            self.active = None;
+        }
         let observation = self.observation.get_or_insert(Observation {
             term,
             since: now,
             last_request_at: now,
             last_heard: BTreeMap::new(),
+            removing: None,
         });
         observation.last_request_at = now;
         self.active
@@ -101,8 +121,7 @@ impl Replacements {
         request: &RejoinRequest,
         is_at_address: bool,
     ) -> Result<Verdict, Verdict> {
-        let is_settled = cx.consensus.has_committed_in_term() && !cx.consensus.has_pending_change();
-        if !is_settled || !cx.can_propose_internal() {
+        if !is_settled(cx) {
             return Err(wait("the leader is committing a change"));
         }
         let entry = find_entry(cx, request)?;
@@ -136,6 +155,8 @@ impl Replacements {
         }
         self.attempts.insert(old.peer_urls, attempts);
         self.active = Some((request.new_id, cx.now));
+        let observation = self.observation.as_mut();
+        observation.expect("the request was observed").removing = Some(request.clone());
         propose(cx, &MembersChange::Remove(old.id));
         Ok(wait(format!(
             "the leader is removing member {:x}",
@@ -148,11 +169,9 @@ impl Replacements {
         // The alarm would block writes for good. It can name the wrong member, because the check
         // that raises it trusts the leader's hash.
         let is_diverged = matches!(request.cause, Cause::Diverged(_));
-        let alarms = cx.state.alarms.iter();
-        let corrupt = alarms.filter(|(_, kind)| *kind == pb::AlarmType::Corrupt as i32);
-        let mut named = corrupt.map(|(member, _)| *member);
-        if let Some(member) = named.find(|it| is_diverged || Some(*it) == request.replaces) {
-            cx.clear_alarm(MemberId(member), pb::AlarmType::Corrupt);
+        let mut named = corrupt_members(cx).into_iter();
+        if let Some(member) = named.find(|it| is_diverged || Some(it.0) == request.replaces) {
+            cx.clear_alarm(member, pb::AlarmType::Corrupt);
             return Ok(wait("the leader is clearing the CORRUPT alarm"));
         }
         self.check_turn(cx, request, None)?;
@@ -262,6 +281,13 @@ impl Replacements {
             last_removed: old.id,
         })
     }
+}
+
+/// Returns whether the leader's applied membership is current, and Raft would accept a change.
+fn is_settled(cx: &Context) -> bool {
+    cx.consensus.has_committed_in_term()
+        && !cx.consensus.has_pending_change()
+        && cx.can_propose_internal()
 }
 
 /// Returns the requester's entry in the member list, or `None` if the entry was removed on the

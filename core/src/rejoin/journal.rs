@@ -88,10 +88,9 @@ pub(super) fn set_aside(
     for directory in [checkpoint::DIRECTORY, &wal.directory] {
         let names = disk.list(directory)?;
         for name in names.iter().filter(|name| is_member_file(name)) {
-            let (path, old_name) = (format!("{directory}/{name}"), format!("{name}{OLD_SUFFIX}"));
-            // If the name is taken, the file is the empty WAL of an interrupted attempt.
-            if keep && !names.contains(&old_name) {
-                disk.rename(&path, &format!("{directory}/{old_name}"))?;
+            let path = format!("{directory}/{name}");
+            if keep {
+                disk.rename(&path, &format!("{path}{OLD_SUFFIX}"))?;
             } else {
                 disk.remove(&path)?;
             }

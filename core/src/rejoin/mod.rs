@@ -10,12 +10,13 @@
 //!    nothing, so the files stay in place if the cluster has no quorum.
 //! 3. The leader removes the old ID, adds the new ID as a learner, and responds with
 //!    [`Verdict::Granted`].
-//! 4. The joiner creates an empty WAL and deletes the journal. The node starts, catches up and
+//! 4. The joiner deletes the journal and creates an empty WAL. The node starts, catches up and
 //!    proposes its own promotion (`node/promotion.rs`).
 //!
 //! An empty data directory can also belong to a new cluster. The joiner bootstraps one only after
 //! *every* peer has confirmed that it has no history. A majority is not enough, because the one
-//! unreachable peer could hold the data of a cluster whose other members lost their disks.
+//! unreachable peer could hold the data of a cluster whose other members lost their disks. The
+//! joiner also waits until every peer has made the same check.
 
 mod journal;
 mod peers;
@@ -29,7 +30,9 @@ pub use journal::{JOURNAL, Journal, OLD_SUFFIX, old_files, remove_old_files};
 use crate::disk::Disk;
 use crate::member::quorum;
 use crate::museum::failpoint;
-use crate::repair::{Cause, ListedMember, PeerState, RejoinRequest, Verdict, rejoining_voter_id};
+use crate::repair::{
+    Cause, ListedMember, PeerState, RejoinRequest, Verdict, is_rejoining_voter, rejoining_voter_id,
+};
 use crate::replica::{self, OpenError, Opened, Replica};
 use crate::types::{ClusterId, MemberId, Time};
 use crate::wal::{self, Metadata};
@@ -120,6 +123,7 @@ impl Joiner {
             cause: self.journal.cause.clone(),
             new_id: self.journal.new_id.unwrap_or(self.entropy),
             replaces: self.journal.replaces,
+            has_checked_peers: self.peers.unconfirmed().is_empty(),
         }
     }
 
@@ -135,7 +139,7 @@ impl Joiner {
 
     /// Records the request of a peer that has no usable data either.
     pub fn on_request(&mut self, request: &RejoinRequest) {
-        self.peers.on_request(request);
+        self.peers.add(&request.peer_urls);
     }
 
     /// Records that the member with these peer URLs has tried to exchange Raft messages.
@@ -195,12 +199,17 @@ impl Joiner {
         disk: &mut D,
     ) -> Result<Step<D>, OpenError> {
         let unconfirmed = self.peers.unconfirmed();
-        failpoint!(let unconfirmed = hook rejoin::trust_a_majority(unconfirmed, self.peers().len()));
         if !unconfirmed.is_empty() {
             return Ok(Step::Wait(format!(
                 "{} did not respond and could hold the cluster's data. A new cluster forms once \
                  every initial member has started",
                 unconfirmed.join(", ")
+            )));
+        }
+        // That peer would mistake the new cluster for an old one, and have itself replaced.
+        if let Some(peer) = self.peers.still_checking() {
+            return Ok(Step::Wait(format!(
+                "{peer} has not reached all other initial members yet"
             )));
         }
         if now.since(self.started_at) < LISTEN_BEFORE_BOOTSTRAP {
@@ -261,15 +270,8 @@ impl Joiner {
             .running()
             .filter_map(|it| self.peers.own_entry(it))
             .collect();
-        // An operator has added this member. A cluster that grows from one voter to two has no
-        // leader until the second one starts, and an etcd leader never responds.
-        let is_unused = |entry: &&ListedMember| {
-            let is_added = entry.name.is_empty() || Some(entry.id) == self.journal.new_id;
-            let is_initial = has_etcd && self.request().is_pristine();
-            !entry.has_run && entry.id == entries[0].id && (is_added || is_initial)
-        };
-        if !entries.is_empty() && entries.iter().all(is_unused) && (has_etcd || voters.len() == 2) {
-            return Verdict::Granted(entries[0].id);
+        if let Some(id) = self.unused_id(&entries, &voters, has_etcd) {
+            return Verdict::Granted(id);
         }
         let intact = voters
             .iter()
@@ -299,6 +301,31 @@ impl Joiner {
             "no leader has responded. If a majority of the voters is gone for good, \
              {IF_QUORUM_IS_LOST}"
         ))
+    }
+
+    /// Returns the ID that the member lists hold for this member, if it can start under that ID
+    /// without a leader's consent. `entries` has this member's entry in each list.
+    fn unused_id(
+        &self,
+        entries: &[&ListedMember],
+        voters: &[&ListedMember],
+        has_etcd: bool,
+    ) -> Option<u64> {
+        let id = entries.first()?.id;
+        let is_initial =
+            has_etcd && self.request().is_pristine() && !is_rejoining_voter(MemberId(id));
+        let is_unused = |entry: &&ListedMember| {
+            let is_added = entry.name.is_empty() || Some(id) == self.journal.new_id;
+            !entry.has_run && entry.id == id && (is_added || is_initial)
+        };
+        // Adding a voter to an odd number of them enlarges the quorum, so there may be no leader
+        // until it starts. Any two quorums then share two voters, which makes up for this one if it
+        // has run after all.
+        let is_even = voters.len().is_multiple_of(2);
+        // The list of a lagging peer can be too old to show that this member has run.
+        let responded = voters.iter().filter(|it| self.peers.is_running(it)).count();
+        let is_current = responded + usize::from(is_even) >= quorum(voters.len());
+        (entries.iter().all(is_unused) && is_current && (has_etcd || is_even)).then_some(id)
     }
 
     /// Durably gives up the old data, in favor of the ID `new_id`.
@@ -333,8 +360,9 @@ impl Joiner {
             let reason = "another process has written a WAL to the data directory";
             return Ok(Step::Stop(reason.to_owned()));
         };
-        let replica = empty.begin(Metadata { member, cluster })?;
+        // In the other order, a crash would leave a WAL that the next attempt takes for old data.
         Journal::remove(disk)?;
+        let replica = empty.begin(Metadata { member, cluster })?;
         Ok(Step::Join(Box::new(replica)))
     }
 }

@@ -1,6 +1,7 @@
 //! The peers of a member that waits for a place in a cluster, and what it knows about them.
 
-use crate::repair::{ListedMember, PeerState, RejoinRequest, RunningPeer};
+use crate::museum::failpoint;
+use crate::repair::{ListedMember, PeerState, RunningPeer};
 
 /// Peers can announce further peers, so their number needs a limit. No real cluster is near it.
 const PEERS_MAX: usize = 64;
@@ -17,10 +18,13 @@ struct Peer {
     urls: Vec<String>,
     /// The response in the latest round.
     state: Option<PeerState>,
-    /// Whether the peer has responded to this process, and so knows that it has no data.
-    is_informed: bool,
-    /// Whether the peer had no history at some time since this process started.
+    /// Whether the peer has responded to this process.
+    has_responded: bool,
+    /// Whether the peer has responded that it has no history. Its requests prove nothing: they can
+    /// be older than this process, or come from a second process with the peer's flags.
     was_pristine: bool,
+    /// Whether the peer has found that none of its own peers has a history, or runs already.
+    has_checked_peers: bool,
 }
 
 impl Peers {
@@ -42,29 +46,24 @@ impl Peers {
             self.peers.push(Peer {
                 urls: urls.to_vec(),
                 state: None,
-                is_informed: false,
+                has_responded: false,
                 was_pristine: false,
+                has_checked_peers: false,
             });
-        }
-    }
-
-    /// Records a request from a peer that is waiting too.
-    pub(super) fn on_request(&mut self, request: &RejoinRequest) {
-        self.add(&request.peer_urls);
-        if let Some(peer) = self.find(&request.peer_urls) {
-            peer.was_pristine |= request.is_pristine();
         }
     }
 
     /// Records one round of responses, which are in the order of [`Self::urls`].
     pub(super) fn on_responses(&mut self, responses: Vec<Option<PeerState>>) {
         for (peer, state) in self.peers.iter_mut().zip(responses) {
-            peer.is_informed |= state.is_some();
-            peer.was_pristine |= match &state {
-                Some(PeerState::Waiting(request)) => request.is_pristine(),
-                Some(PeerState::Running(running)) => running.is_pristine,
-                None => false,
+            let (is_pristine, has_checked_peers) = match &state {
+                Some(PeerState::Waiting(it)) => (it.is_pristine(), it.has_checked_peers),
+                Some(PeerState::Running(it)) => (it.is_pristine, true),
+                None => (false, false),
             };
+            peer.has_responded |= state.is_some();
+            peer.was_pristine |= is_pristine;
+            peer.has_checked_peers |= has_checked_peers;
             peer.state = state;
         }
         let listed = self.running().flat_map(|peer| &peer.members);
@@ -88,22 +87,27 @@ impl Peers {
 
     /// Returns whether `member` is this member, or a peer that has no usable data either.
     pub(super) fn is_waiting(&self, member: &ListedMember) -> bool {
-        let is_it = |peer: &&Peer| overlap(&peer.urls, &member.peer_urls);
-        let state = self
-            .peers
-            .iter()
-            .find(is_it)
-            .and_then(|it| it.state.as_ref());
-        matches!(state, Some(PeerState::Waiting(_))) || overlap(&self.own_urls, &member.peer_urls)
+        matches!(self.state_of(member), Some(PeerState::Waiting(_)))
+            || overlap(&self.own_urls, &member.peer_urls)
+    }
+
+    pub(super) fn is_running(&self, member: &ListedMember) -> bool {
+        matches!(self.state_of(member), Some(PeerState::Running(_)))
     }
 
     /// Returns the peers that could still hold the data of an earlier cluster.
     pub(super) fn unconfirmed(&self) -> Vec<&str> {
-        let unconfirmed = self
-            .peers
-            .iter()
-            .filter(|it| !it.was_pristine || !it.is_informed);
-        unconfirmed.map(|peer| peer.urls[0].as_str()).collect()
+        let unconfirmed = self.peers.iter().filter(|it| !it.was_pristine);
+        let unconfirmed = unconfirmed.map(|peer| peer.urls[0].as_str()).collect();
+        failpoint!(let unconfirmed = hook rejoin::trust_a_majority(unconfirmed, self.peers.len()));
+        unconfirmed
+    }
+
+    /// Returns a peer that has no history, and is still checking that its own peers have none.
+    pub(super) fn still_checking(&self) -> Option<&str> {
+        let mut peers = self.peers.iter();
+        let peer = peers.find(|it| it.was_pristine && !it.has_checked_peers)?;
+        Some(&peer.urls[0])
     }
 
     /// Returns whether a peer has shown that a cluster with data exists or existed.
@@ -113,15 +117,19 @@ impl Peers {
             || self
                 .peers
                 .iter()
-                .any(|it| it.is_informed && !it.was_pristine)
+                .any(|it| it.has_responded && !it.was_pristine)
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.peers.is_empty()
     }
 
-    fn find(&mut self, urls: &[String]) -> Option<&mut Peer> {
-        self.peers.iter_mut().find(|peer| overlap(&peer.urls, urls))
+    fn state_of(&self, member: &ListedMember) -> Option<&PeerState> {
+        self.find(&member.peer_urls)?.state.as_ref()
+    }
+
+    fn find(&self, urls: &[String]) -> Option<&Peer> {
+        self.peers.iter().find(|peer| overlap(&peer.urls, urls))
     }
 }
 

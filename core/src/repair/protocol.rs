@@ -44,6 +44,8 @@ pub struct RejoinRequest {
     pub new_id: u64,
     /// The old ID that the sender has durably given up, if it has.
     pub replaces: Option<u64>,
+    /// Whether every peer has told the sender that it has no history.
+    pub(crate) has_checked_peers: bool,
 }
 
 impl RejoinRequest {

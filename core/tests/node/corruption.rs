@@ -169,3 +169,37 @@ fn slow_full_checks_do_not_starve_the_compaction_check() {
     assert!(revisions.contains(&None), "{revisions:?}");
     assert!(revisions.contains(&Some(Revision(4))), "{revisions:?}");
 }
+
+#[test]
+fn only_the_outvoted_member_stops_even_if_the_alarm_names_another() {
+    let mut cluster = cluster_with_checks(true, false);
+    corrupt(&mut cluster, 3);
+    let leader = cluster.wait_for_leader();
+    if leader != 3 {
+        cluster.assert_transfers(leader, 3);
+    }
+    (1..=3).for_each(|id| cluster.node(id).stop_if_diverged());
+    let reason = cluster.wait_for_exit(3);
+    assert!(reason.contains("a quorum of voters has"), "{reason}");
+    cluster.run_for(Duration::from_secs(10));
+    assert_eq!(cluster.stopped.len(), 1);
+    assert_eq!(cluster.status(1).alarms[0].member_id, 1);
+}
+
+#[test]
+fn a_leader_that_checks_itself_clears_the_alarm_only_once_all_members_agree() {
+    let mut cluster = cluster_with_checks(true, false);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let intact = cluster.disk(follower).files.copy();
+    cluster.node(leader).stop_if_diverged();
+    corrupt(&mut cluster, follower);
+    wait_for_alarm(&mut cluster, follower);
+    for _ in 0..500 {
+        cluster.step();
+        assert_eq!(cluster.status(leader).alarms.len(), 1);
+    }
+    cluster.disk(follower).files = intact;
+    cluster.restart(follower);
+    cluster.run_until("no alarm", |it| it.status(leader).alarms.is_empty());
+    cluster.put(leader, "key", "value").unwrap();
+}

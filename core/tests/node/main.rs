@@ -19,6 +19,7 @@ mod migration;
 mod policies;
 mod quota;
 mod reads;
+mod rejoin;
 mod snapshots;
 mod v2;
 

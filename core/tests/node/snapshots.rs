@@ -3,8 +3,10 @@
 
 use quorate_core::auth::Identity;
 use quorate_core::boundary::{Input, Request};
+use quorate_core::checkpoint::DATABASE;
 use quorate_core::lease;
 use quorate_core::node::Recovered;
+use quorate_core::replica::verify_checkpoint;
 use quorate_core::types::Revision;
 use quorate_core::watch::{Hub, HubConfig};
 use quorate_core::{Index, LeaseId, MemberId, RequestError};
@@ -305,4 +307,42 @@ fn campaign_right_after_restart_needs_no_purged_entries() {
     cluster.handle(candidate, Input::Receive { from, message });
     cluster.wait_until_leads(candidate);
     cluster.put(candidate, "after", "all").unwrap();
+}
+
+#[test]
+fn failed_transfers_are_retried_with_a_bounded_exponential_backoff() {
+    let (mut cluster, follower) = Cluster::with_follower_needing_snapshot();
+    cluster.lost_snapshots = 11;
+    cluster.restart(follower);
+    let times = (0..11).rev().map(|left| {
+        cluster.run_until("an attempt", |it| it.lost_snapshots <= left);
+        cluster.now
+    });
+    let times: Vec<_> = times.collect();
+    let minimums = [0, 1, 2, 4, 8, 16, 32, 64, 80, 80].map(|ticks| TICK * ticks);
+    for (pair, minimum) in times.windows(2).zip(minimums) {
+        let delay = pair[1].since(pair[0]);
+        assert!(
+            (minimum..=minimum + 3 * TICK).contains(&delay),
+            "expected {minimum:?}, found {delay:?}"
+        );
+    }
+    cluster.catch_up(follower);
+}
+
+#[test]
+fn an_idle_member_rewrites_a_damaged_checkpoint_at_the_same_index() {
+    let mut cluster = Cluster::new(1);
+    let index = cluster.purge(3);
+    let files = &mut cluster.disk(1).files;
+    let mut bytes = files.bytes(DATABASE);
+    *bytes.last_mut().unwrap() ^= 1;
+    files.put(DATABASE, &bytes);
+    let damage = verify_checkpoint(files).unwrap_err();
+    cluster.node(1).on_damage(damage.clone());
+    assert_eq!(cluster.node(1).damage(), [damage]);
+    cluster.step();
+    assert_eq!(cluster.node(1).damage(), []);
+    assert_eq!(cluster.checkpoints, [index, index]);
+    assert_eq!(verify_checkpoint(&mut cluster.disk(1).files), Ok(()));
 }
