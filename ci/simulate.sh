@@ -15,6 +15,8 @@ jobs=${JOBS:-$(nproc)}
 "$sim" check-determinism --seeds "0..$((seeds / 4))" --jobs "$jobs"
 if [ -n "${FRESH:-}" ]; then
     "$sim" run --jobs "$jobs" --seeds "$FRESH..$((FRESH + seeds))"
+    "$sim" repair --jobs "$jobs" --seeds "$FRESH..$((FRESH + seeds))"
 fi
 "$sim" backup --seeds "0..$((seeds / 4))" --jobs "$jobs"
+"$sim" repair --seeds "0..$seeds" --jobs "$jobs"
 "$sim" crash-points --jobs "$jobs"

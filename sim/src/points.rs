@@ -105,7 +105,12 @@ pub const POINTS: &[Point] = &[
     point(
         "member.stopped-by-damage",
         "stopped by damage",
-        "a running member detected disk corruption and exited",
+        "a running member found a corrupted file that holds its only copy of a value, and exited",
+    ),
+    point(
+        "member.found-damage",
+        "damage found while running",
+        "a member found a corrupted checkpoint or WAL segment, and began to repair it",
     ),
     point(
         "member.replaced",
@@ -213,7 +218,7 @@ pub const POINTS: &[Point] = &[
     point(
         "snapshot.refused",
         "damaged snapshot refused",
-        "a corrupted snapshot was rejected",
+        "the sender or the receiver of a corrupted snapshot rejected it",
     ),
     point(
         "snapshot.watched",

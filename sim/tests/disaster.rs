@@ -1,10 +1,13 @@
-//! Tests of the backup and recovery simulations, and through them of the production code.
+//! Tests of the backup, recovery and repair simulations, and through them of the production code.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::process::Command;
 
 use quorate_sim::disaster::Simulation;
+
+/// Enough seeds to reach the rarest required event.
+const REPAIR_SEEDS: u64 = 300;
 
 /// Runs `seeds`, which must pass, and returns the names of the events that occurred.
 fn run_passing(simulation: Simulation, seeds: Range<u64>) -> BTreeSet<&'static str> {
@@ -41,8 +44,43 @@ fn recover_seeds_pass_and_reach_every_decision() {
 }
 
 #[test]
+fn repair_seeds_pass_and_reach_every_fault_and_step() {
+    let events = run_passing(Simulation::Repair, 0..REPAIR_SEEDS);
+    let faults = events.iter().filter(|it| it.starts_with("fault: "));
+    assert_eq!(faults.count(), 17, "{events:?}");
+    for event in [
+        "finds a damaged checkpoint",
+        "finds a damaged WAL segment",
+        "writes a checkpoint as a repair",
+        "loses power during a local repair",
+        "exits on a damaged value",
+        "diverges at its start",
+        "diverges while running",
+        "leads with altered data",
+        "learns that it has lost entries",
+        "cannot start from damaged data",
+        "loses power during a rejoin or a start",
+        "resumes from a journal",
+        "waits for another rejoin",
+        "is not at its peer URLs",
+        "finds no quorum",
+        "finds no leader with the protocol",
+        "is added by the operator",
+        "is removed by the operator",
+        "gives up",
+        "keeps old files",
+        "receives a snapshot",
+        "completed rejoins",
+        "outcome: recovered",
+        "outcome: stopped without a quorum",
+    ] {
+        assert!(events.contains(event), "{event} is not in {events:?}");
+    }
+}
+
+#[test]
 fn a_seed_always_gives_the_same_trace() {
-    for simulation in [Simulation::Backup, Simulation::Recover] {
+    for simulation in [Simulation::Backup, Simulation::Recover, Simulation::Repair] {
         let [first, again, other] = [0, 0, 1].map(|seed| simulation.run(seed, false).hash);
         assert_eq!(first, again);
         assert_ne!(first, other);
@@ -74,5 +112,26 @@ fn reverting_a_fix_makes_a_seed_fail() {
         let finding = finding.unwrap_or_else(|| panic!("no seed finds {bug:?}"));
         assert_eq!(finding.anomaly, anomaly, "{finding:?}");
         assert!(finding.component.contains("lib/backup"), "{finding:?}");
+    }
+}
+
+#[cfg(feature = "museum")]
+#[test]
+fn injected_rejoin_bugs_are_caught() {
+    for (bug, anomaly) in [
+        ("old-id", "Amnesia"),
+        ("majority-bootstrap", "Second cluster"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
+        command.args(["repair", "--seeds", "0..300", "--fail-fast", "--bug", bug]);
+        let output = command.output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        assert!(text.lines().next().unwrap().ends_with(anomaly), "{text}");
+        let command = text.lines().last().unwrap();
+        assert!(
+            command.contains(" -- repair --seed ") && command.ends_with(bug),
+            "{text}"
+        );
     }
 }

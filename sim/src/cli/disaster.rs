@@ -1,4 +1,5 @@
-//! The `backup` and `recover` subcommands, and the share of their seeds that `run` also simulates.
+//! The `backup`, `recover` and `repair` subcommands, and the share of the first two that `run` also
+//! simulates.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,6 +9,8 @@ use std::time::{Duration, Instant};
 
 #[cfg(feature = "museum")]
 use quorate_backup::museum::{self, Bug};
+#[cfg(feature = "museum")]
+use quorate_core::museum::rejoin::{self, RejoinBug};
 use quorate_sim::disaster::{Finding, Report, Simulation};
 use quorate_sim::parallel::parallel_for_each;
 use serde_json::json;
@@ -52,9 +55,9 @@ pub(super) struct Disaster {
     /// Also print the counts per fault and check.
     #[arg(short, long)]
     verbose: bool,
-    /// Inject a known backup bug, to see how the simulator catches it.
+    /// Inject a known backup or rejoin bug, to see how the simulator catches it.
     #[cfg(feature = "museum")]
-    #[arg(long, value_parser = Bug::ALL.iter().map(|it| it.0).collect::<Vec<_>>())]
+    #[arg(long, value_parser = bug_names())]
     bug: Option<String>,
 }
 
@@ -139,14 +142,21 @@ impl Disaster {
 
     fn run_one(&self, simulation: Simulation, seed: u64) -> Outcome {
         #[cfg(feature = "museum")]
-        if let Some((name, bug)) = Bug::ALL.iter().find(|it| Some(it.0) == self.bug.as_deref()) {
-            museum::inject(Some(*bug));
+        if let Some(name) = &self.bug {
+            museum::inject(Bug::ALL.iter().find(|it| it.0 == name).map(|it| it.1));
+            rejoin::inject(RejoinBug::ALL.iter().find(|it| it.0 == name).map(|it| it.1));
             let mut outcome = Outcome::run(simulation, seed, self.trace);
             outcome.command += &format!(" --bug {name}");
             return outcome;
         }
         Outcome::run(simulation, seed, self.trace)
     }
+}
+
+#[cfg(feature = "museum")]
+fn bug_names() -> Vec<&'static str> {
+    let rejoin = RejoinBug::ALL.iter().map(|it| it.0);
+    Bug::ALL.iter().map(|it| it.0).chain(rejoin).collect()
 }
 
 impl Outcome {

@@ -116,6 +116,8 @@ enum Command {
     Backup(disaster::Disaster),
     /// Simulate `quorateutl recover` against members that return errors, and the offline tools.
     Recover(disaster::Disaster),
+    /// Simulate members that repair damaged files, and rejoin after losing their data.
+    Repair(disaster::Disaster),
     /// Inject known bugs one at a time and measure how quickly each is found.
     #[cfg(feature = "museum")]
     #[command(visible_alias = "bugs")]
@@ -168,6 +170,7 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::CrashPoints(points)) => Ok(points.run()),
         Some(Command::Backup(seeds)) => Ok(seeds.run(Simulation::Backup)),
         Some(Command::Recover(seeds)) => Ok(seeds.run(Simulation::Recover)),
+        Some(Command::Repair(seeds)) => Ok(seeds.run(Simulation::Repair)),
         #[cfg(feature = "museum")]
         Some(Command::Museum(museum)) => museum.run(),
         #[cfg(feature = "museum")]

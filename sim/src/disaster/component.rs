@@ -14,3 +14,8 @@ pub(super) const RESTORE: &str = "the restore (lib/backup/src: inventory.rs, cat
 pub(super) const OFFLINE: &str = "core/src/offline";
 pub(super) const OFFLINE_OR_STORAGE: &str =
     "core/src/offline, or the checkpoint and WAL code that it calls";
+
+pub(super) const REJOIN: &str =
+    "the rejoin protocol (core/src: rejoin, node/replacement.rs, node/promotion.rs)";
+pub(super) const REPAIR: &str =
+    "damage detection or local repair (core/src: scrub, wal, replica, node/checkpoints.rs)";

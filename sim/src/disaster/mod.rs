@@ -1,7 +1,8 @@
-//! Simulations of the features that rebuild a cluster after a disaster: automatic backups with
-//! point-in-time restore, and `quorateutl recover` with the other offline tools.
+//! Simulations of the features that deal with lost data: automatic backups with point-in-time
+//! restore, `quorateutl recover` with the other offline tools, and the members' repair from their
+//! peers.
 //!
-//! Both run the production code on [`crate::embedded`] clusters, and are pure functions of a seed.
+//! All run the production code on simulated machines, and are pure functions of a seed.
 
 mod backup;
 mod component;
@@ -9,6 +10,7 @@ mod history;
 mod journal;
 mod offline;
 mod recover;
+mod repair;
 mod workload;
 
 pub use journal::{Finding, Report};
@@ -21,6 +23,8 @@ pub enum Simulation {
     Backup,
     /// Recovery from a loss of quorum, while the other members respond with errors.
     Recover,
+    /// Local repair and rejoins, after damage to files and the loss of disks.
+    Repair,
 }
 
 impl Simulation {
@@ -29,6 +33,7 @@ impl Simulation {
         match self {
             Self::Backup => "backup",
             Self::Recover => "recover",
+            Self::Repair => "repair",
         }
     }
 
@@ -37,6 +42,7 @@ impl Simulation {
         match self {
             Self::Backup => backup::run(seed, is_verbose),
             Self::Recover => recover::run(seed, is_verbose),
+            Self::Repair => repair::run(seed, is_verbose),
         }
     }
 }

@@ -111,6 +111,26 @@ impl Content {
         &self.current
     }
 
+    /// Reads `range` from the device, which reveals the lost and misdirected writes that the page
+    /// cache hides. As with `O_DIRECT`, the result includes unsynced writes.
+    pub(super) fn read_uncached(&self, range: Range<usize>) -> Vec<u8> {
+        let end = range.end.min(self.current.len());
+        let start = range.start.min(end);
+        let mut bytes = self.current[start..end].to_vec();
+        for sector in self
+            .corrupted
+            .keys()
+            .filter(|it| !self.dirty.contains(**it))
+        {
+            let from = (sector * SECTOR_BYTES).max(start);
+            let to = ((sector + 1) * SECTOR_BYTES).min(end.min(self.durable.len()));
+            if from < to {
+                bytes[from - start..to - start].copy_from_slice(&self.durable[from..to]);
+            }
+        }
+        bytes
+    }
+
     /// Returns a copy that holds only the synced bytes, with corrupted sectors restored.
     pub(super) fn durable_only(&self) -> Self {
         let mut durable = self.durable.clone();

@@ -316,6 +316,14 @@ impl SimDisk {
         copy
     }
 
+    /// Returns a copy of this disk as a power loss would leave it, including all corrupted sectors.
+    pub(crate) fn copy_after_power_loss(&self) -> Self {
+        let state = self.state.borrow();
+        let copy = Self::new(state.stream.clone(), DiskFaults::default());
+        copy.state.borrow_mut().tree = state.tree.clone();
+        copy.lose_power()
+    }
+
     /// Returns the disk's operation and fault counters.
     pub fn counts(&self) -> DiskCounts {
         self.state.borrow().counts
@@ -420,6 +428,17 @@ impl Disk for SimDisk {
         let inode = inode.filter(|&inode| state.tree.file(inode).is_some());
         let inode = inode.ok_or_else(|| Operation("open", path).not_found())?;
         Ok(self.file(inode, path))
+    }
+
+    fn read_uncached(
+        &mut self,
+        path: &str,
+        offset: u64,
+        length: usize,
+    ) -> Result<Bytes, DiskError> {
+        let file = self.open(path)?;
+        let range = offset as usize..(offset as usize).saturating_add(length);
+        Ok(file.with_content(|content, _| content.read_uncached(range).into()))
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {

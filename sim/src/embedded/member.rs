@@ -61,6 +61,8 @@ impl Member {
             clock_rate_ppm: 0,
             watch_response_bytes_max: 2 << 20,
             watch_progress_interval: options.heartbeat * 20,
+            // No fault damages a file.
+            scrub_interval: std::time::Duration::from_secs(3600),
         };
         let number = index as u64 + 1;
         Self::new(

@@ -9,6 +9,8 @@
 
 mod compression;
 mod process;
+mod rejoin;
+mod repair;
 mod snapshots;
 mod startup;
 mod step;
@@ -17,6 +19,7 @@ mod variation;
 
 use std::time::Duration;
 
+use quorate_core::rejoin::Joiner;
 use quorate_core::types::MemberId;
 use quorate_core::wal::{self, SegmentRequest};
 
@@ -27,6 +30,7 @@ use crate::random::{Purpose, Stream};
 use variation::Variation;
 
 pub(crate) use process::Process;
+pub(crate) use rejoin::{Boot, JoinStep};
 pub(crate) use snapshots::ReceiveError;
 pub(crate) use startup::StartupState;
 pub(crate) use step::Effect;
@@ -56,6 +60,8 @@ pub(crate) struct Machine<S, E> {
     /// The state that the member recovered from disk at startup. It is held here while the member
     /// compares its KV hash with the hashes of its peers.
     pub(crate) startup: Option<Box<StartupState>>,
+    /// The process of a member that has no usable data, and waits for a place in a cluster.
+    pub(crate) joiner: Option<Joiner>,
     /// Whether the member's most recent startup failed because its hash differed from a peer's.
     pub(crate) failed_initial_check: bool,
     pub(crate) is_paused: bool,
@@ -97,6 +103,8 @@ pub(crate) struct Settings {
     /// The size limit of a watch response.
     pub(crate) watch_response_bytes_max: usize,
     pub(crate) watch_progress_interval: Duration,
+    /// The longest pause between two passes of the scrubber.
+    pub(crate) scrub_interval: Duration,
 }
 
 /// A piece of work that one of the server's threads would do.
@@ -147,6 +155,7 @@ impl<S, E> Machine<S, E> {
             incarnation: 0,
             process: None,
             startup: None,
+            joiner: None,
             failed_initial_check: false,
             is_paused: false,
             deferred: Vec::new(),
@@ -214,6 +223,7 @@ impl<S, E> Machine<S, E> {
         });
         self.incarnation += 1;
         self.startup = None;
+        self.joiner = None;
         self.is_paused = false;
         self.deferred.clear();
         self.scheduled.clear();
@@ -239,7 +249,7 @@ impl<S, E> Machine<S, E> {
         process.is_some_and(|it| it.was_corrupted) || self.disk.is_corrupted()
     }
 
-    fn wal_options(&self) -> wal::Options {
+    pub(crate) fn wal_options(&self) -> wal::Options {
         wal::Options {
             segment_bytes: self.settings.storage.segment_bytes,
             ..wal::Options::default()

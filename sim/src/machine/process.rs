@@ -16,6 +16,7 @@ use quorate_core::watch::Hub;
 use quorate_proto::raftpb::Message;
 
 use super::compression::Compression;
+use super::repair::DamageSearch;
 use crate::disk::SimDisk;
 
 /// The state that a member loses when it crashes. It dereferences to `S`, the state that the host
@@ -26,6 +27,7 @@ pub(crate) struct Process<S> {
     pub(crate) replica: Replica<SimDisk>,
     pub(crate) hub: Hub,
     pub(crate) compression: Compression,
+    pub(crate) damage_search: DamageSearch,
     /// The ID generator for client requests.
     pub(crate) ids: RequestIds,
     pub(crate) host: S,

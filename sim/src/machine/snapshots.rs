@@ -26,9 +26,17 @@ pub(crate) enum ReceiveError {
 }
 
 impl<S, E> Machine<S, E> {
-    /// Returns the checkpoint file to send with `message`, and completes the message.
-    pub(crate) fn open_snapshot(&mut self, message: &mut Message) -> Result<Bytes, DiskError> {
-        replica::snapshot_to_send(&mut self.disk, message)
+    /// Returns the checkpoint file to send with `message`, and completes the message. Fails if the
+    /// file is unreadable or damaged, and the host must then fail the transfer.
+    pub(crate) fn open_snapshot(&mut self, message: &mut Message) -> Result<Bytes, String> {
+        if let Err(damage) = replica::verify_checkpoint(&mut self.disk) {
+            let error = damage.to_string();
+            if let Some(process) = &mut self.process {
+                process.damage_search.found.push(damage);
+            }
+            return Err(error);
+        }
+        replica::snapshot_to_send(&mut self.disk, message).map_err(|error| error.to_string())
     }
 
     /// Stores and loads a snapshot, and returns its applied index and the input for the node.

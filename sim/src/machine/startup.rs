@@ -14,8 +14,12 @@ use quorate_core::watch::{Hub, HubConfig};
 use super::Machine;
 use super::compression::Compression;
 use super::process::Process;
+use super::repair::DamageSearch;
 use crate::disk::SimDisk;
 use crate::random::{Purpose, Stream};
+
+/// An opened data directory, and its checkpoint if that was loaded concurrently.
+type Directory = (Opened<SimDisk>, Option<PreloadedCheckpoint>);
 
 /// The state that a member has loaded from its data directory, from which its node starts.
 pub(crate) struct StartupState {
@@ -29,6 +33,17 @@ pub(crate) struct StartupState {
 }
 
 impl StartupState {
+    /// Returns the state of a member that joins a cluster with the empty WAL of `replica`.
+    pub(super) fn joining(config: Config, replica: Replica<SimDisk>) -> Self {
+        Self {
+            recovered: Recovered::joining(lease_config(&config)),
+            config,
+            replica,
+            wal_contents: None,
+            was_torn: false,
+        }
+    }
+
     /// Appends `writes` to the WAL and syncs them.
     pub(crate) fn append_durably(&mut self, writes: Vec<Write>) -> Result<(), WalError> {
         if writes.is_empty() {
@@ -50,7 +65,12 @@ impl<S, E> Machine<S, E> {
         config: Config,
         initial_members: &[MemberRecord],
     ) -> Result<StartupState, OpenError> {
-        let lease = lease_config(&config);
+        let directory = self.open_directory(&config)?;
+        self.recover(directory, config, initial_members)
+    }
+
+    pub(super) fn open_directory(&mut self, config: &Config) -> Result<Directory, OpenError> {
+        let lease = lease_config(config);
         checkpoint::remove_temporary_files(&mut self.disk)?;
         // The server loads the checkpoint on another thread, which can be ahead of WAL recovery or
         // behind it.
@@ -60,6 +80,16 @@ impl<S, E> Machine<S, E> {
         if is_late {
             preloaded = self.preload(lease);
         }
+        Ok((opened, preloaded))
+    }
+
+    pub(super) fn recover(
+        &self,
+        (opened, preloaded): Directory,
+        config: Config,
+        initial_members: &[MemberRecord],
+    ) -> Result<StartupState, OpenError> {
+        let lease = lease_config(&config);
         let initial_state = || match self.joins {
             true => Recovered::joining(lease),
             false => Recovered::fresh(initial_members, lease),
@@ -138,8 +168,11 @@ impl<S, E> Machine<S, E> {
             replica.defer_purges();
         }
         let wal_options = replica.wal_options().clone();
+        let mut damage_search = DamageSearch::new(self, now);
+        damage_search.found.extend(replica.take_damage());
         self.process = Some(Process {
             member,
+            damage_search,
             compression: Compression::new(seed, &node.view(), &self.disk, wal_options),
             node,
             replica,

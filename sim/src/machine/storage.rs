@@ -57,7 +57,10 @@ impl<S, E> Machine<S, E> {
     /// later part of the batch failed.
     pub(crate) fn finish_wal_batch(&mut self, now_ns: u64) -> (Vec<Input>, Result<(), WalError>) {
         let mut completions = Vec::new();
-        let finished = self.process_mut().replica.finish(&mut completions);
+        let process = self.process_mut();
+        let finished = process.replica.finish(&mut completions);
+        let damage = process.replica.take_damage();
+        process.damage_search.found.extend(damage);
         if finished.is_ok() {
             self.queue_purge(now_ns);
             self.request_segment(now_ns);

@@ -211,6 +211,7 @@ impl World {
         if query.own_hash.is_none() && query.revision.is_none() {
             let view = self.machines.process(requester).node.view();
             let own_hash = hash(&view, Revision(0));
+            self.check_hash_error(requester, &own_hash)?;
             if let Ok(own_hash) = own_hash {
                 self.trace_hash(requester, own_hash);
                 self.checks.check_hash(requester, own_hash)?;
@@ -269,9 +270,12 @@ impl World {
         let requester = query.requester;
         let revision = query.revision.expect("a sent query has a revision");
         let view = self.machines.process(member).node.view();
-        let response = hash(&view, revision).map_err(|error| match error {
+        let response = hash(&view, revision);
+        self.check_hash_error(member, &response)?;
+        let response = response.map_err(|error| match error {
             RequestError::Compacted => PeerHashError::Compacted,
-            _ => PeerHashError::FutureRevision,
+            RequestError::FutureRev => PeerHashError::FutureRevision,
+            error => PeerHashError::NoAnswer(error.to_string()),
         });
         if let Ok(hashed) = response {
             self.count("hash given");
@@ -290,6 +294,24 @@ impl World {
         };
         self.send_over_link(member, requester, arrival);
         Ok(())
+    }
+
+    /// Checks that hashing an available revision fails only if a file-backed value is damaged.
+    fn check_hash_error(
+        &mut self,
+        member: MemberId,
+        hashed: &Result<MemberHash, RequestError>,
+    ) -> Result<(), Violation> {
+        let Err(RequestError::Other(error)) = hashed else {
+            return Ok(());
+        };
+        let has_bit_rot = self.faults.member_with_bit_rot(&self.machines) == Some(member);
+        self.checks.expect("state.content", has_bit_rot, || {
+            format!(
+                "{} cannot hash its intact data: {error}",
+                show::member(member)
+            )
+        })
     }
 
     /// Finishes a query for the peers' KV hashes, after the last peer has responded or the query

@@ -1,6 +1,7 @@
 //! The machines of a run, and the state that the checkers keep for each running process.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_core::auth::Identity;
 use quorate_core::boundary::{Input, MembersChange, Output, Request};
@@ -20,6 +21,9 @@ use crate::machine::{self, Settings};
 use crate::member_map::MemberMap;
 use crate::options::Options;
 use crate::random::{Purpose, Stream};
+
+/// Long enough that a restart or a WAL read often finds damage before the scrubber does.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The machines of all past and present members.
 pub(crate) type Machines = MemberMap<Machine>;
@@ -184,6 +188,7 @@ impl Machine {
             clock_rate_ppm: options.clocks.rate_ppm,
             watch_response_bytes_max: options.load.watch_response_bytes_max,
             watch_progress_interval: progress_interval(options),
+            scrub_interval: SCRUB_INTERVAL,
         };
         let machine = Self::new(id, number, settings, disk_stream);
         if let Some(point) = options.crash_point.filter(|it| it.member == number) {

@@ -3,6 +3,7 @@
 
 use quorate_core::boundary::{Input, Output};
 use quorate_core::policy::Step;
+use quorate_core::repair::is_damage_report;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
@@ -60,6 +61,15 @@ impl World {
         for decision in &decisions {
             self.trace_policy_decision(member, decision.step);
         }
+        self.observe_damage(member)?;
+        if let Some(Output::Stop(reason)) = outputs.last()
+            && is_damage_report(reason)
+            && self.faults.member_with_bit_rot(&self.machines) == Some(member)
+        {
+            self.count("stopped by damage");
+            self.exit_on_corruption(member, reason);
+            return Ok(());
+        }
         self.observe_step(member, &outputs, &promotions)?;
         let at = (now_ns, self.mishandled_messages());
         self.checks
@@ -113,6 +123,26 @@ impl World {
             .node_step(machine, checks, before, has_bit_rot);
         checks.check_peer_list(member, outputs, is_first_step)?;
         checks.check_leases_after_step(self.now_ns, machines, member)
+    }
+
+    /// Records the damage that the member has found in its files, which must be real.
+    fn observe_damage(&mut self, member: MemberId) -> Result<(), Violation> {
+        let machine = &self.machines[&member];
+        for damage in &machine.process().damage_search.reported {
+            let text = damage.to_string();
+            self.checks.coverage.count("damage found while running");
+            self.recorder.trace(&[11, member.0], text.as_bytes(), || {
+                line(&name(member), "finds damage", &text)
+            });
+            let is_real = machine.may_see_corruption();
+            self.checks.expect("durable.recovered", is_real, || {
+                format!(
+                    "{} reported damage on an intact disk: {text}",
+                    show::member(member)
+                )
+            })?;
+        }
+        Ok(())
     }
 
     /// Records a decision that the leader's automatic membership management has made. The decision

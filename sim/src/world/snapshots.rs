@@ -50,8 +50,6 @@ const DATA_HASH_PPM: u32 = 250_000;
 pub(crate) struct SnapshotTransfer {
     message: Message,
     snapshot_file: Bytes,
-    /// Whether the sender's disk had corrupted sectors when the file was read.
-    may_be_corrupted: bool,
     /// The simulated network's delivery of the Raft snapshot message, including its arrival time.
     /// The snapshot file arrives together with that message, or not at all.
     pub(super) delivery: Delivery,
@@ -75,15 +73,19 @@ impl World {
         mut message: Message,
     ) -> Result<(), Violation> {
         let snapshot_file = self.machines[&from].open_snapshot(&mut message);
-        let disk = self.machines[&from].disk.clone();
-        if disk.is_powered_off() {
+        if self.machines[&from].disk.is_powered_off() {
             return self.lose_power(from);
         }
+        let Ok(snapshot_file) = snapshot_file else {
+            self.count("damaged snapshot refused");
+            self.push_input(from, Input::SnapshotSent { to, done: false });
+            return Ok(());
+        };
         let before = self.network.counts();
         let delivery = self.network.send(self.now_ns, from, to, &message).first;
         self.recorder
             .sent((from, to), &message, &self.network, before);
-        let (Ok(snapshot_file), Some(delivery)) = (snapshot_file, delivery) else {
+        let Some(delivery) = delivery else {
             self.push_input(from, Input::SnapshotSent { to, done: false });
             return Ok(());
         };
@@ -98,7 +100,6 @@ impl World {
         let transfer = SnapshotTransfer {
             message,
             snapshot_file,
-            may_be_corrupted: disk.is_corrupted(),
             delivery,
         };
         self.schedule(at_ns, Event::Snapshot(Box::new(transfer)));
@@ -109,7 +110,6 @@ impl World {
         let SnapshotTransfer {
             mut message,
             snapshot_file,
-            may_be_corrupted,
             delivery,
         } = transfer;
         let (from, to) = (delivery.from, delivery.to);
@@ -156,15 +156,14 @@ impl World {
                     self.count("snapshot of altered data");
                     self.checks.corruption.alter(to);
                 }
-                if !may_be_corrupted {
-                    self.checks
-                        .check_snapshot_contents(to, index.0, snapshot_file)?;
-                }
+                self.checks
+                    .check_snapshot_contents(to, index.0, snapshot_file)?;
                 self.push_input(to, received);
                 Ok(())
             }
             Err(ReceiveError::Invalid(error)) => {
-                if may_be_corrupted || self.machines[&to].disk.is_corrupted() {
+                // The sender has verified the file, so only the receiver's disk can be at fault.
+                if self.machines[&to].disk.is_corrupted() {
                     self.count("damaged snapshot refused");
                     return Ok(());
                 }

@@ -127,14 +127,10 @@ impl World {
                 Err(Violation::new("contract.output", detail))
             }
             WalError::Disk(_) => self.exit_on_disk_error(member),
-            error if self.machines[&member].may_see_corruption() => {
-                self.count("stopped by damage");
-                self.exit_on_corruption(member, &error.to_string());
-                Ok(())
-            }
+            // Only a read can run into damage, and the member must repair that without exiting.
             error => {
                 let member = show::member(member);
-                let detail = format!("{member} hit a WAL error on an undamaged disk: {error}");
+                let detail = format!("{member} exited on a WAL error: {error}");
                 Err(Violation::new("durable.recovered", detail))
             }
         }

@@ -1,6 +1,6 @@
 //! Checks the checkpoint schedule. A member starts a checkpoint when the log has outgrown the last
 //! checkpoint, or when a change has been unsaved for too long. Without one of these reasons, only a
-//! request, a downgrade or a follower's need for a snapshot justifies a checkpoint.
+//! request, a downgrade, a damaged file or a follower's need for a snapshot justifies a checkpoint.
 
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ pub(crate) struct CheckpointSchedule {
     /// When the member first had an unsaved change and no checkpoint in progress.
     unsaved_since: Option<Time>,
     is_requested: bool,
+    /// Whether the member has had a damaged file since the last checkpoint started.
+    has_damage: bool,
     is_writing: bool,
     /// The outcome of the checkpoint in progress, while it waits in the node's inbox.
     outcome: Option<bool>,
@@ -70,6 +72,10 @@ impl CheckpointSchedule {
             }
             _ => {}
         }
+    }
+
+    pub(crate) fn on_damage(&mut self) {
+        self.has_damage = true;
     }
 
     /// Checks that a checkpoint that starts in `step` is not early. `store_bytes` returns the store's
@@ -115,6 +121,7 @@ impl CheckpointSchedule {
         let threshold = self.bytes_min.max(self.store_bytes.unwrap_or(0));
         let is_due = with_margin(self.log_bytes) >= threshold
             || age >= AGE
+            || self.has_damage
             || step.before.leads // A follower may need a snapshot.
             || step.after.leads
             || sets_cluster_version(ledger, self.index, index);
@@ -135,7 +142,7 @@ impl CheckpointSchedule {
             format!("{member} started a checkpoint early, at index {index}: {why}")
         })?;
         self.restart(index, None);
-        (self.is_writing, self.is_requested) = (true, false);
+        (self.is_writing, self.is_requested, self.has_damage) = (true, false, false);
         Ok(())
     }
 

@@ -1,10 +1,12 @@
 //! Checks when a member releases WAL entries. A finished checkpoint releases all entries that it
-//! covers, except those that the receiver of a recent snapshot needs to catch up.
+//! covers, except those that the receiver of a recent snapshot needs to catch up. A damaged segment
+//! is released in any case.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::boundary::{Input, Output};
+use quorate_core::repair::{DamagedData, FileDamage};
 use quorate_core::types::{MemberId, Time};
 
 use super::NodeStep;
@@ -22,6 +24,8 @@ pub(crate) struct Retention {
     sent: BTreeMap<MemberId, SentSnapshot>,
     /// The entries before this index are already released.
     released_before: u64,
+    /// The entries before this index must be released to drop the damaged segments.
+    damaged_before: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +49,12 @@ impl Retention {
             Input::SnapshotSent { to, done } => Completion::Transfer { to, done },
             _ => return,
         });
+    }
+
+    pub(crate) fn on_damage(&mut self, damage: &FileDamage) {
+        if let DamagedData::Segment(next_first) = damage.data {
+            self.damaged_before = self.damaged_before.max(next_first.0 + 1);
+        }
     }
 
     pub(crate) fn on_step(
@@ -104,6 +114,7 @@ impl Retention {
         let least = recent.clone().fold(index + 1, first_kept);
         let most = recent.filter(is_owed).fold(index + 1, first_kept);
         let most = most.max(self.released_before);
+        let most = most.max(self.damaged_before.min(index + 1));
         facts.expect("timely.purge", (least..=most).contains(&released), || {
             let (how, limit) = match released < least {
                 true => ("kept WAL entries too long", least),

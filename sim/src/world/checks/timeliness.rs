@@ -286,6 +286,12 @@ impl Checkers {
             let is_unchanged = index == applied && !may_compact && !node.has_apply_backlog();
             is_unchanged.then(|| node.view().size_bytes())
         };
+        for damage in &process.damage_search.reported {
+            timers.retention.on_damage(damage);
+        }
+        if !node.damage().is_empty() {
+            timers.checkpoints.on_damage();
+        }
         timers
             .checkpoints
             .on_step(facts, ledger, step, store_bytes)?;

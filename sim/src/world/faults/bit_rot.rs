@@ -2,7 +2,8 @@
 //!
 //! A member serves large values from memory-mapped files, so it sees corruption in those files
 //! without restarting. A member that reads a corrupted value must exit with a message that names
-//! the file. A member that never reads the value is restarted by the simulator when the faults end.
+//! the file and the remedy. A member that never reads the value is restarted by the simulator when
+//! the faults end.
 //!
 //! The checkers treat the affected member like any other, so serving a corrupted value fails the
 //! run.
@@ -10,14 +11,12 @@
 use std::any::Any;
 
 use quorate_core::checkpoint::DATABASE;
+use quorate_core::repair::is_damage_report;
 use quorate_core::types::MemberId;
 
 use super::state::Faults;
 use crate::world::machine::Machines;
 
-/// A member panics when it reads a corrupted value from a file. The panic message starts with the
-/// file's name and contains this text.
-const CORRUPTION_MESSAGE: &str = "has changed on the disk";
 /// The path prefixes of the files from which a member may read values instead of holding them in
 /// memory.
 const BACKING_FILES: [&str; 2] = [DATABASE, "member/wal"];
@@ -63,5 +62,5 @@ impl Faults {
 pub(super) fn corruption_message(panic: &(dyn Any + Send)) -> Option<&String> {
     let message = panic.downcast_ref::<String>()?;
     let names_a_file = BACKING_FILES.iter().any(|file| message.starts_with(file));
-    (names_a_file && message.contains(CORRUPTION_MESSAGE)).then_some(message)
+    (names_a_file && is_damage_report(message)).then_some(message)
 }

@@ -3,7 +3,7 @@
 //! A fault is counted in the run's statistics only if it took effect. Its consequences, such as
 //! dropped messages and failed syncs, are counted where they occur.
 
-mod alteration;
+pub(super) mod alteration;
 mod bit_rot;
 mod events;
 mod links;

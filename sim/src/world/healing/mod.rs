@@ -327,6 +327,13 @@ impl World {
         if !self.operator.replacements_done() {
             return Some("a membership change has not finished".to_owned());
         }
+        for member in &round.healed {
+            let process = self.machines[member].process.as_ref();
+            if let Some(damage) = process.and_then(|it| it.node.damage().first()) {
+                let member = show::member(*member);
+                return Some(format!("{member} has not repaired a file: {damage}"));
+            }
+        }
         let healing = &self.healing;
         let unmet = healing.unmet_condition(round, &self.machines, &self.checks, &self.workload);
         unmet.or_else(|| healing.unstable_leader(self.now_ns, self.setup.election_ns()))
