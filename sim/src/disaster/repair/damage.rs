@@ -143,6 +143,7 @@ impl World {
         }
         for path in paths {
             self.sites[index].data.is_tampered = true;
+            self.safety.has_lost_files = true;
             if damage == Damage::DeleteFile {
                 let (directory, _) = path.rsplit_once('/').expect("the path has a directory");
                 let removed = disk.remove(&path);
@@ -172,6 +173,7 @@ impl World {
         let stream = Stream::new(self.random.next_u64(), Purpose::Disk, 0);
         self.replace_disk(index, SimDisk::new(stream, DiskFaults::default()));
         let data = &mut self.sites[index].data;
+        self.safety.has_lost_files |= data.owner.is_some();
         data.has_lost_journal |= has_journal;
         (data.has_history, data.is_altered) = (false, false);
     }

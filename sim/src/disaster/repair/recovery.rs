@@ -132,12 +132,11 @@ impl World {
     /// Returns the reason why the cluster cannot be expected to recover, if there is one.
     fn permanent_obstacle(&self) -> Option<&'static str> {
         let safety = &self.safety;
+        let is_undamaged = safety.lost.is_empty() && !safety.has_lost_files;
         let is_intact = |id: MemberId| {
             let owner = self.sites.iter().find(|it| it.data.owner == Some(id));
-            // A voter that has not started can be replaced, so it needs a quorum of the others.
-            owner.map_or(safety.lost.is_empty(), |it| {
-                !it.data.is_altered && !it.is_retired
-            })
+            // Once data has been lost, a voter that has not started may have to be replaced too.
+            owner.map_or(is_undamaged, |it| !it.data.is_altered && !it.is_retired)
         };
         // Raft uses a configuration once it is applied, and a member learns that from the leader.
         let (previous, changed_at) = &safety.previous;

@@ -38,6 +38,8 @@ pub(super) struct Safety {
     stateful: BTreeSet<MemberId>,
     /// The IDs whose state is gone.
     pub(super) lost: BTreeSet<MemberId>,
+    /// Whether a fault has destroyed files of a member that had started, even one that never voted.
+    pub(super) has_lost_files: bool,
     /// The IDs that have had altered data.
     pub(super) altered: BTreeSet<MemberId>,
     leaders: BTreeMap<Term, MemberId>,
@@ -58,6 +60,7 @@ impl Safety {
             sites: BTreeMap::new(),
             stateful: BTreeSet::new(),
             lost: BTreeSet::new(),
+            has_lost_files: false,
             altered: BTreeSet::new(),
             leaders: BTreeMap::new(),
             // The bootstrap entries add one member each.
