@@ -98,7 +98,7 @@ impl Peers {
     /// Returns the peers that could still hold the data of an earlier cluster.
     pub(super) fn unconfirmed(&self) -> Vec<&str> {
         let unconfirmed = self.peers.iter().filter(|it| !it.was_pristine);
-        let unconfirmed = unconfirmed.map(|peer| peer.urls[0].as_str()).collect();
+        let unconfirmed: Vec<_> = unconfirmed.map(|peer| peer.urls[0].as_str()).collect();
         failpoint!(let unconfirmed = hook rejoin::trust_a_majority(unconfirmed, self.peers.len()));
         unconfirmed
     }
