@@ -27,6 +27,17 @@ use crate::config::Config;
 use crate::queue::Queue;
 use crate::state::{self, ServerState};
 
+/// The result of an initial corruption check that did not pass.
+#[derive(Debug)]
+pub(crate) struct FailedCheck {
+    /// etcd's error message.
+    pub(crate) reason: String,
+    /// A peer with another hash.
+    pub(crate) peer: Option<MemberId>,
+    /// The reason to rejoin, if a quorum of voters outvotes this member.
+    pub(crate) divergence: Option<Cause>,
+}
+
 /// A request from the Raft node to fetch the KV hashes of some members for a corruption check.
 #[derive(Debug)]
 pub(crate) struct HashQuery {
@@ -175,14 +186,13 @@ fn classify_error(error: CallError) -> PeerHashError {
 /// Enabled by the `InitialCorruptCheck` feature gate.
 ///
 /// # Errors
-/// Returns etcd's error message if the hashes differ, and the reason to rejoin if a quorum of voters
-/// outvotes this member.
+/// Fails if the hashes differ, or if the local data cannot be hashed.
 pub(crate) async fn initial_check(
     config: &Config,
     transport: &TransportConfig,
     metadata: Metadata,
     recovered: &Recovered,
-) -> Result<(), (String, Option<Cause>)> {
+) -> Result<(), FailedCheck> {
     let local_id = format!("{:x}", metadata.member.0);
     let request_timeout = config.request_timeout();
     info!(
@@ -191,8 +201,11 @@ pub(crate) async fn initial_check(
         "starting initial corruption check"
     );
     let view = recovered.view();
-    let hashed = hash(&view, Revision(0))
-        .map_err(|error| (format!("{local_id} failed to fetch hash ({error})"), None))?;
+    let hashed = hash(&view, Revision(0)).map_err(|error| FailedCheck {
+        reason: format!("{local_id} failed to fetch hash ({error})"),
+        peer: None,
+        divergence: None,
+    })?;
     if !view.is_hash_comparable_at(hashed.hash.hash_revision) {
         info!(
             "local-member-id" = local_id,
@@ -226,12 +239,16 @@ pub(crate) async fn initial_check(
     let peers = join_all(fetches).await;
     let findings = compare_at_start(hashed.hash, &peers);
     log_findings(metadata.member, &findings);
-    if findings.iter().any(|finding| finding.kind.is_corruption()) {
+    if let Some(finding) = findings.iter().find(|it| it.kind.is_corruption()) {
         let reason = format!("{local_id} found data inconsistency with peers");
         error!(error = reason, "checkInitialHashKV failed");
         let voters = recovered.members().into_iter().filter(|it| !it.is_learner);
         let voters: Vec<_> = voters.map(|member| member.id).collect();
-        return Err((reason, find_divergence(hashed.hash, &peers, &voters)));
+        return Err(FailedCheck {
+            reason,
+            peer: Some(finding.member),
+            divergence: find_divergence(hashed.hash, &peers, &voters),
+        });
     }
     info!(
         "local-member-id" = local_id,

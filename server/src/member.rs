@@ -184,6 +184,7 @@ impl Member {
             recovered,
             replica,
             request_ids_start_ms: ids_start_ms,
+            mismatched_peer,
         } = bootstrapped;
         let metadata = replica.metadata();
         let io_count =
@@ -195,6 +196,9 @@ impl Member {
         node.set_policies(config.policies);
         if config.repair().auto_rejoin {
             node.stop_if_diverged();
+        }
+        if let Some(peer) = mismatched_peer {
+            node.on_hash_mismatch(peer);
         }
         let authenticator = Authenticator::new(config, node.auth(), clock)?;
         let state = Arc::new(server_state(launch, metadata, &node, authenticator)?);

@@ -42,6 +42,8 @@ pub(super) struct CorruptionChecks {
     /// The time of the next self-check and the number of earlier ones during this alarm. `None` if
     /// self-checks are disabled.
     self_check: Option<(Time, u32)>,
+    /// A peer whose hash differed at startup, until a CORRUPT alarm is active.
+    disputed_by: Option<MemberId>,
 }
 
 #[derive(Debug)]
@@ -76,6 +78,7 @@ impl CorruptionChecks {
             stage: Stage::Idle,
             verified_revision: Revision(0),
             self_check: None,
+            disputed_by: None,
         }
     }
 
@@ -83,22 +86,37 @@ impl CorruptionChecks {
         self.self_check = Some((Time(0), 0));
     }
 
+    pub(super) fn on_dispute(&mut self, peer: MemberId) {
+        self.enable_self_check();
+        self.disputed_by = Some(peer);
+    }
+
     /// Returns whether to start a self-check now. Each one hashes all data on every voter, so their
     /// interval doubles while the alarm stays active.
-    fn is_self_check_due(&mut self, cx: &Context) -> bool {
+    fn is_self_check_due(&mut self, cx: &mut Context) -> bool {
         let Some((due, count)) = &mut self.self_check else {
             return false;
         };
-        if !cx.state.has_alarm(pb::AlarmType::Corrupt) {
+        let (has_alarm, timeout) = (
+            cx.state.has_alarm(pb::AlarmType::Corrupt),
+            cx.config.election_timeout(),
+        );
+        if !has_alarm && self.disputed_by.is_none() {
             (*due, *count) = (cx.now, 0);
-        } else if *due <= cx.now {
-            *due = cx
-                .now
-                .after(cx.config.election_timeout() * (2 << (*count).min(8)));
-            *count += 1;
-            return true;
+            return false;
         }
-        false
+        self.disputed_by.take_if(|_| has_alarm);
+        if cx.now < *due {
+            return false;
+        }
+        if let Some(peer) = self.disputed_by {
+            cx.raise_alarm(peer, pb::AlarmType::Corrupt);
+            *due = cx.now.after(timeout);
+            return false;
+        }
+        *due = cx.now.after(timeout * (2 << (*count).min(8)));
+        *count += 1;
+        true
     }
 
     /// Starts a corruption check if one is due and this member is the leader. If both are due, the

@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::repair::{Cause, DamagedData, FileDamage, PeerState, RejoinRequest};
-use crate::types::{Term, Time};
+use crate::types::{MemberId, Term, Time};
 
 impl Node {
     /// Starts the local repair of a damaged checkpoint or WAL segment. Call [`Self::flush`]
@@ -22,6 +22,12 @@ impl Node {
     /// active. If they outvote it, the node stops with [`Cause::Diverged`].
     pub fn stop_if_diverged(&mut self) {
         self.corruption_checks.enable_self_check();
+    }
+
+    /// Reports that `peer` had another KV hash at startup, and that no quorum outvoted this member.
+    /// The node raises a CORRUPT alarm, so that the members find out which of them has diverged.
+    pub fn on_hash_mismatch(&mut self, peer: MemberId) {
+        self.corruption_checks.on_dispute(peer);
     }
 
     /// Returns why the node has stopped, if it found that this member has lost state. The member

@@ -70,6 +70,8 @@ pub(crate) struct BootstrapState<D: Disk> {
     /// The timestamp, in milliseconds, that seeds this process's request IDs. The timestamp is
     /// chosen so that no request ID from before a restart is used again.
     pub(crate) request_ids_start_ms: u64,
+    /// A peer whose KV hash differed in the initial corruption check.
+    pub(crate) mismatched_peer: Option<MemberId>,
 }
 
 impl<D: Disk> BootstrapState<D> {
@@ -81,6 +83,7 @@ impl<D: Disk> BootstrapState<D> {
             recovered,
             replica,
             request_ids_start_ms,
+            mismatched_peer: None,
         }
     }
 }
@@ -308,6 +311,7 @@ fn restart<D: Disk>(
         warn!("member/snap/db is ahead of the WAL; the Raft log now continues from that file");
     }
     Ok(BootstrapState {
+        mismatched_peer: None,
         recovered,
         replica,
         request_ids_start_ms,

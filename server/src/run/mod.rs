@@ -125,7 +125,7 @@ async fn run_on<D: SharedDisk>(
     let config = resolved.as_ref().unwrap_or(config);
     let transport = peer_security::transport_config(config)?;
     lines::starting(config, initialized);
-    let initial_state = tokio::select! {
+    let mut initial_state = tokio::select! {
         state = initial_state(config, &transport, &listeners, (disk.clone(), wal_settings), start) => state?,
         // Handle shutdown signals during bootstrap, because bootstrap might wait forever for the
         // other initial members.
@@ -141,12 +141,17 @@ async fn run_on<D: SharedDisk>(
         let checked =
             corruption_check::initial_check(config, &transport, metadata, &initial_state.recovered)
                 .await;
-        match checked {
-            Err((_, Some(cause))) if config.repair().auto_rejoin => {
+        if let Err(failed) = checked {
+            if !config.repair().auto_rejoin || failed.peer.is_none() {
+                return Err(StartError::Inconsistent(failed.reason));
+            }
+            if let Some(cause) = failed.divergence {
                 Journal::condemn(&mut disk, cause.clone()).map_err(BootstrapError::from)?;
                 return Err(StartError::Stopped(format!("{cause}. {REMEDY}")));
             }
-            checked => checked.map_err(|(reason, _)| StartError::Inconsistent(reason))?,
+            // If one diverged peer could keep this member down, no quorum would ever outvote it.
+            warn!("no quorum outvotes this member; starting, and raising a CORRUPT alarm");
+            initial_state.mismatched_peer = failed.peer;
         }
     }
 

@@ -243,6 +243,24 @@ async fn diverged_leader_rejoins_although_the_alarm_blames_a_follower() {
 }
 
 #[tokio::test]
+async fn diverged_peer_does_not_keep_intact_members_from_starting() {
+    let mut members = cluster(&["--auto-rejoin", "--feature-gates=InitialCorruptCheck=true"]).await;
+    let ids = [members[0].id().await, members[1].id().await];
+    for member in members.iter_mut() {
+        member.terminate();
+    }
+    corrupt_newest_value(&members[0]);
+    members[0].launch();
+    members[0].wait_for_log("initial corruption checking passed");
+    members[1].launch();
+    members[1].wait_for_log("no quorum outvotes this member");
+    members[2].start();
+    assert_ne!(wait_for_rejoin(&members[0]).await, ids[0]);
+    assert_eq!(members[1].id().await, ids[1]);
+    members[1].put("writable", "").await;
+}
+
+#[tokio::test]
 async fn scrubber_repairs_the_checkpoint_of_a_running_member() {
     let mut member = Member::single()
         .with_args(&["--scrub-interval=50ms"])

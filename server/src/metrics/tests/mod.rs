@@ -109,7 +109,8 @@ fn populated_metrics() -> (Metrics, Gauges) {
         begins: 1,
         ends: 2,
     }]);
-    let request = r#"{"name":"b","peer_urls":[],"cause":"missing","new_id":1,"replaces":null}"#;
+    let request = r#"{"name":"b","peer_urls":[],"cause":"missing","new_id":1,
+        "has_checked_peers":false}"#;
     let (request, verdict) = (serde_json::from_str(request), Verdict::NotLeader);
     metrics
         .vitals

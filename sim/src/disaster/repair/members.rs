@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::boundary::{Config, GatheredHashes, Input, Output};
-use quorate_core::corruption::{MemberHash, PeerHash, PeerHashError, find_divergence};
+use quorate_core::corruption::{
+    MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
+};
 use quorate_core::error::RequestError;
 use quorate_core::mvcc::View;
 use quorate_core::node::REMOVED;
@@ -33,10 +35,16 @@ impl World {
             Ok(Boot::Joiner(journal)) => return self.start_joiner(index, journal),
             Err(error) => return self.on_disk_error(index, error),
         };
-        if let Some(cause) = self.run_initial_check(index, &startup) {
-            return self.condemn(index, cause);
+        let mismatched_peer = match self.run_initial_check(index, &startup) {
+            Some((_, Some(cause))) => return self.condemn(index, cause),
+            failed => failed.map(|(peer, _)| peer),
+        };
+        self.start_node(index, *startup)?;
+        let machine = &mut self.sites[index].machine;
+        if let Some(peer) = mismatched_peer.filter(|_| machine.is_up()) {
+            machine.process_mut().node.on_hash_mismatch(peer);
         }
-        self.start_node(index, *startup)
+        Ok(())
     }
 
     pub(super) fn config(&self, index: usize) -> Config {
@@ -45,9 +53,13 @@ impl World {
         self.setup.config(site.member, id, incarnation)
     }
 
-    /// Runs the initial corruption check. A member starts unless a quorum outvotes it: if one
-    /// diverged peer could keep it down, no quorum would ever outvote that peer.
-    fn run_initial_check(&mut self, index: usize, startup: &StartupState) -> Option<Cause> {
+    /// Runs the initial corruption check. Returns a peer with another hash, and the reason to rejoin
+    /// if a quorum outvotes this member.
+    fn run_initial_check(
+        &mut self,
+        index: usize,
+        startup: &StartupState,
+    ) -> Option<(MemberId, Option<Cause>)> {
         let view = startup.recovered.view();
         if !self.setup.has_corruption_checks || !view.is_hash_comparable_at(view.revision()) {
             return None;
@@ -57,7 +69,9 @@ impl World {
         let voters = members.iter().filter(|it| !it.is_learner);
         let voters: Vec<_> = voters.map(|it| it.id).collect();
         let hashes = self.peer_hashes(index, &voters, own.hash_revision);
-        find_divergence(own, &hashes, &voters)
+        let findings = compare_at_start(own, &hashes);
+        let mismatch = findings.iter().find(|it| it.kind.is_corruption())?;
+        Some((mismatch.member, find_divergence(own, &hashes, &voters)))
     }
 
     pub(super) fn start_node(&mut self, index: usize, startup: StartupState) -> Checked {
