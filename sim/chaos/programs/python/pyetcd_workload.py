@@ -37,13 +37,17 @@ class Task:
 
     def connect(self) -> Client:
         tls = runner.CACERT and Client.get_secure_creds(runner.CACERT, runner.KEY, runner.CERT)
-        return Client(
+        client = Client(
             [pyetcd.Endpoint(url.hostname, url.port, bool(tls), tls) for url in self.urls],
             timeout=runner.TIMEOUT_SECONDS,
             user=runner.USERNAME,
             password=runner.PASSWORD,
             failover=True,
         )
+        if not tls:
+            # gRPC rejects call credentials without TLS. The token is also sent as metadata.
+            client.call_credentials = None
+        return client
 
 
 def write(client: Client) -> None:
@@ -55,6 +59,7 @@ def write(client: Client) -> None:
     client.transaction(
         compare=[client.transactions.mod(key) == (metadata.mod_revision if metadata else 0)],
         success=[client.transactions.put(key, (current or b"") + f" {value}".encode())],
+        failure=[],
     )
     counts["rounds"] += 1
 
