@@ -2,6 +2,7 @@
 //! directory, and TLS clients that use those certificates.
 
 use std::io;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use hyper_util::rt::TokioIo;
@@ -27,7 +28,12 @@ impl CertificateAuthority {
     /// Generates a CA with a new key.
     #[expect(clippy::new_without_default, reason = "no two CAs are alike")]
     pub fn new() -> Self {
-        let directory = TempDir::new().unwrap();
+        Self::new_in(&std::env::temp_dir())
+    }
+
+    /// Like [`Self::new`], but creates the CA's directory inside `parent`.
+    pub fn new_in(parent: &Path) -> Self {
+        let directory = TempDir::new_in(parent).unwrap();
         let mut parameters = CertificateParams::default();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();

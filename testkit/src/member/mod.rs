@@ -3,6 +3,7 @@
 mod client;
 
 use std::fmt::Display;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
@@ -41,6 +42,7 @@ pub struct Member {
     /// An optional command prefix that runs the binary, such as `strace` or `ip netns exec NAME`.
     pub wrapper: Vec<String>,
     variables: Vec<(String, String)>,
+    is_detached: bool,
     log: Log,
     // Declared before `temporary_directory`, so that on drop the process is killed before its files
     // are deleted.
@@ -63,6 +65,7 @@ impl Member {
             binary: binary.into(),
             wrapper: Vec::new(),
             variables: Vec::new(),
+            is_detached: false,
             log: Log::new(directory.join(format!("{name}.log"))),
             process: None,
             temporary_directory: None,
@@ -112,6 +115,13 @@ impl Member {
     /// Sets an environment variable.
     pub fn with_variable(mut self, name: &str, value: impl Display) -> Self {
         self.variables.push((name.to_owned(), value.to_string()));
+        self
+    }
+
+    /// Runs the process in its own process group, so that a terminal's signals do not reach it, and
+    /// without inherited environment variables, which could set flags.
+    pub fn detached(mut self) -> Self {
+        self.is_detached = true;
         self
     }
 
@@ -174,6 +184,9 @@ impl Member {
         let command_line: Vec<_> = wrapper.chain([self.binary.as_path()]).collect();
         let mut command = Command::new(command_line[0]);
         command.args(&command_line[1..]).args(args);
+        if self.is_detached {
+            command.env_clear().process_group(0);
+        }
         command.envs(self.variables.iter().cloned());
         let process = Process::try_spawn(&mut command, self.log.path())?;
         self.log = process.log().clone();
