@@ -44,6 +44,7 @@ fn dependencies_point_down() {
         ("sim", "backup core proto"),
         ("mutants", ""),
         ("sim-threads", "core proto"),
+        ("sim-chaos", "sim testkit net core proto"),
         ("sim-clients", "sim net core proto"),
         ("sim-real", "sim-clients sim testkit net core proto"),
         ("sim-shell", "sim-clients sim server net core proto"),

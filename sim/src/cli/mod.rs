@@ -13,6 +13,7 @@ mod artifacts;
 mod batch;
 mod case_source;
 mod causes;
+mod chaos;
 mod counters;
 mod crash_points;
 mod debug;
@@ -39,6 +40,7 @@ mod run;
 mod shrink;
 mod tables;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -86,6 +88,12 @@ struct Arguments {
 enum Command {
     /// Simulate many seeds and check every property (the default command).
     Run(run::Run),
+    /// Run any program that uses etcd against a real cluster under faults, and check its behavior.
+    #[command(disable_help_flag = true)]
+    Chaos {
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true, hide = true)]
+        arguments: Vec<OsString>,
+    },
     /// Check whether a recorded client history is linearizable.
     Judge(judge::Judge),
     /// Export a client history for `judge`, Porcupine or Elle.
@@ -158,6 +166,7 @@ pub(crate) fn main() -> ExitCode {
     let result = match arguments.command {
         None => arguments.run.run(),
         Some(Command::Run(run)) => run.run(),
+        Some(Command::Chaos { arguments }) => chaos::run(arguments),
         Some(Command::Judge(judge)) => judge.run(),
         Some(Command::History(history)) => history.run(),
         Some(Command::Repro(repro)) => repro.run(),

@@ -40,9 +40,9 @@ impl Real {
 
     /// Runs `quorate-sim-real` with the relevant arguments and returns its exit code.
     pub(super) fn run(&self, runs: &RunArguments, out: &Path) -> CommandResult {
-        let runner = sibling_binary(RUNNER)?;
+        let runner = sibling_binary(RUNNER, RUNNER)?;
         let binaries = match self.binary.is_empty() {
-            true => vec![sibling_binary(SERVER)?],
+            true => vec![sibling_binary(SERVER, RUNNER)?],
             false => self.binary.clone(),
         };
         let mut command = Command::new(&runner);
@@ -73,8 +73,9 @@ impl Real {
     }
 }
 
-/// Returns the path of the binary `name` in the same directory as the current binary.
-fn sibling_binary(name: &str) -> Result<PathBuf, String> {
+/// Returns the path of the binary `name` in the same directory as the current binary. If it is
+/// missing, the error explains how to build the server and `runner`.
+pub(super) fn sibling_binary(name: &str, runner: &str) -> Result<PathBuf, String> {
     let current = std::env::current_exe().map_err(|error| error.to_string())?;
     let binary = current.with_file_name(name);
     if binary.is_file() {
@@ -86,7 +87,7 @@ fn sibling_binary(name: &str) -> Result<PathBuf, String> {
         false => "",
     };
     Err(format!(
-        "cannot find {name} in {}; build it with: cargo build{release} --bin {SERVER} --bin {RUNNER}",
+        "cannot find {name} in {}; build it with: cargo build{release} --bin {SERVER} --bin {runner}",
         directory.display()
     ))
 }

@@ -98,7 +98,7 @@ pub struct PassingRun<'a> {
 
 /// Renders the report as an HTML document.
 pub fn html(report: &HtmlReport<'_>) -> String {
-    render(report, default_headline(report).as_ref())
+    render(report, default_headline(report).as_ref(), evidence(report))
 }
 
 /// Builds a five-line summary from `report.findings`, for the top of a failed run's report. Returns
@@ -120,16 +120,18 @@ fn default_headline(report: &HtmlReport<'_>) -> Option<Headline> {
     })
 }
 
-fn render(report: &HtmlReport<'_>, headline: Option<&Headline>) -> String {
-    let evidence = report
-        .failure
-        .map(|failure| report.record.evidence(failure));
+fn evidence(report: &HtmlReport<'_>) -> Evidence {
+    let evidence = report.failure.map(|it| report.record.evidence(it));
+    evidence.unwrap_or_default()
+}
+
+fn render(report: &HtmlReport<'_>, headline: Option<&Headline>, evidence: Evidence) -> String {
     let Evidence {
         rule,
         seen: observed,
         moments: mut event_indexes,
         members,
-    } = evidence.unwrap_or_default();
+    } = evidence;
     let findings = &report.findings;
     let origin = findings
         .origin
@@ -211,7 +213,18 @@ pub fn write_with_headline(
     report: &HtmlReport<'_>,
     headline: &Headline,
 ) -> io::Result<()> {
-    replace_file(path, &render(report, Some(headline)))
+    write_with_evidence(path, report, headline, evidence(report))
+}
+
+/// Like [`write_with_headline`], for a failure that a checker outside the simulator found. That
+/// checker supplies the `evidence`.
+pub fn write_with_evidence(
+    path: &Path,
+    report: &HtmlReport<'_>,
+    headline: &Headline,
+    evidence: Evidence,
+) -> io::Result<()> {
+    replace_file(path, &render(report, Some(headline), evidence))
 }
 
 fn replace_file(path: &Path, html: &str) -> io::Result<()> {

@@ -10,6 +10,8 @@
 //! [`Scenario::parse`] validates a file once. [`Scenario::options`] then turns the result into the
 //! options of a run, once per seed.
 
+#[doc(hidden)]
+pub mod chaos;
 mod expect;
 mod fault;
 mod files;
@@ -93,22 +95,13 @@ impl Scenario {
     /// Parses and validates a scenario. `file` is the name to use in error messages.
     pub fn parse(file: &str, text: &str) -> Result<Self, ScenarioError> {
         let source = Source { file, text };
-        let parsed = DeTable::parse(text).map_err(|error| {
-            let message = error.message().replace('\n', ", ");
-            source.error(error.span().unwrap_or(0..0), message)
-        })?;
+        let parsed = DeTable::parse(text).map_err(|error| source.syntax_error(&error))?;
         let root = Table::new(&source, "the scenario", 0..0, parsed.get_ref());
         Self::read_table(&source, root)
     }
 
     fn read_table<'s>(source: &Source<'s>, mut root: Table<'s>) -> Parsed<Self> {
-        let format = root.require("format", "`format = 1`")?;
-        let expected = Unit::Count(FORMAT, FORMAT);
-        format.number(expected).map_err(|_| {
-            format.unexpected("1, the only format version that this build supports")
-        })?;
-        let name = root.require("name", "the scenario's name as a string")?;
-        let name = name.text("the scenario's name as a string")?.to_owned();
+        let name = read_header(&mut root)?;
         let bases = [
             ("steady", Base::Steady),
             ("plain", Base::Plain),
@@ -185,6 +178,17 @@ impl Scenario {
         }
         ResolvedScenario { options, absent }
     }
+}
+
+/// Checks the format version, and returns the scenario's name.
+fn read_header(root: &mut Table<'_>) -> Parsed<String> {
+    let format = root.require("format", "`format = 1`")?;
+    let expected = Unit::Count(FORMAT, FORMAT);
+    format
+        .number(expected)
+        .map_err(|_| format.unexpected("1, the only format version that this build supports"))?;
+    let name = root.require("name", "the scenario's name as a string")?;
+    Ok(name.text("the scenario's name as a string")?.to_owned())
 }
 
 fn read_seed(value: Value<'_>) -> Parsed<u64> {

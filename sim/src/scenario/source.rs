@@ -41,6 +41,12 @@ impl ScenarioError {
 }
 
 impl Source<'_> {
+    /// Creates an error for text that is not valid TOML.
+    pub(super) fn syntax_error(&self, error: &toml::de::Error) -> ScenarioError {
+        let message = error.message().replace('\n', ", ");
+        self.error(error.span().unwrap_or(0..0), message)
+    }
+
     /// Creates an error for the byte range `span` of the text.
     pub(super) fn error(&self, span: Range<usize>, message: impl Into<String>) -> ScenarioError {
         let start = span.start.min(self.text.len());

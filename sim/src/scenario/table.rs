@@ -55,6 +55,11 @@ impl<'s> Table<'s> {
         if !self.known_keys.contains(&key) {
             self.known_keys.push(key);
         }
+        self.peek(key)
+    }
+
+    /// Returns the value of the TOML key `key`, without marking the key as known.
+    pub(super) fn peek(&self, key: &str) -> Option<Value<'s>> {
         let entry = self.entries.iter().find(|(name, ..)| *name == key);
         let source = self.source;
         entry.map(|(_, _, value)| Value { source, value })

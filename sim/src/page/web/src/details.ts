@@ -139,9 +139,12 @@ export function details(run: Run, event: number, into: HTMLElement, go: (event: 
         most.map(([index, term, words]) => h("li", {}, `${index} (term ${term}): `, quoted(run.texts[words]!))),
         spoken.length > most.length && h("li", {}, `and ${spoken.length - most.length} more`),
       ),
-    h("h3", {}, "Member state after this event"),
-    stateTable(run, event),
-    contentTable(run, event),
+    // A run that was recorded at a proxy has no member states.
+    run.states.length > 0 && [
+      h("h3", {}, "Member state after this event"),
+      stateTable(run, event),
+      contentTable(run, event),
+    ],
     lines.length > 0 &&
       h(
         "details",

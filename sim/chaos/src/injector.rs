@@ -1,0 +1,318 @@
+//! Starts and ends faults. A fault only withholds traffic, closes connections, or acts on real
+//! members. It never invents or changes a response.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_sim::scenario::chaos::{Fault, Kind, Node, Trigger};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use crate::cluster::{Cluster, flood};
+use crate::schedule::{Armed, Message, Schedule};
+use crate::state::{Block, Link, MEMBERS, State, lock};
+use crate::trace::{Injection, Request};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// How long a watch fault waits for another revision, without which compaction has no effect.
+const NEXT_REVISION_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Injector {
+    pub(crate) state: Arc<State>,
+    pub(crate) cluster: Cluster,
+    /// The path of `quorateutl`.
+    restore_tool: PathBuf,
+    /// The time after the first request at which the planned faults stop.
+    safety: Duration,
+    has_traffic: AtomicBool,
+    added: AtomicUsize,
+    schedule: Mutex<Schedule>,
+    /// Canceling this token ends the active faults early.
+    healing: Mutex<CancellationToken>,
+}
+
+/// The message that triggered a fault, or nothing if the fault started at a time.
+#[derive(Clone, Debug, Default)]
+struct Origin {
+    link: Option<Link>,
+    lease: i64,
+    /// The revision of the first event in a watch response.
+    revision: i64,
+}
+
+/// A running fault.
+struct Active {
+    fault: Fault,
+    origin: Origin,
+    healing: CancellationToken,
+    /// Dropping this releases the triggering message.
+    hold: Option<oneshot::Sender<()>>,
+}
+
+impl Injector {
+    pub(crate) fn new(
+        state: Arc<State>,
+        cluster: Cluster,
+        restore_tool: PathBuf,
+        plan: &[Fault],
+        safety: Duration,
+    ) -> Arc<Self> {
+        let mut schedule = Schedule::default();
+        for (index, fault) in plan.iter().enumerate() {
+            schedule.arm(fault.clone(), Some(index));
+        }
+        Arc::new(Self {
+            state,
+            cluster,
+            restore_tool,
+            safety,
+            has_traffic: AtomicBool::new(false),
+            added: AtomicUsize::new(0),
+            schedule: Mutex::new(schedule),
+            healing: Mutex::default(),
+        })
+    }
+
+    /// Starts the faults that `message` triggers, and returns when the message may proceed. A fault
+    /// drops the message by breaking `link`.
+    pub(crate) async fn on_message(self: &Arc<Self>, message: Message<'_>, link: &Link) {
+        if !self.has_traffic.swap(true, Ordering::Relaxed) {
+            self.start_clock();
+        }
+        let due = lock(&self.schedule).on_message(message);
+        let mut origin = Origin {
+            link: Some(link.clone()),
+            ..Origin::default()
+        };
+        match message {
+            Message::Request(Request::KeepAlive(lease)) => origin.lease = *lease,
+            Message::Events(response) => {
+                let first = response.events.first().and_then(|it| it.kv.as_ref());
+                origin.revision = first.map_or(0, |kv| kv.mod_revision);
+            }
+            _ => {}
+        }
+        let holds = due.into_iter().map(|it| self.start(it, origin.clone()));
+        futures_util::future::join_all(holds).await;
+    }
+
+    /// Adds a fault from the HTTP API, whose trigger counts from now. If it starts immediately,
+    /// returns when it is in effect.
+    pub(crate) async fn add(self: &Arc<Self>, fault: Fault) -> Result<(), String> {
+        match fault.trigger {
+            Trigger::At(Duration::ZERO) => {
+                let index = self.state.trace().faults.len();
+                let _ = self.start(Armed::new(fault, None), Origin::default()).await;
+                return self.state.trace().faults[index]
+                    .error
+                    .clone()
+                    .map_or(Ok(()), Err);
+            }
+            Trigger::At(delay) => self.start_after(delay, Armed::new(fault, None)),
+            _ => lock(&self.schedule).arm(fault, None),
+        }
+        Ok(())
+    }
+
+    /// Counts one more fault from the HTTP API, and returns the total.
+    pub(crate) fn count_added(&self) -> usize {
+        self.added.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Returns the faults that wait for a message.
+    pub(crate) fn armed(&self) -> Vec<Armed> {
+        lock(&self.schedule).armed().to_vec()
+    }
+
+    /// Discards the faults that have not started, and waits until the active ones have ended.
+    pub(crate) async fn heal(&self) {
+        *lock(&self.schedule) = Schedule::default();
+        std::mem::take(&mut *lock(&self.healing)).cancel();
+        while self
+            .state
+            .trace()
+            .faults
+            .iter()
+            .any(|it| it.ended.is_none())
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Starts the timers of the plan, which count from the first request.
+    fn start_clock(self: &Arc<Self>) {
+        let timed = lock(&self.schedule).take_timed();
+        for (delay, armed) in timed {
+            self.start_after(delay, armed);
+        }
+        let this = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(this.safety).await;
+            lock(&this.schedule).discard_planned();
+            std::mem::take(&mut *lock(&this.healing)).cancel();
+        });
+    }
+
+    fn start_after(self: &Arc<Self>, delay: Duration, armed: Armed) {
+        let (this, healing) = (self.clone(), lock(&self.healing).clone());
+        tokio::spawn(healing.run_until_cancelled_owned(async move {
+            tokio::time::sleep(delay).await;
+            drop(this.start(armed, Origin::default()));
+        }));
+    }
+
+    /// Runs a fault in its own task, so that it ends properly even if the client gives up. The
+    /// returned future completes when the triggering message may proceed.
+    fn start(self: &Arc<Self>, armed: Armed, origin: Origin) -> oneshot::Receiver<()> {
+        let (hold, released) = oneshot::channel();
+        let index = {
+            let mut trace = self.state.trace();
+            let last_used = trace.calls.last().map_or(0, |call| call.member);
+            trace.faults.push(Injection {
+                fault: armed.fault.clone(),
+                planned: armed.planned,
+                member: origin.link.as_ref().map_or(last_used, |link| link.member),
+                connection: origin.link.as_ref().and_then(|link| link.index),
+                began: self.state.now(),
+                ended: None,
+                error: None,
+            });
+            trace.faults.len() - 1
+        };
+        let mut active = Active {
+            fault: armed.fault,
+            origin,
+            healing: lock(&self.healing).clone(),
+            hold: Some(hold),
+        };
+        let this = self.clone();
+        tokio::spawn(async move {
+            let result = this.inject(index, &mut active).await;
+            let injection = &mut this.state.trace().faults[index];
+            (injection.ended, injection.error) = (Some(this.state.now()), result.err());
+        });
+        released
+    }
+
+    async fn inject(&self, index: usize, active: &mut Active) -> Result<(), String> {
+        let (state, cluster) = (&self.state, &self.cluster);
+        let member = match active.fault.node {
+            Node::Member(member) => member,
+            Node::Leader => cluster.leader().await?.0,
+            Node::Follower => (cluster.leader().await?.0 + 1) % MEMBERS,
+            _ => state.trace().faults[index].member,
+        };
+        state.trace().faults[index].member = member;
+        match active.fault.kind {
+            Kind::Delay => active.wait().await,
+            Kind::LostRequest | Kind::LostResponse => {
+                active.wait().await;
+                active.break_link();
+            }
+            Kind::WatchReset => {
+                active.wait().await;
+                let compacted = self.compact_past_event(active).await;
+                active.break_link();
+                compacted?;
+            }
+            Kind::WatchStall => {
+                let ((), compacted) = tokio::join!(active.wait(), self.compact_past_event(active));
+                compacted?;
+            }
+            Kind::Compact => cluster.compact().await?,
+            Kind::LeaseExpiry => self.expire_lease(active).await?,
+            Kind::LeaseRevoke => cluster.revoke(active.origin.lease).await?,
+            Kind::Crash => {
+                cluster.kill(member);
+                active.release_and_wait().await;
+                cluster.launch(member).await?;
+            }
+            Kind::Transfer => {
+                let (leader, _) = cluster.leader().await?;
+                cluster.move_leader((leader + 1) % MEMBERS).await?;
+            }
+            Kind::Partition => {
+                let _blocking = state.block(Block::Peers(member));
+                active.release_and_wait().await;
+            }
+            Kind::Blackhole => {
+                let _blocking = state.block(Block::Clients(member));
+                active.release_and_wait().await;
+            }
+            Kind::Reset => state.break_links(member),
+            Kind::TokenExpiry => cluster.expire_tokens().await?,
+            Kind::NoSpace => {
+                let id = cluster.leader().await?.1.leader;
+                cluster.set_no_space(id, true).await?;
+                active.release_and_wait().await;
+                cluster.set_no_space(id, false).await?;
+            }
+            Kind::Overload => {
+                let _blocking = state.block(Block::Peers(member));
+                let _flood = flood::flood(&cluster.client_socket(member)).await?;
+                active.release_and_wait().await;
+            }
+            Kind::Restore => {
+                let backup = cluster.back_up().await?;
+                active.release_and_wait().await;
+                cluster.restore(&self.restore_tool, backup.path()).await?;
+            }
+            kind => return Err(format!("{kind} is not supported")),
+        }
+        Ok(())
+    }
+
+    /// If the fault asks for it, compacts away the watch event that triggered the fault.
+    async fn compact_past_event(&self, active: &Active) -> Result<(), String> {
+        if !active.fault.compact {
+            return Ok(());
+        }
+        let next_revision = async {
+            while self.state.trace().head.number <= active.origin.revision {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(NEXT_REVISION_TIMEOUT, next_revision).await;
+        self.cluster.compact().await
+    }
+
+    /// Delays all keep-alives until the lease is gone. Writes are delayed during its last second
+    /// too, as if the client had paused between checking its lease and writing.
+    async fn expire_lease(&self, active: &mut Active) -> Result<(), String> {
+        let _keep_alives = self.state.block(Block::KeepAlives);
+        active.hold = None;
+        let mut writes = None;
+        while !active.healing.is_cancelled() {
+            match self.cluster.time_to_live(active.origin.lease).await? {
+                ..0 => return Ok(()),
+                0 => writes = writes.or_else(|| Some(self.state.block(Block::Writes))),
+                // A new leader has extended the lease.
+                _ => writes = None,
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Err("the faults stopped before the lease expired".to_owned())
+    }
+}
+
+impl Active {
+    /// Waits for the fault's duration.
+    async fn wait(&self) {
+        let sleep = tokio::time::sleep(self.fault.duration);
+        self.healing.run_until_cancelled(sleep).await;
+    }
+
+    async fn release_and_wait(&mut self) {
+        self.hold = None;
+        self.wait().await;
+    }
+
+    fn break_link(&self) {
+        if let Some(link) = &self.origin.link {
+            link.broken.cancel();
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The binary behind `quorate-sim chaos`: runs any program that uses etcd against a real cluster
+//! under faults, and judges how the program behaves. `README.md` is the reference.
+//!
+//! ```text
+//!   program ──► proxy ──► member ◄──► peer proxies ◄──► other members
+//!                │  ▲        │
+//!                │  injector ┤ (schedule: which message starts which fault)
+//!                ▼           ▼
+//!              trace ◄── recorder          trace ──► verdicts ──► shrinking, reports
+//! ```
+//!
+//! `plan`, `schedule`, `trace`, `verdict` and `shrink` make all decisions, and do no I/O.
+#![forbid(unsafe_code)]
+
+mod api;
+mod cli;
+mod cluster;
+mod command;
+mod injector;
+mod outcome;
+mod plan;
+mod proxy;
+mod reaper;
+mod report;
+mod run;
+mod schedule;
+mod search;
+mod shrink;
+mod state;
+mod trace;
+mod verdict;
+
+use std::process::ExitCode;
+
+use clap::Parser as _;
+
+fn main() -> ExitCode {
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|it| it == reaper::ARGUMENT)
+    {
+        reaper::main();
+        return ExitCode::SUCCESS;
+    }
+    let result = match cli::Arguments::parse() {
+        cli::Arguments {
+            serve: Some(cli::Serve::Serve(options)),
+            ..
+        } => search::serve(&options),
+        arguments => search::search(&arguments),
+    };
+    result.unwrap_or_else(|error| {
+        eprintln!("{error}");
+        ExitCode::from(2)
+    })
+}

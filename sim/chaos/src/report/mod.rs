@@ -1,0 +1,37 @@
+//! Presents the result of a seed as text, JSON, JUnit XML and an HTML report.
+
+mod html;
+pub(crate) mod json;
+mod seed;
+mod summary;
+
+use std::path::Path;
+
+use quorate_sim::scenario::chaos;
+
+pub(crate) use self::seed::{Report, no_requests};
+pub(crate) use self::summary::Summary;
+
+impl Report {
+    /// Writes the HTML report, the JSON result, the command's output and a scenario.
+    pub(crate) fn save(&mut self, directory: &Path) -> Result<(), String> {
+        let page = directory.join("report.html");
+        self.page = Some(page.clone());
+        let scenario = chaos::write("scenario", &self.needed_faults());
+        write_file(&directory.join("scenario.toml"), &scenario)?;
+        write_file(&directory.join("output.log"), &self.outcome.output)?;
+        write_file(
+            &directory.join("result.json"),
+            &format!("{:#}\n", self.json()),
+        )?;
+        let written = html::write(self, &page, scenario);
+        written.map_err(|error| format!("cannot write {}: {error}", page.display()))
+    }
+}
+
+/// Writes a file, and creates its directory if necessary.
+pub(crate) fn write_file(path: &Path, content: &str) -> Result<(), String> {
+    let directory = path.parent().unwrap_or(Path::new(""));
+    let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(path, content));
+    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+}

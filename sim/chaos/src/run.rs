@@ -1,0 +1,194 @@
+//! One run: starts the cluster and its proxies, runs the program, and judges the trace.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use quorate_net::tls::{ServerTls, TlsInfo};
+use quorate_testkit::CertificateAuthority;
+
+use crate::api::Api;
+use crate::cluster::{self, Cluster, listen};
+use crate::command::{Exit, Program};
+use crate::injector::Injector;
+use crate::outcome::{Outcome, Policy};
+use crate::plan::Plan;
+use crate::proxy;
+use crate::reaper::Reaper;
+use crate::state::{MEMBERS, State};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// How long to wait for the recorder to see the last revision that the client saw.
+const RECORDER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The environment variables through which a client finds the cluster.
+pub(crate) type Variables = Vec<(&'static str, String)>;
+
+/// Everything that the runs of one invocation have in common.
+#[derive(Debug)]
+pub(crate) struct Setup {
+    pub(crate) reaper: Arc<Reaper>,
+    pub(crate) server: PathBuf,
+    pub(crate) restore_tool: PathBuf,
+    pub(crate) has_auth: bool,
+    pub(crate) has_tls: bool,
+    pub(crate) has_client_cert: bool,
+    pub(crate) policy: Policy,
+    pub(crate) is_interrupted: Arc<AtomicBool>,
+}
+
+/// The client of a run.
+pub(crate) enum Client<'a> {
+    Program(&'a Program),
+    /// Clients outside this process, which this function informs. The run lasts until Ctrl-C.
+    External(&'a dyn Fn(&Variables)),
+}
+
+impl Setup {
+    /// Executes one run on the current thread. All of its processes, tasks and files are gone when
+    /// this returns.
+    pub(crate) fn run(&self, plan: &Plan, client: &Client<'_>) -> Result<Outcome, String> {
+        let mut builder = tempfile::Builder::new();
+        let directory = builder.prefix("").tempdir_in(self.reaper.directory());
+        let directory = directory.map_err(|error| error.to_string())?;
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build();
+        let runtime = runtime.map_err(|error| format!("cannot start a run: {error}"))?;
+        runtime.block_on(async {
+            tokio::select! {
+                outcome = self.execute(plan, client, directory.path()) => outcome,
+                () = self.interrupted(), if matches!(client, Client::Program(_)) => {
+                    Err("interrupted".to_owned())
+                }
+            }
+        })
+    }
+
+    async fn interrupted(&self) {
+        while !self.is_interrupted.load(Ordering::Relaxed) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn execute(
+        &self,
+        plan: &Plan,
+        client: &Client<'_>,
+        directory: &Path,
+    ) -> Result<Outcome, String> {
+        let state = State::new();
+        let ca = self
+            .has_tls
+            .then(|| CertificateAuthority::new_in(directory));
+        let (injector, variables) = self.start(&state, plan, directory, ca.as_ref()).await?;
+        let startup = state.now();
+        let mut end = Duration::ZERO;
+        let (exit, output) = match client {
+            Client::Program(program) => {
+                let on_end = || end = state.now();
+                program.run(&self.reaper, &variables, on_end).await?
+            }
+            Client::External(announce) => {
+                announce(&variables);
+                self.interrupted().await;
+                end = state.now();
+                (Exit::Stopped, String::new())
+            }
+        };
+        let _ = tokio::time::timeout(RECORDER_TIMEOUT, recorded(&state)).await;
+        injector.cluster.check_members()?;
+        let mut trace = std::mem::take(&mut *state.trace());
+        trace.finish(end);
+        Ok(Outcome {
+            exit,
+            output: output.replace(&injector.cluster.password, "[password]"),
+            findings: self.policy.judge(&trace),
+            trace,
+            startup,
+        })
+    }
+
+    /// Starts the members, the proxies and the HTTP API.
+    async fn start(
+        &self,
+        state: &Arc<State>,
+        plan: &Plan,
+        directory: &Path,
+        ca: Option<&CertificateAuthority>,
+    ) -> Result<(Arc<Injector>, Variables), String> {
+        let scheme = if self.has_tls { "https" } else { "http" };
+        let (mut listeners, mut urls) = (Vec::new(), Vec::new());
+        for _ in 0..MEMBERS {
+            let (listener, address) = listen().await?;
+            listeners.push(listener);
+            urls.push(format!("{scheme}://{address}"));
+        }
+        let (api_listener, api_address) = listen().await?;
+        let mut variables = vec![
+            ("ETCD_ENDPOINTS", urls.join(",")),
+            ("ETCDCTL_ENDPOINTS", urls.join(",")),
+            ("QUORATE_CHAOS_API", format!("http://{api_address}")),
+        ];
+        let cluster = Cluster::start(state, &self.reaper, &self.server, directory, &urls).await?;
+        if self.has_auth {
+            cluster.enable_auth().await?;
+            let (user, password) = (cluster::USER, &cluster.password);
+            variables.extend([
+                ("ETCD_USERNAME", user.to_owned()),
+                ("ETCD_PASSWORD", password.clone()),
+                ("ETCDCTL_USER", format!("{user}:{password}")),
+            ]);
+        }
+        let tls = ca.map(|ca| self.tls(ca, &mut variables)).transpose()?;
+        let tool = self.restore_tool.clone();
+        let injector = Injector::new(state.clone(), cluster, tool, &plan.faults, plan.safety);
+        for (member, listener) in listeners.into_iter().enumerate() {
+            tokio::spawn(proxy::serve(
+                injector.clone(),
+                listener,
+                member,
+                tls.clone(),
+            ));
+        }
+        let api = Api {
+            injector: injector.clone(),
+            policy: self.policy.clone(),
+            seed: plan.seed,
+            has_auth: self.has_auth,
+        };
+        tokio::spawn(api.serve(api_listener));
+        Ok((injector, variables))
+    }
+
+    /// Issues the certificates, and adds their paths to `variables`.
+    fn tls(
+        &self,
+        ca: &CertificateAuthority,
+        variables: &mut Variables,
+    ) -> Result<ServerTls, String> {
+        // jetcd expects the name `etcd` unless it is configured otherwise.
+        ca.issue("server", "server", &["127.0.0.1", "localhost", "etcd"]);
+        let mut info: TlsInfo = ca.identity("server");
+        let mut files = vec![(["ETCD_CACERT", "ETCDCTL_CACERT"], "ca.pem")];
+        if self.has_client_cert {
+            ca.issue("client", cluster::USER, &[]);
+            files.push((["ETCD_CERT", "ETCDCTL_CERT"], "client.pem"));
+            files.push((["ETCD_KEY", "ETCDCTL_KEY"], "client.key"));
+        } else {
+            info.trusted_ca_file.clear();
+        }
+        for (names, file) in files {
+            variables.extend(names.map(|name| (name, ca.path(file))));
+        }
+        ServerTls::new(&info).map_err(|error| error.to_string())
+    }
+}
+
+/// Waits until the history contains the latest revision that any response has mentioned.
+async fn recorded(state: &State) {
+    let head = state.trace().head;
+    while head.number > 1 && state.trace().history.range(head..).next().is_none() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

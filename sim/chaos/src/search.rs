@@ -1,0 +1,286 @@
+//! Runs the seeds, shrinks their failures and reports the results. Also implements `serve`.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_sim::parallel::parallel_for_each;
+use quorate_sim::scenario::chaos::{Kind, Script};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use crate::cli::{Arguments, Options, shell_quote};
+use crate::command::Program;
+use crate::outcome::{Failure, Outcome, Policy};
+use crate::plan::{self, Plan};
+use crate::reaper::Reaper;
+use crate::report::{self, Report, Summary};
+use crate::run::{Client, Setup, Variables};
+use crate::shrink::{Shrunk, shrink};
+use crate::state::lock;
+use crate::verdict;
+
+const DEFAULT_SEEDS: std::ops::Range<u64> = 0..8;
+const DEFAULT_SAFETY: Duration = Duration::from_secs(60);
+const INTERRUPTED: u8 = 130;
+
+/// The source of each seed's faults.
+enum Planner {
+    Scenario(Script),
+    Generated(Vec<Kind>),
+}
+
+struct Search<'a> {
+    arguments: &'a Arguments,
+    planner: Planner,
+    setup: Setup,
+    program: Program,
+    /// The failures that have been shrunk. Only the first seed with each failure is.
+    shrunk: Mutex<Vec<Failure>>,
+    is_stopped: AtomicBool,
+}
+
+/// Runs the command with each seed.
+pub(crate) fn search(arguments: &Arguments) -> Result<ExitCode, String> {
+    if arguments.command.is_empty() {
+        return Err("no command to test: put it after `--`, as in \
+                    `quorate-sim chaos -- pytest tests/`, or see --help"
+            .to_owned());
+    }
+    let options = &arguments.options;
+    let planner = Planner::new(options)?;
+    let single = options.seed.or(planner.seed()).map(|seed| seed..seed + 1);
+    let seeds = arguments.seeds.clone().or(single).unwrap_or(DEFAULT_SEEDS);
+    let search = Search {
+        arguments,
+        setup: setup(options, &planner)?,
+        planner,
+        program: Program {
+            words: arguments.command.clone(),
+            time_limit: arguments.stop_after.unwrap_or(arguments.timeout),
+            is_service: arguments.stop_after.is_some(),
+            shows_output: arguments.verbose,
+        },
+        shrunk: Mutex::default(),
+        is_stopped: AtomicBool::new(false),
+    };
+    let (mut summary, mut error) = (Summary::default(), None);
+    let count = (seeds.end - seeds.start) as usize;
+    let work = |number| search.run_seed(seeds.start + number as u64);
+    parallel_for_each(
+        arguments.jobs.into(),
+        count,
+        work,
+        |_, result| match result {
+            Some(Ok(report)) => {
+                search.print(&report);
+                summary.add(&report);
+            }
+            Some(Err(message)) => drop(error.get_or_insert(message)),
+            None => {}
+        },
+    );
+    if search.setup.is_interrupted.load(Ordering::Relaxed) {
+        return Ok(ExitCode::from(INTERRUPTED));
+    }
+    if let Some(path) = &arguments.junit {
+        report::write_file(path, &summary.junit(error.as_deref()))?;
+    }
+    if let Some(error) = error {
+        return Err(error);
+    }
+    let expects_faults = search.planner.kinds().next().is_some();
+    print(&match options.json {
+        true => summary.json().to_string(),
+        false => summary.text(),
+    });
+    let is_untested = expects_faults && !summary.has_faults();
+    Ok(ExitCode::from(u8::from(
+        summary.has_failures() || is_untested,
+    )))
+}
+
+/// Runs a cluster for external clients until Ctrl-C.
+pub(crate) fn serve(options: &Options) -> Result<ExitCode, String> {
+    let mut planner = Planner::new(options)?;
+    if options.scenario.is_none() && options.seed.is_none() && options.faults.is_empty() {
+        planner = Planner::Generated(Vec::new());
+    }
+    let plan = planner.plan(options.seed.or(planner.seed()).unwrap_or(0), options);
+    let announce = |variables: &Variables| {
+        let export = |(name, value): &(&str, String)| {
+            format!("export {name}={}", shell_quote(value.as_bytes()))
+        };
+        if options.json {
+            let fields = variables.iter().cloned();
+            print(&serde_json::Value::from_iter(fields).to_string());
+        } else {
+            print(&variables.iter().map(export).collect::<Vec<_>>().join("\n"));
+            eprintln!("The cluster is ready. Press Ctrl-C to stop it and see the verdicts.");
+        }
+    };
+    let outcome = setup(options, &planner)?.run(&plan, &Client::External(&announce))?;
+    let report = Report::new(plan, outcome, String::new());
+    print(&match options.json {
+        true => report.json().to_string(),
+        false => report.text(),
+    });
+    Ok(ExitCode::from(u8::from(report.outcome.has_failed())))
+}
+
+impl Search<'_> {
+    /// Runs, shrinks and saves one seed. Returns `None` if the search has already stopped.
+    fn run_seed(&self, seed: u64) -> Option<Result<Report, String>> {
+        if self.is_stopped.load(Ordering::Relaxed) {
+            return None;
+        }
+        let result = self.try_run_seed(seed);
+        if result.is_err() {
+            self.is_stopped.store(true, Ordering::Relaxed);
+        }
+        Some(result)
+    }
+
+    fn try_run_seed(&self, seed: u64) -> Result<Report, String> {
+        let plan = self.planner.plan(seed, &self.arguments.options);
+        let outcome = self.setup.run(&plan, &Client::Program(&self.program))?;
+        if outcome.trace.calls.is_empty() && !outcome.trace.has_opaque_reads {
+            return Err(report::no_requests(&outcome));
+        }
+        let mut report = Report::new(plan, outcome, self.arguments.reproduce(seed));
+        let failure = report.outcome.failures().next();
+        if let Some(failure) = failure {
+            self.is_stopped
+                .fetch_or(self.arguments.fail_fast, Ordering::Relaxed);
+            let is_first = {
+                let mut shrunk = lock(&self.shrunk);
+                (!shrunk.contains(&failure)).then(|| shrunk.push(failure))
+            };
+            if is_first.is_some() && self.arguments.shrink_runs > 0 {
+                report.shrunk = Some(self.shrink(&report.plan, &report.outcome, failure)?);
+            }
+        }
+        if failure.is_some() || !report.outcome.findings.is_empty() {
+            report.save(&self.arguments.out.join(seed.to_string()))?;
+        }
+        Ok(report)
+    }
+
+    fn shrink(&self, plan: &Plan, outcome: &Outcome, failure: Failure) -> Result<Shrunk, String> {
+        if std::io::stderr().is_terminal() {
+            eprintln!("seed {} failed; rerunning it with fewer faults", plan.seed);
+        }
+        let program = Program {
+            shows_output: false,
+            ..self.program.clone()
+        };
+        let suspects = verdict::suspects(&outcome.trace, outcome.findings.first());
+        shrink(&suspects, self.arguments.shrink_runs, |kept| {
+            let faults = kept.iter().map(|index| plan.faults[*index].clone());
+            let plan = Plan {
+                faults: faults.collect(),
+                ..plan.clone()
+            };
+            let rerun = self.setup.run(&plan, &Client::Program(&program))?;
+            Ok(rerun.failures().any(|it| it == failure))
+        })
+    }
+
+    fn print(&self, report: &Report) {
+        let is_open = print(&match self.arguments.options.json {
+            true => report.json().to_string(),
+            false => report.text(),
+        });
+        self.is_stopped.fetch_or(!is_open, Ordering::Relaxed);
+    }
+}
+
+impl Planner {
+    fn new(options: &Options) -> Result<Self, String> {
+        let planner = match &options.scenario {
+            Some(path) => {
+                let file = path.display().to_string();
+                let text = std::fs::read_to_string(path);
+                let text = text.map_err(|it| format!("cannot read the scenario {file}: {it}"))?;
+                Self::Scenario(Script::parse(&file, &text).map_err(|it| it.to_string())?)
+            }
+            None if options.faults.is_empty() => Self::Generated(plan::default_kinds(options.auth)),
+            None => Self::Generated(options.faults.iter().flatten().copied().collect()),
+        };
+        if !options.auth && planner.kinds().any(|kind| kind == Kind::TokenExpiry) {
+            return Err("the fault \"token-expiry\" requires --auth".to_owned());
+        }
+        Ok(planner)
+    }
+
+    fn kinds(&self) -> impl Iterator<Item = Kind> {
+        match self {
+            Self::Scenario(script) => script.kinds().collect::<Vec<_>>().into_iter(),
+            Self::Generated(kinds) => kinds.clone().into_iter(),
+        }
+    }
+
+    fn seed(&self) -> Option<u64> {
+        match self {
+            Self::Scenario(script) => script.seed,
+            Self::Generated(_) => None,
+        }
+    }
+
+    fn plan(&self, seed: u64, options: &Options) -> Plan {
+        let (faults, safety) = match self {
+            Self::Scenario(script) => (script.faults(seed), script.safety(seed)),
+            Self::Generated(kinds) => (plan::generate(seed, kinds), None),
+        };
+        let safety = options.faults_for.or(safety).unwrap_or(DEFAULT_SAFETY);
+        Plan {
+            seed,
+            faults,
+            safety,
+        }
+    }
+}
+
+fn setup(options: &Options, planner: &Planner) -> Result<Setup, String> {
+    let current = std::env::current_exe().map_err(|error| error.to_string())?;
+    let require = |path: &PathBuf| match path.is_file() {
+        true => Ok(()),
+        false => Err(format!(
+            "cannot find {}: install quorate and quorateutl next to quorate-sim, or build them \
+             with `cargo build --release`",
+            path.display()
+        )),
+    };
+    let server = options.binary.clone();
+    let server = server.unwrap_or_else(|| current.with_file_name("quorate"));
+    let restore_tool = current.with_file_name("quorateutl");
+    require(&server)?;
+    if planner.kinds().any(|kind| kind == Kind::Restore) {
+        require(&restore_tool)?;
+    }
+    let is_interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        signal_hook::flag::register(signal, is_interrupted.clone()).map_err(|it| it.to_string())?;
+    }
+    let reaper = Reaper::start();
+    Ok(Setup {
+        reaper: reaper.map_err(|error| format!("cannot create a temporary directory: {error}"))?,
+        server: std::path::absolute(server).map_err(|error| error.to_string())?,
+        restore_tool,
+        has_auth: options.auth,
+        has_tls: options.tls || options.client_cert,
+        has_client_cert: options.client_cert,
+        policy: Policy {
+            deny: options.deny.clone(),
+            allow: options.allow.clone(),
+        },
+        is_interrupted,
+    })
+}
+
+/// Prints to stdout. Returns `false` if it is closed, as after `| head`.
+fn print(text: &str) -> bool {
+    writeln!(std::io::stdout(), "{text}").is_ok()
+}

@@ -1,0 +1,98 @@
+//! Retries without backoff.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::finding::{Finding, Verdict};
+use crate::trace::{Call, Time, Trace};
+
+const WINDOW: Duration = Duration::from_secs(1);
+/// The number of failures within `WINDOW` that is too many. etcd's Go client, which waits 25 ms
+/// after trying two members, sends 80.
+const FAILURES_MAX: usize = 150;
+/// A retry that follows a failure this quickly did not wait.
+const IMMEDIATE: Duration = Duration::from_millis(2);
+
+pub(super) fn check(trace: &Trace) -> Vec<Finding> {
+    if trace.faults.is_empty() {
+        return Vec::new();
+    }
+    let mut failures = BTreeMap::<_, Vec<usize>>::new();
+    for (index, call) in trace.calls.iter().enumerate() {
+        // A connection that closes fails all of its pending calls at once, without any retry.
+        if call.error().is_some() {
+            let group = (call.request.keys(), call.error());
+            failures.entry(group).or_default().push(index);
+        }
+    }
+    let requests = failures.values().filter_map(|it| requests(trace, it));
+    requests.chain(connections(trace)).collect()
+}
+
+/// Checks calls that have the same keys and failed with the same error.
+fn requests(trace: &Trace, indexes: &[usize]) -> Option<Finding> {
+    let calls: Vec<&Call> = indexes.iter().map(|it| &trace.calls[*it]).collect();
+    let times: Vec<_> = calls.iter().map(|call| call.sent).collect();
+    let burst = busiest_window(&times)?;
+    let (indexes, calls) = (&indexes[burst.clone()], &calls[burst]);
+    // Many callers that each wait can reach any rate together. Only one caller that does not wait
+    // sends nearly every request right after the previous one has failed.
+    let immediate = calls.windows(2).filter(|pair| {
+        let wait = pair[0].ended.and_then(|it| pair[1].sent.checked_sub(it));
+        wait.is_some_and(|wait| wait < IMMEDIATE)
+            && pair[0].request.fingerprint() == pair[1].request.fingerprint()
+    });
+    let is_proven = immediate.count() * 10 >= calls.len() * 9;
+    let message = format!(
+        "the client sent `{}` {} times within a second, and each failed with \"{}\"",
+        calls[0].request,
+        calls.len(),
+        calls[0].error()?
+    );
+    Some(Verdict::NoBackoff.found(is_proven, calls[3].sent, &indexes[..4], message))
+}
+
+fn connections(trace: &Trace) -> Option<Finding> {
+    let refused = trace.connections.iter().filter(|it| it.is_refused);
+    let times: Vec<_> = refused.map(|connection| connection.opened).collect();
+    let burst = busiest_window(&times)?;
+    let count = burst.len();
+    let message = format!("the client connected to a stopped member {count} times within a second");
+    Some(Verdict::NoBackoff.found(false, times[burst.start], &[], message))
+}
+
+/// Returns the longest range of the sorted `times` that fits in `WINDOW`, if it is too long.
+fn busiest_window(times: &[Time]) -> Option<std::ops::Range<usize>> {
+    let window = |first: usize| first..times.partition_point(|it| *it < times[first] + WINDOW);
+    let longest = (0..times.len()).rev().map(window).max_by_key(|it| it.len());
+    longest.filter(|window| window.len() >= FAILURES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_sim::scenario::chaos::Kind;
+
+    use super::*;
+    use crate::trace::fixture::{Run, put};
+    use crate::verdict::finding::Severity::{Error, Warning};
+
+    #[test]
+    fn only_immediate_identical_retries_are_an_error() {
+        for (interval_ms, is_identical, expected) in [
+            (1, true, Some(Error)),
+            (1, false, Some(Warning)),
+            (5, true, Some(Warning)),
+            (12, true, None),
+        ] {
+            let mut run = Run::new();
+            run.fault(Kind::NoSpace, 0, 5000);
+            for attempt in 0..300 {
+                let value = if is_identical { 0 } else { attempt };
+                let request = put("k", &value.to_string());
+                run.at(attempt * interval_ms).fail(request, "no space");
+            }
+            let severity = check(&run.finish()).first().map(|it| it.severity);
+            assert_eq!(severity, expected, "{interval_ms} {is_identical}");
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! No failover: the client stays with a faulty member although two others are healthy.
+//!
+//! These findings are always warnings. A client with longer timeouts would look the same, and so
+//! would one that expects a load balancer behind its only endpoint.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use quorate_sim::scenario::chaos::Kind;
+
+use super::finding::{Finding, Verdict};
+use super::watch::changes_from;
+use crate::trace::{Call, Injection, Request, Time, Trace, Watch};
+
+/// An outage must last this long before the client is expected to leave the member.
+const OUTAGE_MIN: Duration = Duration::from_secs(2);
+/// gRPC clients send pings at most every 10 seconds, so they notice a blackhole no sooner.
+const BLACKHOLE_MIN: Duration = Duration::from_secs(30);
+/// A single failed attempt is no evidence: the client may still be waiting for its timeout.
+const ATTEMPTS_MIN: usize = 2;
+
+pub(super) fn check(trace: &Trace) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for fault in trace.injected() {
+        let outage = fault.began..fault.ended.unwrap_or(trace.end).min(trace.end);
+        let duration = outage.end.saturating_sub(outage.start);
+        let (state, silence_min) = match fault.fault.kind {
+            Kind::Crash => ("down", Duration::MAX),
+            Kind::Partition => ("partitioned", OUTAGE_MIN),
+            Kind::Blackhole => ("unresponsive", BLACKHOLE_MIN),
+            _ => continue,
+        };
+        if duration < OUTAGE_MIN {
+            continue;
+        }
+        let mut watches = trace.watches.iter().filter(|_| duration >= silence_min);
+        let stayed = stuck_requests(trace, fault, &outage)
+            .or_else(|| watches.find_map(|watch| stuck_watch(trace, fault, &outage, watch)));
+        findings.extend(stayed.map(|(calls, behavior)| {
+            let member = fault.member + 1;
+            let message = format!("m{member} was {state} for {duration:.1?}, but {behavior}");
+            Verdict::NoFailover.found(false, outage.end, &calls, message)
+        }));
+    }
+    findings
+}
+
+fn calls_during<'t>(
+    trace: &'t Trace,
+    outage: &Range<Time>,
+) -> impl Iterator<Item = (usize, &'t Call)> {
+    let first = trace.calls.partition_point(|it| it.sent < outage.start);
+    let (calls, end) = (trace.calls.iter().enumerate().skip(first), outage.end);
+    calls.take_while(move |(_, call)| call.sent < end)
+}
+
+/// Checks whether the client kept using the faulty member, and never used another.
+fn stuck_requests(
+    trace: &Trace,
+    fault: &Injection,
+    outage: &Range<Time>,
+) -> Option<(Vec<usize>, String)> {
+    let calls: Vec<_> = calls_during(trace, outage).collect();
+    let on = |is_faulty: bool| {
+        let calls = calls.iter();
+        calls.filter(move |(_, call)| (call.member == fault.member) == is_faulty)
+    };
+    // A read that returns less than the cluster had committed long before is stale.
+    let is_stale = |call: &Call| {
+        let revision = call.success().map(|reply| reply.revision);
+        let newer = revision.and_then(|it| trace.history.range(it.successor()..).next());
+        matches!(call.request, Request::Range(_))
+            && newer.is_some_and(|(_, commit)| commit.at + OUTAGE_MIN / 2 <= call.sent)
+    };
+    let stale: Vec<_> = on(true).filter(|(_, call)| is_stale(call)).collect();
+    if let [(first, read), .., (last, _)] = stale[..]
+        && !on(false).any(|(_, call)| call.request == read.request)
+    {
+        let behavior = format!(
+            "the client kept getting stale results for `{}`",
+            read.request
+        );
+        return Some((vec![*first, *last], behavior));
+    }
+    let failed = on(true).filter(|(_, call)| call.has_failed());
+    let failed: Vec<_> = failed.map(|(index, _)| *index).collect();
+    let refused = trace
+        .connections
+        .iter()
+        .filter(|it| it.is_refused && it.member == fault.member && outage.contains(&it.opened));
+    let attempts = failed.len() + refused.count();
+    let has_alternative = trace.connections.iter().any(|it| {
+        let is_open = it.opened < outage.end && it.closed.is_none_or(|it| it > outage.start);
+        it.member != fault.member && is_open
+    });
+    // gRPC reconnects to a stopped member in the background, even if the client is idle.
+    let has_left = on(false).next().is_some() || (failed.is_empty() && has_alternative);
+    let behavior = format!("the client tried it {attempts} times and used no other member");
+    let evidence = failed.into_iter().take(3).collect();
+    (attempts >= ATTEMPTS_MIN && !has_left).then_some((evidence, behavior))
+}
+
+/// Checks whether `watch` stayed on the faulty member while its keys changed.
+fn stuck_watch(
+    trace: &Trace,
+    fault: &Injection,
+    outage: &Range<Time>,
+    watch: &Watch,
+) -> Option<(Vec<usize>, String)> {
+    let call = &trace.calls[watch.call];
+    let deadline = outage.end - OUTAGE_MIN / 2;
+    let is_open = watch.ended.is_none_or(|(ended, _)| ended >= outage.end);
+    if call.member != fault.member || watch.created + OUTAGE_MIN > outage.end || !is_open {
+        return None;
+    }
+    let mut changes = changes_from(trace, watch, watch.start, None);
+    changes.find(|(it, _)| (outage.start..deadline).contains(&trace.history[it].at))?;
+    let is_replaced = calls_during(trace, outage).any(|(_, other)| {
+        let is_watch = matches!(other.request, Request::Watch(_));
+        let keys = if is_watch {
+            other.request.keys()
+        } else {
+            other.request.reads()
+        };
+        other.member != fault.member && keys.contains(&watch.keys())
+    });
+    let behavior = format!(
+        "the watch on {} stayed there and got no events",
+        watch.keys()
+    );
+    (!is_replaced).then(|| (vec![watch.call], behavior))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trace::WatchEnd;
+    use crate::trace::fixture::{Run, list, put};
+
+    #[test]
+    fn repeated_failures_on_one_member_warn_unless_another_is_tried() {
+        for (duration_ms, last_member, warns) in
+            [(2500, 0, true), (2500, 1, false), (1500, 0, false)]
+        {
+            let mut run = Run::new();
+            run.fault(Kind::Blackhole, 0, duration_ms);
+            run.at(100).lose_request(put("k", "v"));
+            run.at(600).lose_request(put("k", "v"));
+            run.at(1100).on(last_member).lose_request(put("k", "v"));
+            run.at(5000);
+            assert_eq!(!check(&run.finish()).is_empty(), warns);
+        }
+    }
+
+    #[test]
+    fn a_watch_that_stays_on_a_partitioned_member_warns() {
+        for leaves in [false, true] {
+            let mut run = Run::new();
+            let mut stream = run.watch("/a/", 0);
+            run.at(100).fault(Kind::Partition, 0, 2500);
+            run.at(200).on(1).call(put("/a/1", "v"));
+            if leaves {
+                run.at(1200).end(&mut stream, WatchEnd::Broken);
+            }
+            run.at(5000);
+            assert_eq!(check(&run.finish()).is_empty(), leaves);
+        }
+    }
+
+    #[test]
+    fn stale_reads_from_a_partitioned_member_warn() {
+        let mut run = Run::new();
+        run.fault(Kind::Partition, 0, 2500);
+        run.at(100).on(1).call(put("/a/1", "v"));
+        for time_ms in [1500, 2000] {
+            run.at(time_ms).on(0).call(list("/a/"));
+            let read = run.trace.calls.last_mut().unwrap();
+            read.reply.as_mut().unwrap().revision.number = 1;
+        }
+        run.at(5000);
+        assert!(check(&run.finish())[0].message.contains("stale results"));
+    }
+}

@@ -1,0 +1,255 @@
+//! Unfenced writes: a write to a key that a lock protects commits after the lock has expired.
+//!
+//! A lock is a key with a lease that the client creates only if it is absent, or acquires from the
+//! lock or election service. The trace does not say what a lock protects. A key counts as protected
+//! if, until the lock expired, the client wrote it only while the lock was held.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::duplicate::{creates_if_absent, directory};
+use super::finding::{Finding, Verdict};
+use crate::trace::{Call, Keys, Request, Revision, Trace};
+
+#[derive(Debug, Default)]
+struct Lock {
+    /// The key of each contender.
+    keys: BTreeSet<Vec<u8>>,
+    /// Whether the key is certainly used for mutual exclusion, rather than for registration.
+    is_exclusive: bool,
+    /// The periods in which the lock was held, in order.
+    tenures: Vec<Tenure>,
+}
+
+#[derive(Debug)]
+struct Tenure {
+    lease: i64,
+    acquired: Revision,
+    released: Option<Revision>,
+}
+
+pub(super) fn check(trace: &Trace) -> Vec<Finding> {
+    if trace.faults.is_empty() {
+        return Vec::new();
+    }
+    let locks = locks(trace);
+    let is_lock_key = |key: &[u8]| locks.values().any(|lock| lock.keys.contains(key));
+    let (mut by_key, mut fences) = (BTreeMap::<_, Vec<usize>>::new(), BTreeSet::new());
+    for (index, call) in trace.calls.iter().enumerate() {
+        let (compares, puts) = (call.request.compares(), call.request.puts());
+        let mut writes = call.request.writes();
+        writes.retain(|keys| !is_lock_key(keys.0));
+        if !writes.is_empty() {
+            fences.extend(compares.iter().map(|compare| &*compare.key));
+        }
+        // A comparison guards a write, and so does a lease, because it fails once it has expired.
+        let is_guarded = !compares.is_empty() || puts.iter().any(|put| put.lease != 0);
+        if !is_guarded && call.committed().is_some_and(|it| it.restores == 0) {
+            for keys in writes {
+                by_key.entry(keys.0).or_default().push(index);
+            }
+        }
+    }
+    // Keys that are written once, as in a log, are judged together with their siblings.
+    let mut groups = BTreeMap::<_, Vec<usize>>::new();
+    for (key, calls) in by_key {
+        let group = if calls.len() > 1 { key } else { directory(key) };
+        groups.entry(group).or_default().extend(calls);
+    }
+    groups.values_mut().for_each(|calls| calls.sort_unstable());
+    let mut findings = Vec::new();
+    for (name, lock) in &locks {
+        // A client that fences some writes with this lock leaves the others unfenced on purpose.
+        if !lock.keys.iter().any(|key| fences.contains(&**key)) {
+            let expired = lock.tenures.iter().map(|it| has_expired(trace, it));
+            let expired: Vec<_> = expired.collect();
+            let check = |calls: &Vec<usize>| check_group(trace, name, lock, &expired, calls);
+            findings.extend(groups.values().filter_map(check));
+        }
+    }
+    findings
+}
+
+/// Checks the unguarded writes to one key. `expired` has an element for each tenure.
+fn check_group(
+    trace: &Trace,
+    name: &[u8],
+    lock: &Lock,
+    expired: &[bool],
+    calls: &[usize],
+) -> Option<Finding> {
+    let (mut protected_write, mut finding) = (None, None);
+    for &index in calls {
+        let call = &trace.calls[index];
+        let committed = call.committed()?;
+        // The sender cannot have known about a tenure that began after the call's head.
+        let begun = lock.tenures.partition_point(|it| it.acquired <= call.head);
+        let position = begun.checked_sub(1)?;
+        let tenure = &lock.tenures[position];
+        let Some(released) = tenure.released.filter(|released| *released < committed) else {
+            protected_write = Some(index);
+            continue;
+        };
+        if !expired[position] {
+            // The client writes this key after unlocking too. Only a write that it had given up
+            // on says nothing about its intent.
+            call.has_failed().then_some(())?;
+            continue;
+        }
+        finding.get_or_insert_with(|| {
+            let message = format!(
+                "`{}` committed at revision {committed}, but the lock {} had expired with lease {} \
+                 at revision {released}",
+                call.request,
+                Keys(name, &[]),
+                tenure.lease
+            );
+            let calls: Vec<_> = protected_write.into_iter().chain([index]).collect();
+            let at = call.reply.as_ref().map_or(call.sent, |reply| reply.at);
+            Verdict::UnfencedWrite.found(lock.is_exclusive, at, &calls, message)
+        });
+    }
+    finding
+}
+
+/// Returns whether a tenure ended without the client asking for that.
+fn has_expired(trace: &Trace, tenure: &Tenure) -> bool {
+    let Some(released) = tenure.released else {
+        return false;
+    };
+    let releases = |call: &Call| match &call.request {
+        Request::LeaseRevoke(lease) => *lease == tenure.lease,
+        Request::Other(path) => ["nlock", "esign"].iter().any(|it| path.ends_with(it)),
+        // If the member did not respond, the request may be the one that deleted the key.
+        Request::Delete(_) if call.reply.is_none() => true,
+        _ => call.committed() == Some(released),
+    };
+    let first = trace.calls.partition_point(|it| it.head < tenure.acquired);
+    let mut calls = trace.calls[first..]
+        .iter()
+        .take_while(|it| it.head < released);
+    !calls.any(releases)
+}
+
+/// Returns the locks by name. The name of a lock with a queue of contenders ends in a slash.
+fn locks(trace: &Trace) -> BTreeMap<Vec<u8>, Lock> {
+    let mut locks = BTreeMap::<_, Lock>::new();
+    let mut names = BTreeMap::new();
+    for call in &trace.calls {
+        let mut keys = Vec::new();
+        if let Request::Lock(name, lease) = &call.request {
+            keys.push(([name, format!("/{lease:x}").as_bytes()].concat(), *lease));
+        }
+        for put in call.request.puts() {
+            if put.lease != 0 && creates_if_absent(&call.request, &put.key) {
+                keys.push((put.key.to_vec(), put.lease));
+            }
+        }
+        for (key, lease) in keys {
+            let has_queue = key.ends_with(format!("/{lease:x}").as_bytes());
+            let name = if has_queue { directory(&key) } else { &key };
+            let lock = locks.entry(name.to_vec()).or_default();
+            let is_contended = call.success().is_some_and(|reply| reply.compare_failed);
+            lock.is_exclusive |= has_queue || is_contended;
+            names.insert(key.clone(), name.to_vec());
+            lock.keys.insert(key);
+        }
+    }
+    let mut queues = BTreeMap::<_, Vec<(&[u8], i64)>>::new();
+    for (&revision, commit) in &trace.history {
+        for change in &commit.changes {
+            let Some(name) = names.get(&*change.key) else {
+                continue;
+            };
+            let queue = queues.entry(name).or_default();
+            let holder = queue.first().copied();
+            if change.value.is_none() {
+                queue.retain(|(key, _)| *key != change.key);
+            } else if queue.iter().all(|(key, _)| *key != change.key) {
+                queue.push((&change.key, change.lease));
+            }
+            if queue.first().copied() != holder {
+                let tenures = &mut locks.entry(name.clone()).or_default().tenures;
+                if let Some(last) = tenures.last_mut() {
+                    last.released.get_or_insert(revision);
+                }
+                tenures.extend(queue.first().map(|&(_, lease)| Tenure {
+                    lease,
+                    acquired: revision,
+                    released: None,
+                }));
+            }
+        }
+    }
+    locks
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_sim::scenario::chaos::Kind;
+
+    use super::*;
+    use crate::trace::fixture::{Run, acquire, cas, delete, put};
+    use crate::verdict::finding::Severity::{self, Error, Warning};
+
+    fn holding(key: &str) -> Run {
+        let mut run = Run::new();
+        run.fault(Kind::LeaseExpiry, 0, 1000);
+        run.call(acquire(key, 0xa));
+        run.call(put("data", "1"));
+        run
+    }
+
+    fn severities(run: Run) -> Vec<Severity> {
+        let findings = check(&run.finish());
+        findings.iter().map(|finding| finding.severity).collect()
+    }
+
+    #[test]
+    fn a_write_after_expiry_is_an_error_only_for_a_certain_lock() {
+        for (key, expected) in [("lock/a", Error), ("service", Warning)] {
+            let mut run = holding(key);
+            run.expire(key);
+            run.call(put("data", "2"));
+            assert_eq!(severities(run), [expected]);
+        }
+    }
+
+    #[test]
+    fn a_delayed_write_belongs_to_the_holder_at_the_time_it_was_sent() {
+        for (is_delayed, expected) in [(true, vec![Error]), (false, vec![])] {
+            let mut run = holding("lock/a");
+            run.call(acquire("lock/b", 0xb));
+            let head = run.trace.head;
+            run.expire("lock/a");
+            run.call(put("data", "2"));
+            if is_delayed {
+                run.trace.calls.last_mut().unwrap().head = head;
+            }
+            assert_eq!(severities(run), expected);
+        }
+    }
+
+    #[test]
+    fn a_key_that_is_also_written_without_the_lock_is_not_protected() {
+        let mut run = holding("lock/a");
+        run.call(delete("lock/a"));
+        run.call(put("data", "2"));
+        run.call(acquire("lock/a", 0xa));
+        run.expire("lock/a");
+        run.call(put("data", "3"));
+        assert_eq!(severities(run), []);
+    }
+
+    #[test]
+    fn a_client_that_fences_some_writes_may_leave_others_unfenced() {
+        let mut run = holding("lock/a");
+        let Request::Txn(mut fenced) = cas("protected", 2, "v") else {
+            unreachable!()
+        };
+        fenced.compare[0].key = "lock/a".into();
+        run.call(Request::Txn(fenced));
+        run.expire("lock/a");
+        run.call(put("data", "2"));
+        assert_eq!(severities(run), []);
+    }
+}

@@ -1,0 +1,278 @@
+//! No recovery: the client does not replace something that a fault took away.
+//!
+//! Repeating a request that can never succeed again is an error. Doing nothing is only a warning,
+//! because the client may have a long backoff, or may no longer need what it lost.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_sim::scenario::chaos::Kind;
+
+use super::finding::{Finding, Verdict};
+use super::watch::changes_from;
+use crate::trace::exchange::{COMPACTED, LEASE_NOT_FOUND};
+use crate::trace::{Call, Keys, Request, Time, Trace, Watch, WatchEnd};
+
+const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
+/// A client is stuck if it repeats a hopeless request this often, over at least `STUCK_TIME`.
+const STUCK_ATTEMPTS: usize = 3;
+const STUCK_TIME: Duration = Duration::from_secs(1);
+/// The time without faults after which a client is expected to have recovered.
+const RECOVERY_TIME: Duration = Duration::from_millis(1500);
+
+/// Something that a member has reported as permanently gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Loss<'t> {
+    Lease(i64),
+    Revision(Keys<'t>, i64),
+    Token,
+}
+
+pub(super) fn check(trace: &Trace) -> Vec<Finding> {
+    let Some(first_fault) = trace.injected().next() else {
+        return Vec::new();
+    };
+    let mut attempts = BTreeMap::<_, Vec<usize>>::new();
+    for (index, call) in trace.calls.iter().enumerate() {
+        if let Some(loss) = loss(call).filter(|_| call.ended >= Some(first_fault.began)) {
+            attempts.entry(loss).or_default().push(index);
+        }
+    }
+    let stuck = attempts.iter();
+    let mut findings: Vec<_> = stuck
+        .filter_map(|(it, calls)| stuck_on(trace, *it, calls))
+        .collect();
+    findings.extend(
+        trace
+            .watches
+            .iter()
+            .find_map(|it| abandoned_watch(trace, it)),
+    );
+    findings.extend(abandoned_lease(trace));
+    findings.extend(silence(trace));
+    findings
+}
+
+fn loss(call: &Call) -> Option<Loss<'_>> {
+    let (error, request) = (call.error()?, &call.request);
+    match request {
+        _ if error.ends_with(INVALID_TOKEN) => Some(Loss::Token),
+        Request::KeepAlive(lease) | Request::Lock(_, lease) if error == LEASE_NOT_FOUND => {
+            Some(Loss::Lease(*lease))
+        }
+        _ if error == LEASE_NOT_FOUND => {
+            let mut leases = request.puts().into_iter().map(|put| put.lease);
+            leases.find(|lease| *lease != 0).map(Loss::Lease)
+        }
+        Request::Watch(it) if error == COMPACTED => Some(Loss::Revision(
+            Keys(&it.key, &it.range_end),
+            it.start_revision,
+        )),
+        Request::Range(it) if error == COMPACTED => {
+            Some(Loss::Revision(Keys(&it.key, &it.range_end), it.revision))
+        }
+        _ => None,
+    }
+}
+
+/// Checks the `attempts` that failed because of `loss`.
+fn stuck_on(trace: &Trace, loss: Loss<'_>, attempts: &[usize]) -> Option<Finding> {
+    let (first, last) = (&trace.calls[attempts[0]], &trace.calls[*attempts.last()?]);
+    let duration = last.sent.checked_sub(first.ended?)?;
+    let replaces = |call: &Call| match (loss, &call.request) {
+        (Loss::Lease(_), Request::LeaseGrant) | (Loss::Token, Request::Login) => true,
+        (Loss::Revision(keys, lost), Request::Watch(watch)) => {
+            keys.overlaps(Keys(&watch.key, &watch.range_end)) && watch.start_revision != lost
+        }
+        (Loss::Revision(keys, lost), Request::Range(range)) => {
+            matches!(first.request, Request::Range(_))
+                && keys.overlaps(Keys(&range.key, &range.range_end))
+                && range.revision != lost
+        }
+        _ => false,
+    };
+    if attempts.len() < STUCK_ATTEMPTS
+        || duration < STUCK_TIME
+        || trace.calls[attempts[0]..].iter().any(replaces)
+    {
+        return None;
+    }
+    let (lost, remedy) = match loss {
+        Loss::Lease(lease) => (format!("expired lease {lease}"), "requested a new lease"),
+        Loss::Revision(keys, revision) => (
+            format!("compacted revision {revision} of {keys}"),
+            "moved to a later revision",
+        ),
+        Loss::Token => ("its expired token".to_owned(), "logged in again"),
+    };
+    let message = format!(
+        "the client used {lost} {} times over {duration:.1?}, and never {remedy}",
+        attempts.len()
+    );
+    let calls = [attempts[0], attempts[1], *attempts.last()?];
+    Some(Verdict::NoRecovery.found(true, last.sent, &calls, message))
+}
+
+/// Returns whether the client had enough time to recover between `from` and `to`. Faults that
+/// affect single messages do not keep it from trying.
+fn could_recover(trace: &Trace, from: Time, to: Time) -> bool {
+    let hides_attempts = |kind| matches!(kind, Kind::Crash | Kind::Blackhole | Kind::Restore);
+    trace.time_without(from, to, hides_attempts) >= RECOVERY_TIME
+}
+
+fn abandoned_watch(trace: &Trace, watch: &Watch) -> Option<Finding> {
+    let (ended, _) = watch.ended.filter(|(_, end)| *end != WatchEnd::Closed)?;
+    let follows = |call: &Call| match &call.request {
+        Request::Watch(it) => watch.keys().overlaps(Keys(&it.key, &it.range_end)),
+        _ => false,
+    };
+    let later = &trace.calls[watch.call + 1..];
+    if later.iter().any(follows) {
+        return None;
+    }
+    let (last_change, _) = changes_from(trace, watch, watch.next, None).last()?;
+    let until = trace.history[&last_change].at;
+    // A client can fall back to polling, or find what it was waiting for in a list.
+    let lists = |call: &Call| {
+        let reads = call.request.reads();
+        (ended..until).contains(&call.sent) && reads.contains(&watch.keys())
+    };
+    if !could_recover(trace, ended, until) || later.iter().any(lists) {
+        return None;
+    }
+    let message = format!(
+        "the client never resumed its watch on {}, and missed revisions {}-{last_change}",
+        watch.keys(),
+        watch.next
+    );
+    Some(Verdict::NoRecovery.found(false, until, &[watch.call], message))
+}
+
+/// Checks that the client requested a new lease after a fault had taken its last one.
+fn abandoned_lease(trace: &Trace) -> Option<Finding> {
+    let takes_lease = |kind| matches!(kind, Kind::LeaseExpiry | Kind::LeaseRevoke);
+    let fault = trace.injected().rfind(|it| takes_lease(it.fault.kind))?;
+    let lost = fault.ended?;
+    let is_grant = |call: &Call| call.request == Request::LeaseGrant;
+    let grant = trace.calls.iter().rposition(is_grant)?;
+    let until = connected_until(trace);
+    if trace.calls[grant].sent >= fault.began || !could_recover(trace, lost, until) {
+        return None;
+    }
+    let message = format!(
+        "the client lost its lease, and did not request a new one in the remaining {:.1?}",
+        until - lost
+    );
+    Some(Verdict::NoRecovery.found(false, until, &[grant], message))
+}
+
+/// Checks that a client whose last requests failed did not just stop.
+fn silence(trace: &Trace) -> Option<Finding> {
+    let is_kv = |call: &&Call| !matches!(call.request, Request::KeepAlive(_) | Request::Watch(_));
+    let calls = trace.calls.iter().enumerate().rev();
+    let mut calls = calls.filter(|(_, call)| is_kv(call));
+    let (index, last) = calls.next().filter(|(_, it)| it.success().is_none())?;
+    // A lock request blocks for as long as another client holds the lock.
+    if matches!(last.request, Request::Lock(..) | Request::Other(_)) {
+        return None;
+    }
+    let since = calls
+        .find_map(|(_, call)| call.success())
+        .map_or(last.sent, |it| it.at);
+    let until = connected_until(trace);
+    let healthy = trace.time_without(since, until, |_| true);
+    let message = format!("no request succeeded in the last {healthy:.1?} without faults");
+    let is_stuck = healthy >= 2 * RECOVERY_TIME;
+    is_stuck.then(|| Verdict::NoRecovery.found(false, until, &[index], message))
+}
+
+/// Returns the last time at which the client had a connection.
+fn connected_until(trace: &Trace) -> Time {
+    let closed = trace
+        .connections
+        .iter()
+        .map(|it| it.closed.unwrap_or(trace.end));
+    closed.max().unwrap_or_default().min(trace.end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trace::fixture::{Run, put};
+    use crate::verdict::finding::Severity::{self, Error, Warning};
+
+    fn severities(run: Run) -> Vec<Severity> {
+        let findings = check(&run.finish());
+        findings.iter().map(|finding| finding.severity).collect()
+    }
+
+    #[test]
+    fn repeating_a_hopeless_request_is_an_error_unless_the_client_moves_on() {
+        for (request, error, remedy) in [
+            (Request::KeepAlive(7), LEASE_NOT_FOUND, Request::LeaseGrant),
+            (put("k", "v"), INVALID_TOKEN, Request::Login),
+        ] {
+            for (interval_ms, recovers, expected) in [
+                (400, false, vec![Error]),
+                (400, true, vec![]),
+                (100, false, vec![]),
+            ] {
+                let mut run = Run::new();
+                run.fault(Kind::TokenExpiry, 0, 0);
+                for attempt in 0..4 {
+                    run.at(attempt * interval_ms).fail(request.clone(), error);
+                }
+                if recovers {
+                    run.call(remedy.clone());
+                }
+                assert_eq!(severities(run), expected, "{error} {interval_ms}");
+            }
+        }
+    }
+
+    #[test]
+    fn rewatching_a_compacted_revision_is_an_error() {
+        let mut run = Run::new();
+        run.fault(Kind::Compact, 0, 0);
+        for attempt in 0..3 {
+            let mut stream = run.at(attempt * 600).watch("/a/", 1);
+            run.cancel_as_compacted(&mut stream);
+        }
+        assert_eq!(severities(run), [Error]);
+    }
+
+    #[test]
+    fn a_watch_that_is_never_resumed_warns_once_the_client_has_had_time() {
+        for (last_write_ms, expected) in [(1000, vec![]), (3000, vec![Warning])] {
+            let mut run = Run::new();
+            let mut stream = run.watch("/a/", 0);
+            run.fault(Kind::Reset, 0, 0);
+            run.end(&mut stream, WatchEnd::Broken);
+            run.at(last_write_ms).call(put("/a/1", "v"));
+            assert_eq!(severities(run), expected);
+        }
+    }
+
+    #[test]
+    fn a_lease_that_is_never_replaced_warns() {
+        for (is_replaced, expected) in [(true, vec![]), (false, vec![Warning])] {
+            let mut run = Run::new();
+            run.call(Request::LeaseGrant);
+            run.at(10).fault(Kind::LeaseExpiry, 0, 1000);
+            run.at(4000);
+            if is_replaced {
+                run.call(Request::LeaseGrant);
+            }
+            assert_eq!(severities(run), expected);
+        }
+    }
+
+    #[test]
+    fn a_client_that_stops_after_a_failure_warns() {
+        let mut run = Run::new();
+        run.fault(Kind::LostRequest, 0, 0);
+        run.lose_request(put("k", "v"));
+        run.at(4000);
+        assert_eq!(severities(run), [Warning]);
+    }
+}
