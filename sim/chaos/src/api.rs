@@ -12,10 +12,10 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate_sim::scenario::chaos::{Kind, Script};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
 
 use crate::injector::Injector;
 use crate::outcome::Policy;
+use crate::port::Port;
 use crate::report::json;
 
 const BODY_BYTES_MAX: usize = 16 * 1024;
@@ -33,13 +33,10 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    pub(crate) async fn serve(self, listener: TcpListener) {
+    pub(crate) async fn serve(self, mut port: Port) {
         let api = Arc::new(self);
         loop {
-            let Ok((stream, _)) = listener.accept().await else {
-                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-                continue;
-            };
+            let stream = port.accept().await;
             let api = api.clone();
             let service = service_fn(move |request| api.clone().respond(request));
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));

@@ -4,18 +4,21 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_sim::scenario::chaos::{Fault, Kind, Node, Trigger};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{Cluster, flood};
+use crate::cluster::Cluster;
 use crate::schedule::{Armed, Message, Schedule};
 use crate::state::{Block, Link, MEMBERS, State, lock};
 use crate::trace::{Injection, Request};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// How far into a lease's last second writes are still forwarded. The remainder is shorter than
+/// usual request timeouts, so the client is still waiting when the lease expires.
+const WRITES_BLOCKED_AFTER: Duration = Duration::from_millis(500);
 /// How long a watch fault waits for another revision, without which compaction has no effect.
 const NEXT_REVISION_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -252,7 +255,7 @@ impl Injector {
             }
             Kind::Overload => {
                 let _blocking = state.block(Block::Peers(member));
-                let _flood = flood::flood(&cluster.client_socket(member)).await?;
+                let _flood = cluster.overload(member).await?;
                 active.release_and_wait().await;
             }
             Kind::Restore => {
@@ -279,22 +282,28 @@ impl Injector {
         self.cluster.compact().await
     }
 
-    /// Delays all keep-alives until the lease is gone. Writes are delayed during its last second
+    /// Delays all keep-alives until a lease has expired. Writes are delayed during its last moments
     /// too, as if the client had paused between checking its lease and writing.
     async fn expire_lease(&self, active: &mut Active) -> Result<(), String> {
         let _keep_alives = self.state.block(Block::KeepAlives);
         active.hold = None;
-        let mut writes = None;
+        let (mut lease, mut last_second, mut _writes) = (active.origin.lease, None, None);
         while !active.healing.is_cancelled() {
-            match self.cluster.time_to_live(active.origin.lease).await? {
-                ..0 => return Ok(()),
-                0 => writes = writes.or_else(|| Some(self.state.block(Block::Writes))),
-                // A new leader has extended the lease.
-                _ => writes = None,
+            let ttl = self.cluster.time_to_live(lease).await?;
+            if ttl < 0 {
+                if !self.state.trace().is_revoked(lease) {
+                    return Ok(());
+                }
+                // The client gave the lease up first, so wait for its next one.
+                lease = self.state.trace().last_renewed_lease().unwrap_or(lease);
             }
+            // A new leader extends all leases, so the last second can start more than once.
+            last_second = (ttl == 0).then(|| last_second.unwrap_or_else(Instant::now));
+            let is_ending = last_second.is_some_and(|it| it.elapsed() >= WRITES_BLOCKED_AFTER);
+            _writes = is_ending.then(|| self.state.block(Block::Writes));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err("the faults stopped before the lease expired".to_owned())
+        Err("the faults stopped before a lease expired".to_owned())
     }
 }
 

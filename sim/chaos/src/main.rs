@@ -19,6 +19,7 @@ mod command;
 mod injector;
 mod outcome;
 mod plan;
+mod port;
 mod proxy;
 mod reaper;
 mod report;

@@ -9,11 +9,12 @@ use quorate_net::tls::{ServerTls, TlsInfo};
 use quorate_testkit::CertificateAuthority;
 
 use crate::api::Api;
-use crate::cluster::{self, Cluster, listen};
+use crate::cluster::{self, Cluster};
 use crate::command::{Exit, Program};
 use crate::injector::Injector;
 use crate::outcome::{Outcome, Policy};
 use crate::plan::Plan;
+use crate::port::Port;
 use crate::proxy;
 use crate::reaper::Reaper;
 use crate::state::{MEMBERS, State};
@@ -98,7 +99,8 @@ impl Setup {
         };
         let _ = tokio::time::timeout(RECORDER_TIMEOUT, recorded(&state)).await;
         injector.cluster.check_members()?;
-        let mut trace = std::mem::take(&mut *state.trace());
+        // Tasks that are still running refer to the shared trace.
+        let mut trace = state.trace().clone();
         trace.finish(end);
         Ok(Outcome {
             exit,
@@ -118,17 +120,18 @@ impl Setup {
         ca: Option<&CertificateAuthority>,
     ) -> Result<(Arc<Injector>, Variables), String> {
         let scheme = if self.has_tls { "https" } else { "http" };
-        let (mut listeners, mut urls) = (Vec::new(), Vec::new());
-        for _ in 0..MEMBERS {
-            let (listener, address) = listen().await?;
-            listeners.push(listener);
-            urls.push(format!("{scheme}://{address}"));
-        }
-        let (api_listener, api_address) = listen().await?;
+        let ports: Vec<_> = (0..MEMBERS)
+            .map(|_| Port::open())
+            .collect::<Result<_, _>>()?;
+        let urls = ports
+            .iter()
+            .map(|port| format!("{scheme}://{}", port.address));
+        let urls: Vec<_> = urls.collect();
+        let api_port = Port::open()?;
         let mut variables = vec![
             ("ETCD_ENDPOINTS", urls.join(",")),
             ("ETCDCTL_ENDPOINTS", urls.join(",")),
-            ("QUORATE_CHAOS_API", format!("http://{api_address}")),
+            ("QUORATE_CHAOS_API", format!("http://{}", api_port.address)),
         ];
         let cluster = Cluster::start(state, &self.reaper, &self.server, directory, &urls).await?;
         if self.has_auth {
@@ -143,13 +146,8 @@ impl Setup {
         let tls = ca.map(|ca| self.tls(ca, &mut variables)).transpose()?;
         let tool = self.restore_tool.clone();
         let injector = Injector::new(state.clone(), cluster, tool, &plan.faults, plan.safety);
-        for (member, listener) in listeners.into_iter().enumerate() {
-            tokio::spawn(proxy::serve(
-                injector.clone(),
-                listener,
-                member,
-                tls.clone(),
-            ));
+        for (member, port) in ports.into_iter().enumerate() {
+            tokio::spawn(proxy::serve(injector.clone(), port, member, tls.clone()));
         }
         let api = Api {
             injector: injector.clone(),
@@ -157,7 +155,7 @@ impl Setup {
             seed: plan.seed,
             has_auth: self.has_auth,
         };
-        tokio::spawn(api.serve(api_listener));
+        tokio::spawn(api.serve(api_port));
         Ok((injector, variables))
     }
 

@@ -20,7 +20,7 @@ use crate::report::{self, Report, Summary};
 use crate::run::{Client, Setup, Variables};
 use crate::shrink::{Shrunk, shrink};
 use crate::state::lock;
-use crate::verdict;
+use crate::verdict::{self, Verdict};
 
 const DEFAULT_SEEDS: std::ops::Range<u64> = 0..8;
 const DEFAULT_SAFETY: Duration = Duration::from_secs(60);
@@ -53,9 +53,20 @@ pub(crate) fn search(arguments: &Arguments) -> Result<ExitCode, String> {
     let planner = Planner::new(options)?;
     let single = options.seed.or(planner.seed()).map(|seed| seed..seed + 1);
     let seeds = arguments.seeds.clone().or(single).unwrap_or(DEFAULT_SEEDS);
+    let mut setup = setup(options, &planner)?;
+    let mentions = |text| {
+        arguments
+            .command
+            .iter()
+            .any(|it| it.to_string_lossy().contains(text))
+    };
+    if mentions("{endpoint}") && !mentions("{endpoints}") {
+        // A client that is given one endpoint has nowhere to fail over to.
+        setup.policy.allow.push(Verdict::NoFailover);
+    }
     let search = Search {
         arguments,
-        setup: setup(options, &planner)?,
+        setup,
         planner,
         program: Program {
             words: arguments.command.clone(),

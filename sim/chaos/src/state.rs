@@ -28,6 +28,8 @@ pub(crate) struct State {
     trace: Mutex<Trace>,
     /// The blocks in effect. Overlapping faults add the same block more than once.
     blocks: watch::Sender<Vec<Block>>,
+    /// Whether each member is down.
+    down: watch::Sender<[bool; MEMBERS]>,
     /// For each member, the parent of the tokens that break its client connections.
     connections: Mutex<[CancellationToken; MEMBERS]>,
 }
@@ -52,6 +54,7 @@ impl State {
             started: Instant::now(),
             trace: Mutex::default(),
             blocks: watch::Sender::default(),
+            down: watch::Sender::default(),
             connections: Mutex::default(),
         })
     }
@@ -75,10 +78,24 @@ impl State {
         let _ = self.blocks.subscribe().wait_for(is_open).await;
     }
 
+    pub(crate) fn is_blocked(&self, block: Block) -> bool {
+        self.blocks.borrow().contains(&block)
+    }
+
+    pub(crate) fn set_down(&self, member: usize, is_down: bool) {
+        self.down.send_modify(|down| down[member] = is_down);
+    }
+
+    /// Waits until `member` is down, or until it is up.
+    pub(crate) async fn wait_down(&self, member: usize, is_down: bool) {
+        let mut down = self.down.subscribe();
+        let _ = down.wait_for(|down| down[member] == is_down).await;
+    }
+
     /// Records a new client connection to `member`.
-    pub(crate) fn link(&self, member: usize, is_refused: bool) -> Link {
+    pub(crate) fn link(&self, member: usize) -> Link {
         Link {
-            index: self.trace().connect(self.now(), member, is_refused),
+            index: self.trace().connect(self.now(), member),
             member,
             broken: lock(&self.connections)[member].child_token(),
         }

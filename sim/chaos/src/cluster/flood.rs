@@ -1,57 +1,64 @@
-//! Overloads a member with requests that stay pending, until it rejects further ones.
+//! Overloads a member with reads that stay pending, until it rejects further requests.
+//!
+//! The requests are written as raw HTTP/2 frames, because a client library would spend far more CPU
+//! time on them than the member does.
 
+use std::io;
 use std::path::Path;
-use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 
-/// A member accepts 20,000 pending requests, and at most 16,384 on one connection.
-const CONNECTIONS_MAX: usize = 12;
-const REQUESTS_PER_CONNECTION: usize = 2100;
-/// `LeaseLeases` changes nothing, and needs a quorum. Its request is an empty message.
-const METHOD: &str = "http://member/etcdserverpb.Lease/LeaseLeases";
-const EMPTY_MESSAGE: &[u8] = &[0; 5];
+/// A member accepts 20,000 pending requests. Each connection stays within HTTP/2's initial
+/// flow-control window of 65,535 bytes.
+const CONNECTIONS: usize = 3;
+const REQUESTS_PER_CONNECTION: u32 = 6_700;
+/// A gRPC message with a linearizable `RangeRequest` for the key `a`.
+const MESSAGE: &[u8] = b"\0\0\0\0\x03\x0a\x01a";
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// Frame types, each with the flags that it is sent with: END_STREAM, END_HEADERS and none.
+const DATA: [u8; 2] = [0, 1];
+const HEADERS: [u8; 2] = [1, 4];
+const SETTINGS: [u8; 2] = [4, 0];
 
-/// Floods the member at `socket`, which must be cut off from its peers. The overload lasts until
-/// the returned tasks are dropped.
-pub(crate) async fn flood(socket: &Path) -> Result<JoinSet<bool>, String> {
+/// Floods the member at `socket`, which must be cut off from its peers. The connections stay open
+/// until the returned tasks are dropped.
+pub(super) async fn flood(socket: &Path) -> io::Result<JoinSet<()>> {
+    let mut headers = Vec::new();
+    for (name, value) in [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":path", "/etcdserverpb.KV/Range"),
+        (":authority", "member"),
+        ("content-type", "application/grpc"),
+    ] {
+        // An HPACK literal without indexing. Both lengths fit in seven bits.
+        headers.extend([0, name.len() as u8].iter().chain(name.as_bytes()));
+        headers.extend([value.len() as u8].iter().chain(value.as_bytes()));
+    }
+    let mut bytes = PREFACE.to_vec();
+    push_frame(&mut bytes, SETTINGS, 0, &[]);
+    for stream in (0..REQUESTS_PER_CONNECTION).map(|number| 2 * number + 1) {
+        push_frame(&mut bytes, HEADERS, stream, &headers);
+        push_frame(&mut bytes, DATA, stream, MESSAGE);
+    }
     let mut tasks = JoinSet::new();
-    for _ in 0..CONNECTIONS_MAX {
-        let stream = UnixStream::connect(socket).await;
-        let stream = TokioIo::new(stream.map_err(|error| error.to_string())?);
-        let mut builder = http2::Builder::new(TokioExecutor::new());
-        let builder = builder.initial_max_send_streams(REQUESTS_PER_CONNECTION);
-        let handshake = builder.handshake(stream).await;
-        let (mut sender, connection) = handshake.map_err(|error| error.to_string())?;
-        tasks.spawn(async { connection.await.is_ok() && false });
-        for _ in 0..REQUESTS_PER_CONNECTION {
-            let request = http::Request::post(METHOD).header("content-type", "application/grpc");
-            let request = request.body(Full::new(Bytes::from_static(EMPTY_MESSAGE)));
-            let response = sender.send_request(request.expect("the request is valid"));
-            tasks.spawn(async { response.await.is_ok_and(|it| is_rejection(it.headers())) });
-        }
-        tokio::task::yield_now().await;
+    for _ in 0..CONNECTIONS {
+        let (mut reader, mut writer) = UnixStream::connect(socket).await?.into_split();
+        let bytes = bytes.clone();
+        tasks.spawn(async move {
+            let mut sink = tokio::io::sink();
+            let discard = tokio::io::copy(&mut reader, &mut sink);
+            let _ = tokio::join!(writer.write_all(&bytes), discard);
+        });
     }
-    let rejected = async {
-        while let Some(result) = tasks.join_next().await {
-            if result.unwrap_or(false) {
-                return true;
-            }
-        }
-        false
-    };
-    match tokio::time::timeout(Duration::from_secs(5), rejected).await {
-        Ok(true) => Ok(tasks),
-        _ => Err("the member did not reject any request".to_owned()),
-    }
+    Ok(tasks)
 }
 
-fn is_rejection(headers: &http::HeaderMap) -> bool {
-    let status = tonic::Status::from_header_map(headers);
-    status.is_some_and(|status| status.message().contains("too many requests"))
+fn push_frame(bytes: &mut Vec<u8>, kind: [u8; 2], stream: u32, payload: &[u8]) {
+    bytes.extend_from_slice(&(payload.len() as u32).to_be_bytes()[1..]);
+    bytes.extend_from_slice(&kind);
+    bytes.extend_from_slice(&stream.to_be_bytes());
+    bytes.extend_from_slice(payload);
 }

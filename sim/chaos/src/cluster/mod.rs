@@ -4,7 +4,7 @@
 //! the proxies. A client that discovers endpoints from the member list therefore cannot bypass the
 //! faults, and this module cannot connect to a server that it did not start.
 
-pub(crate) mod flood;
+mod flood;
 mod peers;
 mod recorder;
 
@@ -19,11 +19,12 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::{Member, READY, requests};
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
+use crate::port::Port;
 use crate::reaper::{Group, Reaper};
-use crate::state::{MEMBERS, State, lock};
+use crate::state::{Block, MEMBERS, State, lock};
 
 /// The user that the program under test logs in as. It has the `root` role.
 pub(crate) const USER: &str = "chaos";
@@ -38,6 +39,7 @@ const FLAGS: [&str; 4] = [
 ];
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+const FLOOD_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// The longest path of a Unix socket on Linux.
 const SOCKET_PATH_MAX: usize = 107;
@@ -71,15 +73,14 @@ impl Cluster {
                 "the path {path} is too long for a Unix socket: set TMPDIR to a shorter one"
             ));
         }
-        let (mut listeners, mut peer_urls) = (Vec::new(), Vec::new());
-        for _ in 0..MEMBERS {
-            let (listener, address) = listen().await?;
-            listeners.push(listener);
-            peer_urls.push(format!("http://{address}"));
-        }
+        let ports: Vec<_> = (0..MEMBERS)
+            .map(|_| Port::open())
+            .collect::<Result<_, _>>()?;
+        let peer_urls = ports.iter().map(|port| format!("http://{}", port.address));
+        let peer_urls: Vec<_> = peer_urls.collect();
         let password = format!("{:032x}", rand::random::<u128>());
         let (mut members, mut clients) = (Vec::new(), Vec::new());
-        for (index, listener) in listeners.into_iter().enumerate() {
+        for (index, port) in ports.into_iter().enumerate() {
             let url = |role| format!("unix://{}", socket(directory, index, role).display());
             let mut member = Member::new(server, directory, &format!("m{}", index + 1))
                 .detached()
@@ -91,7 +92,7 @@ impl Cluster {
             members.push(member);
             clients.push(Arc::new(client(&url("client"), &password)?));
             let (socket, urls) = (socket(directory, index, "peer"), peer_urls.clone());
-            tokio::spawn(peers::serve(state.clone(), listener, index, socket, urls));
+            tokio::spawn(peers::serve(state.clone(), port, index, socket, urls));
         }
         let mut members = quorate_testkit::Cluster::from_members(members);
         let cluster = Self {
@@ -149,6 +150,8 @@ impl Cluster {
         while !self.is_ready(member, deadline)? {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        self.state
+            .set_down(member, lock(&self.members)[member].0.is_none());
         let threads = std::fs::read_dir(format!("/proc/{id}/task")).into_iter();
         for thread in threads.flatten().flatten() {
             if let Ok(Some(id)) = thread
@@ -180,6 +183,7 @@ impl Cluster {
         let (group, process) = &mut lock(&self.members)[member];
         *group = None;
         process.kill();
+        self.state.set_down(member, true);
         self.state.break_links(member);
     }
 
@@ -211,10 +215,10 @@ impl Cluster {
     }
 
     async fn status(&self, member: usize) -> Result<pb::StatusResponse, String> {
-        if lock(&self.members)[member].0.is_none() {
-            return Err(format!("m{} is down", member + 1));
+        if self.state.is_blocked(Block::Peers(member)) || lock(&self.members)[member].0.is_none() {
+            return Err(format!("m{} is down or partitioned", member + 1));
         }
-        let status = tokio::time::timeout(STATUS_TIMEOUT, self.clients[member].status());
+        let status = timeout(STATUS_TIMEOUT, self.clients[member].status());
         status.await.map_err(text)?.map_err(text)
     }
 
@@ -270,6 +274,26 @@ impl Cluster {
         let response =
             self.on_leader(|client, _| client.lease_revoke(pb::LeaseRevokeRequest { id }));
         response.await.map(drop)
+    }
+
+    /// Floods `member`, which must be partitioned, and waits until it rejects requests. Dropping
+    /// the result stops the flood.
+    pub(crate) async fn overload(&self, member: usize) -> Result<JoinSet<()>, String> {
+        let flood = flood::flood(&self.client_socket(member))
+            .await
+            .map_err(text)?;
+        let deadline = Instant::now() + FLOOD_TIMEOUT;
+        while Instant::now() < deadline {
+            // A probe that is admitted may need a quorum.
+            let probe = timeout(25 * POLL_INTERVAL, self.clients[member].member_list(false));
+            if let Ok(Err(error)) = probe.await
+                && error.to_string().ends_with("too many requests")
+            {
+                return Ok(flood);
+            }
+            tokio::time::sleep(5 * POLL_INTERVAL).await;
+        }
+        Err("the member did not reject any request".to_owned())
     }
 
     /// Raises or clears the NOSPACE alarm of `member_id`.
@@ -355,14 +379,6 @@ impl Cluster {
         self.state.trace().restore(revision);
         self.launch_all(revision).await
     }
-}
-
-/// Listens on a free loopback port, and returns the listener and its address.
-pub(crate) async fn listen() -> Result<(TcpListener, String), String> {
-    let failed = |error| format!("cannot listen on 127.0.0.1: {error}");
-    let listener = TcpListener::bind("127.0.0.1:0").await.map_err(failed)?;
-    let address = listener.local_addr().map_err(failed)?;
-    Ok((listener, address.to_string()))
 }
 
 fn socket(directory: &Path, member: usize, role: &str) -> PathBuf {

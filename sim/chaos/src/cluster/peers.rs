@@ -2,28 +2,27 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::io::AsyncReadExt as _;
-use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixStream};
 
+use crate::port::Port;
 use crate::state::{Block, State};
 
 /// The longest request head that is searched for the sender.
 const HEAD_BYTES_MAX: usize = 4096;
-const DIAL_INTERVAL: Duration = Duration::from_millis(5);
-const DIAL_ATTEMPTS: usize = 200;
 
-/// Forwards the connections on `listener` to `member`'s `socket`. `urls` holds the advertised peer
+/// Forwards the connections on `port` to `member`'s `socket`. `urls` holds the advertised peer
 /// URL of every member.
 pub(super) async fn serve(
     state: Arc<State>,
-    listener: TcpListener,
+    mut port: Port,
     member: usize,
     socket: PathBuf,
     urls: Vec<String>,
 ) {
-    while let Ok((peer, _)) = listener.accept().await {
+    loop {
+        let peer = port.accept().await;
         let (state, socket, urls) = (state.clone(), socket.clone(), urls.clone());
         tokio::spawn(async move { forward(&state, peer, member, socket, &urls).await });
     }
@@ -36,31 +35,23 @@ async fn forward(
     socket: PathBuf,
     urls: &[String],
 ) -> Option<()> {
-    peer.set_nodelay(true).ok()?;
     let mut head = Vec::new();
     while head.len() < HEAD_BYTES_MAX && !head.windows(4).any(|it| it == b"\r\n\r\n") {
         peer.read_buf(&mut head).await.ok().filter(|it| *it > 0)?;
     }
+    // A new member first asks its peers whether it was bootstrapped before. Peers that start at the
+    // same time cannot respond yet, so each would wait for a one-second timeout.
+    if head.starts_with(b"GET /members ") {
+        return None;
+    }
     let ends = sender(&head, urls).into_iter().chain([member]);
     let blocks: Vec<_> = ends.map(Block::Peers).collect();
-    let (from_member, to_member) = dial(socket).await?.into_split();
+    let (from_member, to_member) = UnixStream::connect(socket).await.ok()?.into_split();
     let (from_peer, to_peer) = peer.into_split();
     tokio::select! {
         () = state.relay(head.as_slice().chain(from_peer), to_member, &blocks) => Some(()),
         () = state.relay(from_member, to_peer, &blocks) => Some(()),
     }
-}
-
-/// Waits for a member that is starting. If its peers saw a failed connection, they would back off
-/// and delay the first election.
-async fn dial(socket: PathBuf) -> Option<UnixStream> {
-    for _ in 0..DIAL_ATTEMPTS {
-        if let Ok(stream) = UnixStream::connect(&socket).await {
-            return Some(stream);
-        }
-        tokio::time::sleep(DIAL_INTERVAL).await;
-    }
-    None
 }
 
 /// Identifies the member that sent a request. Every request that carries Raft messages names the

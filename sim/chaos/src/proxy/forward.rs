@@ -12,6 +12,7 @@ use http_body_util::{BodyExt as _, Empty, Full, Limited, StreamBody};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use quorate_net::grpc::deadline;
 use tokio::net::UnixStream;
 use tokio::sync::OnceCell;
 
@@ -66,9 +67,11 @@ impl Upstream {
         self: Arc<Self>,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Error> {
+        let codec = Codec::new(request.uri().path(), request.headers());
+        let lacks_deadline = codec.is_grpc && !request.headers().contains_key(deadline::HEADER);
         let client = ClientSide(Arc::new(Call {
-            codec: Codec::new(request.uri().path(), request.headers()),
-            exchange: Mutex::new(Exchange::new(self.link.index)),
+            codec,
+            exchange: Mutex::new(Exchange::new(self.link.index, lacks_deadline)),
             upstream: self,
         }));
         let upgrade = request.headers().get(http::header::UPGRADE);

@@ -5,37 +5,40 @@ mod forward;
 mod wire;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use quorate_net::tls::ServerTls;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixStream};
 
 use self::forward::Upstream;
 use crate::injector::Injector;
+use crate::port::Port;
 use crate::state::Block;
 
 /// The number of bytes in each direction that a blackholed connection absorbs.
 const BUFFER_BYTES: usize = 64 * 1024;
-/// The delay after `accept` has failed, usually because no file descriptor is free.
-const ACCEPT_DELAY: Duration = Duration::from_millis(50);
 
-/// Forwards the connections on `listener` to `member`.
+/// Forwards the connections on `port` to `member`. While the member is down, the port refuses
+/// connections, which tells a client that its request was not sent.
 pub(crate) async fn serve(
     injector: Arc<Injector>,
-    listener: TcpListener,
+    mut port: Port,
     member: usize,
     tls: Option<ServerTls>,
 ) {
     loop {
-        match listener.accept().await {
-            Ok((client, _)) => {
+        tokio::select! {
+            biased;
+            () = injector.state.wait_down(member, true) => {
+                port.close();
+                injector.state.wait_down(member, false).await;
+            }
+            client = port.accept() => {
                 tokio::spawn(connection(injector.clone(), client, member, tls.clone()));
             }
-            Err(_) => tokio::time::sleep(ACCEPT_DELAY).await,
         }
     }
 }
@@ -48,10 +51,8 @@ async fn connection(
 ) {
     let state = injector.state.clone();
     let stream = UnixStream::connect(injector.cluster.client_socket(member)).await;
-    let link = state.link(member, stream.is_err());
-    // The port stays bound while its member is down, so that no other process can take it.
     let Ok(stream) = stream else { return };
-    let _ = client.set_nodelay(true);
+    let link = state.link(member);
     let (outer, inner) = tokio::io::duplex(BUFFER_BYTES);
     let (from_client, to_client) = client.into_split();
     let (from_http, to_http) = tokio::io::split(outer);

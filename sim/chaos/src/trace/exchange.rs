@@ -31,6 +31,7 @@ pub(crate) enum Received {
 #[derive(Debug)]
 pub(crate) struct Exchange {
     connection: Option<usize>,
+    lacks_deadline: bool,
     /// The calls that await a response, oldest first. Members respond in this order.
     open: VecDeque<usize>,
     /// Maps a watch ID to an index in `Trace::watches`.
@@ -39,9 +40,10 @@ pub(crate) struct Exchange {
 
 impl Exchange {
     /// Creates an exchange on `connection`. If that is `None`, nothing is recorded.
-    pub(crate) fn new(connection: Option<usize>) -> Self {
+    pub(crate) fn new(connection: Option<usize>, lacks_deadline: bool) -> Self {
         Self {
             connection,
+            lacks_deadline,
             open: VecDeque::new(),
             watches: BTreeMap::new(),
         }
@@ -58,6 +60,7 @@ impl Exchange {
                         member: trace.connections[connection].member,
                         request: request.clone(),
                         sent: now,
+                        lacks_deadline: self.lacks_deadline,
                         head: trace.head,
                         reply: None,
                         ended: None,

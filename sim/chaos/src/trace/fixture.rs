@@ -25,7 +25,7 @@ impl Run {
         let mut trace = Trace::default();
         trace.observe(1);
         for member in 0..3 {
-            trace.connect(ms(0), member, false);
+            trace.connect(ms(0), member);
         }
         let (now, member) = (ms(0), 0);
         Self { trace, now, member }
@@ -142,7 +142,7 @@ impl Run {
     }
 
     fn send(&mut self, request: &Request) -> Exchange {
-        let mut exchange = Exchange::new(Some(self.member));
+        let mut exchange = Exchange::new(Some(self.member), false);
         exchange.on_sent(&mut self.trace, self.now, &Sent::Request(request.clone()));
         exchange
     }

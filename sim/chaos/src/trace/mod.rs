@@ -33,7 +33,7 @@ pub(crate) struct Revision {
 }
 
 /// Everything that was recorded in one run. Records refer to each other by index.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Trace {
     pub(crate) connections: Vec<Connection>,
     /// The client's requests, in order of arrival.
@@ -57,10 +57,7 @@ pub(crate) struct Trace {
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     pub(crate) member: usize,
-    pub(crate) opened: Time,
     pub(crate) closed: Option<Time>,
-    /// Whether the member was down, so that the connection closed immediately.
-    pub(crate) is_refused: bool,
 }
 
 /// One request and its outcome. Each keep-alive and each watch creation is a call too.
@@ -70,6 +67,8 @@ pub(crate) struct Call {
     pub(crate) member: usize,
     pub(crate) request: Request,
     pub(crate) sent: Time,
+    /// Whether this is a gRPC call without a deadline. Other protocols do not reveal theirs.
+    pub(crate) lacks_deadline: bool,
     /// The trace's head when the request arrived. The client cannot have seen a later revision.
     pub(crate) head: Revision,
     /// The member's response, which the client may never have received.
@@ -159,13 +158,12 @@ impl Trace {
     }
 
     /// Records a connection and returns its index, or `None` if the trace is full.
-    pub(crate) fn connect(&mut self, now: Time, member: usize, is_refused: bool) -> Option<usize> {
+    pub(crate) fn connect(&mut self, now: Time, member: usize) -> Option<usize> {
         self.reserve(now, 0).then(|| {
             self.connections.push(Connection {
                 member,
-                opened: now,
-                closed: is_refused.then_some(now),
-                is_refused,
+
+                closed: None,
             });
             self.connections.len() - 1
         })
@@ -197,6 +195,20 @@ impl Trace {
     /// Sets the end of the observed period.
     pub(crate) fn finish(&mut self, now: Time) {
         self.end = self.truncated.unwrap_or(now);
+    }
+
+    /// Returns whether the client has asked to revoke `lease`.
+    pub(crate) fn is_revoked(&self, lease: i64) -> bool {
+        let mut calls = self.calls.iter().rev();
+        calls.any(|call| call.request == Request::LeaseRevoke(lease))
+    }
+
+    /// Returns the lease of the client's latest keep-alive.
+    pub(crate) fn last_renewed_lease(&self) -> Option<i64> {
+        self.calls.iter().rev().find_map(|call| match call.request {
+            Request::KeepAlive(lease) => Some(lease),
+            _ => None,
+        })
     }
 
     /// Returns the faults that took effect.

@@ -26,7 +26,7 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
         }
     }
     let requests = failures.values().filter_map(|it| requests(trace, it));
-    requests.chain(connections(trace)).collect()
+    requests.collect()
 }
 
 /// Checks calls that have the same keys and failed with the same error.
@@ -40,25 +40,15 @@ fn requests(trace: &Trace, indexes: &[usize]) -> Option<Finding> {
     let immediate = calls.windows(2).filter(|pair| {
         let wait = pair[0].ended.and_then(|it| pair[1].sent.checked_sub(it));
         wait.is_some_and(|wait| wait < IMMEDIATE)
-            && pair[0].request.fingerprint() == pair[1].request.fingerprint()
     });
     let is_proven = immediate.count() * 10 >= calls.len() * 9;
     let message = format!(
-        "the client sent `{}` {} times within a second, and each failed with \"{}\"",
-        calls[0].request,
+        "the client sent {} requests like `{}` within a second, and each failed with \"{}\"",
         calls.len(),
+        calls[0].request,
         calls[0].error()?
     );
     Some(Verdict::NoBackoff.found(is_proven, calls[3].sent, &indexes[..4], message))
-}
-
-fn connections(trace: &Trace) -> Option<Finding> {
-    let refused = trace.connections.iter().filter(|it| it.is_refused);
-    let times: Vec<_> = refused.map(|connection| connection.opened).collect();
-    let burst = busiest_window(&times)?;
-    let count = burst.len();
-    let message = format!("the client connected to a stopped member {count} times within a second");
-    Some(Verdict::NoBackoff.found(false, times[burst.start], &[], message))
 }
 
 /// Returns the longest range of the sorted `times` that fits in `WINDOW`, if it is too long.
@@ -77,22 +67,16 @@ mod tests {
     use crate::verdict::finding::Severity::{Error, Warning};
 
     #[test]
-    fn only_immediate_identical_retries_are_an_error() {
-        for (interval_ms, is_identical, expected) in [
-            (1, true, Some(Error)),
-            (1, false, Some(Warning)),
-            (5, true, Some(Warning)),
-            (12, true, None),
-        ] {
+    fn only_immediate_retries_are_an_error() {
+        for (interval_ms, expected) in [(1, Some(Error)), (5, Some(Warning)), (12, None)] {
             let mut run = Run::new();
             run.fault(Kind::NoSpace, 0, 5000);
             for attempt in 0..300 {
-                let value = if is_identical { 0 } else { attempt };
-                let request = put("k", &value.to_string());
+                let request = put("k", &attempt.to_string());
                 run.at(attempt * interval_ms).fail(request, "no space");
             }
             let severity = check(&run.finish()).first().map(|it| it.severity);
-            assert_eq!(severity, expected, "{interval_ms} {is_identical}");
+            assert_eq!(severity, expected, "{interval_ms}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! No failover: the client stays with a faulty member although two others are healthy.
 //!
-//! These findings are always warnings. A client with longer timeouts would look the same, and so
-//! would one that expects a load balancer behind its only endpoint.
+//! This is an error only if the member itself kept reporting that it had no leader. Otherwise, a
+//! client with longer timeouts would look the same.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -16,6 +16,11 @@ use crate::trace::{Call, Injection, Request, Time, Trace, Watch};
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 /// gRPC clients send pings at most every 10 seconds, so they notice a blackhole no sooner.
 const BLACKHOLE_MIN: Duration = Duration::from_secs(30);
+/// The request that triggers a fault arrives at most this long before the fault begins.
+const TRIGGER_DELAY: Duration = Duration::from_millis(2);
+/// An election in this cluster takes less than two election timeouts.
+const REJECTION_MIN: Duration = Duration::from_millis(600);
+const NO_LEADER: &str = "etcdserver: no leader";
 /// A single failed attempt is no evidence: the client may still be waiting for its timeout.
 const ATTEMPTS_MIN: usize = 2;
 
@@ -39,17 +44,29 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
         findings.extend(stayed.map(|(calls, behavior)| {
             let member = fault.member + 1;
             let message = format!("m{member} was {state} for {duration:.1?}, but {behavior}");
-            Verdict::NoFailover.found(false, outage.end, &calls, message)
+            let is_proven = is_rejected_repeatedly(trace, fault.member, &outage);
+            Verdict::NoFailover.found(is_proven, outage.end, &calls, message)
         }));
     }
     findings
+}
+
+/// Returns whether the member was the only one in use, and rejected at least three requests with
+/// "no leader" for longer than an election takes.
+fn is_rejected_repeatedly(trace: &Trace, member: usize, outage: &Range<Time>) -> bool {
+    let calls = || calls_during(trace, outage).map(|(_, call)| call);
+    let rejected: Vec<_> = calls().filter(|it| it.error() == Some(NO_LEADER)).collect();
+    calls().all(|call| call.member == member)
+        && matches!(rejected[..], [first, _, .., last] if last.sent >= first.sent + REJECTION_MIN)
 }
 
 fn calls_during<'t>(
     trace: &'t Trace,
     outage: &Range<Time>,
 ) -> impl Iterator<Item = (usize, &'t Call)> {
-    let first = trace.calls.partition_point(|it| it.sent < outage.start);
+    let first = trace
+        .calls
+        .partition_point(|it| it.sent + TRIGGER_DELAY < outage.start);
     let (calls, end) = (trace.calls.iter().enumerate().skip(first), outage.end);
     calls.take_while(move |(_, call)| call.sent < end)
 }
@@ -84,20 +101,37 @@ fn stuck_requests(
     }
     let failed = on(true).filter(|(_, call)| call.has_failed());
     let failed: Vec<_> = failed.map(|(index, _)| *index).collect();
-    let refused = trace
-        .connections
-        .iter()
-        .filter(|it| it.is_refused && it.member == fault.member && outage.contains(&it.opened));
-    let attempts = failed.len() + refused.count();
-    let has_alternative = trace.connections.iter().any(|it| {
-        let is_open = it.opened < outage.end && it.closed.is_none_or(|it| it > outage.start);
-        it.member != fault.member && is_open
-    });
-    // gRPC reconnects to a stopped member in the background, even if the client is idle.
-    let has_left = on(false).next().is_some() || (failed.is_empty() && has_alternative);
-    let behavior = format!("the client tried it {attempts} times and used no other member");
-    let evidence = failed.into_iter().take(3).collect();
-    (attempts >= ATTEMPTS_MIN && !has_left).then_some((evidence, behavior))
+    if on(false).next().is_some() {
+        return None;
+    }
+    if failed.len() >= ATTEMPTS_MIN {
+        let count = failed.len();
+        let behavior =
+            format!("the client sent it {count} failing requests and used no other member");
+        return Some((vec![failed[0], failed[count - 1]], behavior));
+    }
+    let hangs = |call: &Call| {
+        let ended = call.ended.unwrap_or(outage.end).min(outage.end);
+        let is_kv = !call.request.reads().is_empty() || !call.request.writes().is_empty();
+        is_kv && call.lacks_deadline && ended >= call.sent + OUTAGE_MIN
+    };
+    if let Some((index, call)) = on(true).find(|(_, call)| hangs(call)) {
+        let behavior = format!(
+            "the client kept waiting for `{}`, which has no deadline",
+            call.request
+        );
+        return Some((vec![*index], behavior));
+    }
+    // A stopped member refuses connections, so those attempts are not in the trace.
+    let next = trace.calls.partition_point(|it| it.sent < outage.end);
+    let has_waited = fault.fault.kind == Kind::Crash
+        && trace
+            .calls
+            .get(next)
+            .is_some_and(|it| it.sent < outage.end + OUTAGE_MIN)
+        && trace.calls.iter().all(|it| it.member == fault.member);
+    let behavior = "the client waited for it and used no other member".to_owned();
+    has_waited.then(|| (vec![next], behavior))
 }
 
 /// Checks whether `watch` stayed on the faulty member while its keys changed.
@@ -136,6 +170,7 @@ mod tests {
     use super::*;
     use crate::trace::WatchEnd;
     use crate::trace::fixture::{Run, list, put};
+    use crate::verdict::finding::Severity::{Error, Warning};
 
     #[test]
     fn repeated_failures_on_one_member_warn_unless_another_is_tried() {
@@ -164,6 +199,35 @@ mod tests {
             }
             run.at(5000);
             assert_eq!(check(&run.finish()).is_empty(), leaves);
+        }
+    }
+
+    #[test]
+    fn waiting_through_an_outage_warns_only_without_a_deadline() {
+        for lacks_deadline in [false, true] {
+            let mut run = Run::new();
+            run.fault(Kind::Blackhole, 0, 2500);
+            run.call(put("k", "v"));
+            let call = &mut run.trace.calls[0];
+            (call.lacks_deadline, call.ended) = (lacks_deadline, Some(OUTAGE_MIN));
+            run.at(5000);
+            assert_eq!(!check(&run.finish()).is_empty(), lacks_deadline);
+        }
+    }
+
+    #[test]
+    fn only_repeated_rejections_by_the_member_are_an_error() {
+        for (error, expected) in [
+            (NO_LEADER, Error),
+            ("etcdserver: request timed out", Warning),
+        ] {
+            let mut run = Run::new();
+            run.fault(Kind::Partition, 0, 2500);
+            for time_ms in [500, 1000, 1500] {
+                run.at(time_ms).fail(put("k", "v"), error);
+            }
+            run.at(5000);
+            assert_eq!(check(&run.finish())[0].severity, expected);
         }
     }
 
