@@ -1,0 +1,19 @@
+//! Tests of the `quorate-sim-chaos` binary with real members. They need the `quorate`, `quorateutl`
+//! and `quorate-sim` binaries, which `cargo test` builds for the whole workspace.
+
+mod command;
+mod faults;
+
+use std::process::Command;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_quorate-sim-chaos");
+
+/// Returns a command that keeps all of its files, including temporary ones, in `directory`.
+fn chaos(directory: &tempfile::TempDir, arguments: &[&str]) -> Command {
+    let mut command = Command::new(BINARY);
+    command
+        .current_dir(directory)
+        .env("TMPDIR", directory.path());
+    command.args(arguments);
+    command
+}
