@@ -295,9 +295,12 @@
         most.map(([index, term, words2]) => h("li", {}, `${index} (term ${term}): `, quoted(run2.texts[words2]))),
         spoken.length > most.length && h("li", {}, `and ${spoken.length - most.length} more`)
       ),
-      h("h3", {}, "Member state after this event"),
-      stateTable(run2, event),
-      contentTable(run2, event),
+      // A run that was recorded at a proxy has no member states.
+      run2.states.length > 0 && [
+        h("h3", {}, "Member state after this event"),
+        stateTable(run2, event),
+        contentTable(run2, event)
+      ],
       lines.length > 0 && h(
         "details",
         { open: true },
