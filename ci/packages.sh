@@ -200,6 +200,7 @@ grep -q ^etcd "/proc/$member/cmdline" || fail "pgrep -f ^etcd does not find it"
 "$ctl" put from archive
 same from archive
 end
+/tmp/archive/quorate-sim chaos --seed 0 --faults none -- /tmp/archive/quoratectl put from chaos
 
 echo "== image"
 mkdir /tmp/image
@@ -211,6 +212,7 @@ cp /etc/hosts /tmp/image/etc
 mkdir /tmp/image/proc /tmp/image/dev
 mount -t proc proc /tmp/image/proc
 mount --bind /dev /tmp/image/dev
+chroot /tmp/image /usr/local/bin/quorate-sim chaos --seed 0 --faults none -- /usr/local/bin/etcdctl put from chaos
 # No shell is there: this is the image's own command in its own folder.
 run unshare --root=/tmp/image --wd=/var/lib/etcd /usr/local/bin/etcd
 "$ctl" put from image

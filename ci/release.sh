@@ -26,7 +26,7 @@ while [ $# -gt 0 ]; do
     shift 2
 done
 
-programs=(quorate quoratectl quorateutl)
+programs=(quorate quoratectl quorateutl quorate-sim quorate-sim-chaos)
 version=$(cargo pkgid --package quorate-release | sed 's/.*[#@]//')
 revision=$(git rev-parse HEAD 2>/dev/null || echo unknown)
 # The time of everything that is packed, so that two runs make the same files.
@@ -107,6 +107,8 @@ else
             quorate) folder=server ;;
             quoratectl) folder=ctl ;;
             quorateutl) folder=utl ;;
+            quorate-sim) folder=sim ;;
+            quorate-sim-chaos) folder=sim/chaos ;;
         esac
         mv "$folder/release-crates.json" "$output/$program.cdx.json"
         release crates "$stage/$program" "$output/$program.cdx.json"
@@ -117,7 +119,7 @@ echo "== archive"
 name=quorate-v$version-linux-$architecture
 mkdir "$work/$name"
 cp "${programs[@]/#/$stage/}" README.md CHANGELOG.md SECURITY.md LICENSE "$work/$name"
-cp -r docs "$work/$name"
+cp -r --parents docs sim/chaos/README.md "$work/$name"
 ln -s quorate "$work/$name/etcd"
 ln -s quoratectl "$work/$name/etcdctl"
 ln -s quorateutl "$work/$name/etcdutl"

@@ -45,7 +45,7 @@ enum Command {
 /// Writes an OCI image archive with the same paths, ports and command as etcd's image
 #[derive(Debug, Args)]
 struct Image {
-    /// Directory that contains quorate, quoratectl and quorateutl
+    /// Directory that contains quorate, quoratectl, quorateutl, quorate-sim and quorate-sim-chaos
     #[arg(long, value_name = "DIR")]
     binaries: PathBuf,
     /// Path of the tar archive to write
@@ -62,11 +62,13 @@ struct Image {
     created: u32,
 }
 
-/// Pairs of an etcd binary's name and the name of its Quorate replacement.
-const BINARIES: [(&str, &str); 3] = [
-    ("etcd", "quorate"),
-    ("etcdctl", "quoratectl"),
-    ("etcdutl", "quorateutl"),
+/// Each binary's name, and the name of the etcd binary that it replaces.
+const BINARIES: [(&str, Option<&str>); 5] = [
+    ("quorate", Some("etcd")),
+    ("quoratectl", Some("etcdctl")),
+    ("quorateutl", Some("etcdutl")),
+    ("quorate-sim", None),
+    ("quorate-sim-chaos", None),
 ];
 
 fn main() -> ExitCode {
@@ -86,7 +88,7 @@ fn main() -> ExitCode {
 fn build_image(options: &Image) -> Result<(), Error> {
     let binaries = BINARIES
         .iter()
-        .map(|(_, name)| Binary::read(&options.binaries.join(name)))
+        .map(|(name, _)| Binary::read(&options.binaries.join(name)))
         .collect::<Result<Vec<_>, _>>()?;
     let architecture = binaries[0].architecture;
     if binaries.iter().any(|it| it.architecture != architecture) {
@@ -95,15 +97,15 @@ fn build_image(options: &Image) -> Result<(), Error> {
 
     let mut layer = Layer::default();
     layer.add_base_files();
-    for ((etcd_name, quorate_name), binary) in BINARIES.iter().zip(binaries) {
+    for ((name, etcd_name), binary) in BINARIES.iter().zip(binaries) {
         for (path, library) in binary.libraries {
             layer.add_executable(&path, library);
         }
-        layer.add_executable(&format!("usr/local/bin/{etcd_name}"), binary.content);
-        layer.add_hard_link(
-            &format!("usr/local/bin/{quorate_name}"),
-            &format!("usr/local/bin/{etcd_name}"),
-        );
+        let path = format!("usr/local/bin/{}", etcd_name.unwrap_or(name));
+        layer.add_executable(&path, binary.content);
+        if etcd_name.is_some() {
+            layer.add_hard_link(&format!("usr/local/bin/{name}"), &path);
+        }
     }
 
     let metadata = image::ImageMetadata {

@@ -28,7 +28,13 @@ fn build_image(directory: &Path, output: &str) -> Output {
 
 fn binaries_directory() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
-    for name in ["quorate", "quoratectl", "quorateutl"] {
+    for name in [
+        "quorate",
+        "quoratectl",
+        "quorateutl",
+        "quorate-sim",
+        "quorate-sim-chaos",
+    ] {
         fs::copy(SAMPLE_BINARY, directory.path().join(name)).unwrap();
     }
     directory
@@ -109,6 +115,9 @@ fn container_has_the_paths_ports_and_command_of_etcd() {
         assert!(rootfs[&format!("usr/local/bin/{etcd_name}")] == binary);
         let link = format!("-> usr/local/bin/{etcd_name}").into_bytes();
         assert_eq!(rootfs[&format!("usr/local/bin/{quorate_name}")], link);
+    }
+    for name in ["quorate-sim", "quorate-sim-chaos"] {
+        assert!(rootfs[&format!("usr/local/bin/{name}")] == binary);
     }
     for path in ["tmp/", "var/etcd/", "var/lib/etcd/", "etc/passwd"] {
         assert!(rootfs.contains_key(path), "{path}");
