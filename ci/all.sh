@@ -34,6 +34,7 @@ processes() {
     step "kill -9 of real processes" ci/kill.sh
     step "the life of a cluster of real processes" ci/lifecycle.sh
     step "scenarios on real processes" ci/real.sh
+    step "client programs under faults" ci/chaos.sh
     step "upgrade from the last release, and rollback" ci/upgrade.sh
     step "backups on S3 and on a full disk" ci/backup.sh
     step "the Helm chart" ci/chart.sh

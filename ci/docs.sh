@@ -3,12 +3,14 @@
 #
 # A line that starts with `$ ` is a command; it continues after a trailing backslash and through a here-document. The
 # lines after it are its output, in which `...` matches any text. Each page runs in one shell, in an empty directory and
-# in its own network namespace, because the pages use etcd's default ports.
+# in its own network namespace, because the pages use etcd's default ports. Any other code block whose first line is a
+# comment with a file name is saved to that file. The chaos tutorial installs packages, so it keeps the network.
 #
 # Usage: ci/docs.sh [PAGE...]. QUORATE_BIN names a directory of built binaries, and SIM a simulator with injected bugs.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 root=$PWD
+online_page=docs/simulation/chaos.md
 
 # Replaces Cargo on the pages: runs the binary that the command would build.
 cargo() {
@@ -54,11 +56,19 @@ check_command() {
 }
 
 check_page() {
-    local page=$1 line state=prose command='' expected='' terminator='' checked=0
+    local page=$1 line state=prose command='' expected='' terminator='' file='' checked=0
     shopt -s expand_aliases
     while IFS= read -r -u 3 line; do
         if [ "$state" = prose ]; then
             [ "$line" != '```console' ] || state=block
+            [[ ! $line =~ ^'```'(go|java|python|toml|xml)$ ]] || state=code
+        elif [ "$state" = code ]; then
+            [[ -n $file || ! $line =~ ^(#|//|'<!--')\ ([A-Za-z/]+\.[a-z]+)(\ --\>)?$ ]] || file=${BASH_REMATCH[2]}
+            if [ "$line" = '```' ]; then
+                state=prose file=''
+            elif [ -n "$file" ]; then
+                printf '%s\n' "$line" >>"$file"
+            fi
         elif [ -n "$terminator" ] || [[ $command == *\\ ]]; then
             command+=$'\n'$line
             [ "$line" != "$terminator" ] || terminator=''
@@ -79,11 +89,12 @@ check_page() {
 
 if [ "${1:-}" = --inside ]; then
     work=$2
-    ip link set lo up
+    [ "$3" = "$online_page" ] || ip link set lo up
     mkdir -p "$work/checkout/target"
     cd "$work/checkout"
     cp -r "$root/scenarios" .
     ln -s "$QUORATE_BIN" target/release
+    [ "$3" != "$online_page" ] || PATH=$QUORATE_BIN:$PATH
     # The README starts its member in another terminal.
     [ "$3" != README.md ] || cargo run --release 2>"$work/member.log" &
     check_page "$3"
@@ -97,9 +108,9 @@ SIM=$(realpath "${SIM:-target/release/quorate-sim}")
 export QUORATE_BIN SIM
 
 # The PID namespace stops every member that a page has started.
-private=(unshare --net --pid --fork --kill-child --mount-proc)
+private=(unshare --pid --fork --kill-child --mount-proc)
 [ "$EUID" = 0 ] || private+=(--map-root-user)
-if ! "${private[@]}" true; then
+if ! "${private[@]}" --net true; then
     echo "skipped: the pages need network namespaces, which are not permitted here"
     exit
 fi
@@ -109,5 +120,7 @@ command -v ip >/dev/null || { apt-get update -qq && apt-get install -y -qq iprou
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 for page in "$@"; do
-    timeout --signal=KILL 300 "${private[@]}" ci/docs.sh --inside "$(mktemp -d -p "$work")" "$page"
+    network=(--net)
+    [ "$page" != "$online_page" ] || network=()
+    timeout --signal=KILL 300 "${private[@]}" "${network[@]}" ci/docs.sh --inside "$(mktemp -d -p "$work")" "$page"
 done

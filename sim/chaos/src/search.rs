@@ -39,6 +39,7 @@ struct Search<'a> {
     program: Program,
     /// The failures that have been shrunk. Only the first seed with each failure is.
     shrunk: Mutex<Vec<Failure>>,
+    has_requests: AtomicBool,
     is_stopped: AtomicBool,
 }
 
@@ -75,6 +76,7 @@ pub(crate) fn search(arguments: &Arguments) -> Result<ExitCode, String> {
             shows_output: arguments.verbose,
         },
         shrunk: Mutex::default(),
+        has_requests: AtomicBool::new(false),
         is_stopped: AtomicBool::new(false),
     };
     let (mut summary, mut error) = (Summary::default(), None);
@@ -157,7 +159,9 @@ impl Search<'_> {
     fn try_run_seed(&self, seed: u64) -> Result<Report, String> {
         let plan = self.planner.plan(seed, &self.arguments.options);
         let outcome = self.setup.run(&plan, &Client::Program(&self.program))?;
-        if outcome.trace.calls.is_empty() && !outcome.trace.has_opaque_reads {
+        let has_requests = !outcome.trace.calls.is_empty() || outcome.trace.has_opaque_reads;
+        // Once a seed has shown that the command can connect, a silent run is just a result.
+        if !self.has_requests.fetch_or(has_requests, Ordering::Relaxed) && !has_requests {
             return Err(report::no_requests(&outcome));
         }
         let mut report = Report::new(plan, outcome, self.arguments.reproduce(seed));

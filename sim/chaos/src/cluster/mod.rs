@@ -85,6 +85,8 @@ impl Cluster {
             let mut member = Member::new(server, directory, &format!("m{}", index + 1))
                 .detached()
                 .with_args(&FLAGS)
+                // Only m1 campaigns early, because a split vote would double the startup time.
+                .with_args(&[format!("--initial-election-tick-advance={}", index == 0)])
                 .with_flag("--listen-peer-urls", url("peer"))
                 .with_flag("--listen-client-urls", url("client"));
             member.peer_url = peer_urls[index].clone();
@@ -129,6 +131,9 @@ impl Cluster {
     /// Starts `member` unless it is running, and waits until it serves requests.
     pub(crate) async fn launch(&self, member: usize) -> Result<(), String> {
         let cpus = sched_getaffinity(None).map_err(text)?;
+        let allowed = (0..CpuSet::MAX_CPU).filter(|cpu| cpus.is_set(*cpu));
+        let mut one = CpuSet::new();
+        one.set(allowed.cycle().nth(sched_getcpu() + member).unwrap_or(0));
         let id = {
             let (group, member) = &mut lock(&self.members)[member];
             if group.is_some() {
@@ -136,8 +141,6 @@ impl Cluster {
             }
             // A member that starts on one CPU has one I/O thread, and so a single request queue
             // for the overload fault to fill.
-            let mut one = CpuSet::new();
-            one.set(sched_getcpu());
             sched_setaffinity(None, &one).map_err(text)?;
             let launched = member.try_launch();
             sched_setaffinity(None, &cpus).map_err(text)?;
