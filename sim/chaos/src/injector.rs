@@ -33,8 +33,10 @@ pub(crate) struct Injector {
     has_traffic: AtomicBool,
     added: AtomicUsize,
     schedule: Mutex<Schedule>,
-    /// Canceling this token ends the active faults early.
-    healing: Mutex<CancellationToken>,
+    /// Canceling this token ends the planned faults early.
+    planned: CancellationToken,
+    /// Canceling this token ends the faults that the HTTP API has added so far.
+    requested: Mutex<CancellationToken>,
 }
 
 /// The message that triggered a fault, or nothing if the fault started at a time.
@@ -75,7 +77,8 @@ impl Injector {
             has_traffic: AtomicBool::new(false),
             added: AtomicUsize::new(0),
             schedule: Mutex::new(schedule),
-            healing: Mutex::default(),
+            planned: CancellationToken::new(),
+            requested: Mutex::default(),
         })
     }
 
@@ -133,7 +136,8 @@ impl Injector {
     /// Discards the faults that have not started, and waits until the active ones have ended.
     pub(crate) async fn heal(&self) {
         *lock(&self.schedule) = Schedule::default();
-        std::mem::take(&mut *lock(&self.healing)).cancel();
+        self.planned.cancel();
+        std::mem::take(&mut *lock(&self.requested)).cancel();
         while self
             .state
             .trace()
@@ -155,12 +159,19 @@ impl Injector {
         tokio::spawn(async move {
             tokio::time::sleep(this.safety).await;
             lock(&this.schedule).discard_planned();
-            std::mem::take(&mut *lock(&this.healing)).cancel();
+            this.planned.cancel();
         });
     }
 
+    fn healing(&self, armed: &Armed) -> CancellationToken {
+        match armed.planned {
+            Some(_) => self.planned.clone(),
+            None => lock(&self.requested).clone(),
+        }
+    }
+
     fn start_after(self: &Arc<Self>, delay: Duration, armed: Armed) {
-        let (this, healing) = (self.clone(), lock(&self.healing).clone());
+        let (this, healing) = (self.clone(), self.healing(&armed));
         tokio::spawn(healing.run_until_cancelled_owned(async move {
             tokio::time::sleep(delay).await;
             drop(this.start(armed, Origin::default()));
@@ -186,9 +197,9 @@ impl Injector {
             trace.faults.len() - 1
         };
         let mut active = Active {
+            healing: self.healing(&armed),
             fault: armed.fault,
             origin,
-            healing: lock(&self.healing).clone(),
             hold: Some(hold),
         };
         let this = self.clone();

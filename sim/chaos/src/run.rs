@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_net::tls::{ServerTls, TlsInfo};
+use quorate_sim::scenario::chaos::Kind;
 use quorate_testkit::CertificateAuthority;
 
 use crate::api::Api;
@@ -102,6 +103,13 @@ impl Setup {
         // Tasks that are still running refer to the shared trace.
         let mut trace = state.trace().clone();
         trace.finish(end);
+        for fault in &mut trace.faults {
+            if fault.fault.kind == Kind::LeaseExpiry && fault.ended.is_none() {
+                let error =
+                    "the run ended before a lease expired; use a shorter TTL or lease-revoke";
+                fault.error = Some(error.to_owned());
+            }
+        }
         Ok(Outcome {
             exit,
             output: output.replace(&injector.cluster.password, "[password]"),

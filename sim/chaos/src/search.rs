@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quorate_sim::parallel::parallel_for_each;
 use quorate_sim::scenario::chaos::{Kind, Script};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::cli::{Arguments, Options, shell_quote};
@@ -24,6 +25,7 @@ use crate::verdict::{self, Verdict};
 
 const DEFAULT_SEEDS: std::ops::Range<u64> = 0..8;
 const DEFAULT_SAFETY: Duration = Duration::from_secs(60);
+const OPEN_FILES: u64 = 65_536;
 const INTERRUPTED: u8 = 130;
 
 /// The source of each seed's faults.
@@ -279,6 +281,12 @@ fn setup(options: &Options, planner: &Planner) -> Result<Setup, String> {
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, is_interrupted.clone()).map_err(|it| it.to_string())?;
     }
+    // Each client connection takes two file descriptors.
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files
+        .current
+        .max(files.maximum.map(|it| it.min(OPEN_FILES)));
+    let _ = setrlimit(Resource::Nofile, files);
     let reaper = Reaper::start();
     Ok(Setup {
         reaper: reaper.map_err(|error| format!("cannot create a temporary directory: {error}"))?,

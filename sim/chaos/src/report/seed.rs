@@ -118,6 +118,13 @@ impl Report {
             lines.push(format!("{label}: {faults}."));
             let errors = findings.iter().filter(|it| it.severity == Severity::Error);
             lines.extend(errors.map(|it| format!("Fix: {}", it.verdict.fix())));
+        } else {
+            let failed = trace.faults.iter().filter(|it| it.error.is_some());
+            lines.extend(
+                failed
+                    .take(LISTED_FAULTS_MAX)
+                    .map(|it| format!("Note: {it}.")),
+            );
         }
         if let Some(page) = &self.page {
             lines.push(format!("Report: {}", page.display()));

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::finding::{Finding, Verdict};
-use crate::trace::{Call, Time, Trace};
+use crate::trace::{Call, Request, Time, Trace};
 
 const WINDOW: Duration = Duration::from_secs(1);
 /// The number of failures within `WINDOW` that is too many. etcd's Go client, which waits 25 ms
 /// after trying two members, sends 80.
 const FAILURES_MAX: usize = 150;
 /// A retry that follows a failure this quickly did not wait.
-const IMMEDIATE: Duration = Duration::from_millis(2);
+const IMMEDIATE: Duration = Duration::from_millis(4);
+/// The number of failures within `WINDOW` that is too many if the retries did not wait.
+const IMMEDIATE_FAILURES_MAX: usize = 40;
 
 pub(super) fn check(trace: &Trace) -> Vec<Finding> {
     if trace.faults.is_empty() {
@@ -20,8 +22,10 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
     let mut failures = BTreeMap::<_, Vec<usize>>::new();
     for (index, call) in trace.calls.iter().enumerate() {
         // A connection that closes fails all of its pending calls at once, without any retry.
-        if call.error().is_some() {
-            let group = (call.request.keys(), call.error());
+        if call.error().is_some() && !matches!(call.request, Request::Other(_)) {
+            let keys = call.request.keys();
+            let lease_request = keys.is_empty().then(|| call.request.fingerprint());
+            let group = (keys, lease_request, call.error());
             failures.entry(group).or_default().push(index);
         }
     }
@@ -42,6 +46,9 @@ fn requests(trace: &Trace, indexes: &[usize]) -> Option<Finding> {
         wait.is_some_and(|wait| wait < IMMEDIATE)
     });
     let is_proven = immediate.count() * 10 >= calls.len() * 9;
+    if !is_proven && calls.len() < FAILURES_MAX {
+        return None;
+    }
     let message = format!(
         "the client sent {} requests like `{}` within a second, and each failed with \"{}\"",
         calls.len(),
@@ -51,11 +58,11 @@ fn requests(trace: &Trace, indexes: &[usize]) -> Option<Finding> {
     Some(Verdict::NoBackoff.found(is_proven, calls[3].sent, &indexes[..4], message))
 }
 
-/// Returns the longest range of the sorted `times` that fits in `WINDOW`, if it is too long.
+/// Returns the longest range of the sorted `times` that fits in `WINDOW`, unless it is short.
 fn busiest_window(times: &[Time]) -> Option<std::ops::Range<usize>> {
     let window = |first: usize| first..times.partition_point(|it| *it < times[first] + WINDOW);
     let longest = (0..times.len()).rev().map(window).max_by_key(|it| it.len());
-    longest.filter(|window| window.len() >= FAILURES_MAX)
+    longest.filter(|window| window.len() >= IMMEDIATE_FAILURES_MAX)
 }
 
 #[cfg(test)]
@@ -65,6 +72,14 @@ mod tests {
     use super::*;
     use crate::trace::fixture::{Run, put};
     use crate::verdict::finding::Severity::{Error, Warning};
+
+    #[test]
+    fn revoking_many_expired_leases_is_not_retrying() {
+        let mut run = Run::new();
+        run.fault(Kind::LeaseExpiry, 0, 0);
+        (0..300).for_each(|lease| run.fail(Request::LeaseRevoke(lease), "not found"));
+        assert!(check(&run.finish()).is_empty());
+    }
 
     #[test]
     fn only_immediate_retries_are_an_error() {

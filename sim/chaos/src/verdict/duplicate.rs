@@ -4,6 +4,7 @@
 //! earlier success. Neither is reported.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -15,6 +16,8 @@ use crate::trace::{Call, Keys, Request, Revision, Trace};
 
 /// The number of items that must be unique before a repeated item counts as a duplicate.
 const UNIQUE_ITEMS_MIN: usize = 3;
+/// An item that is added again after this long is not a retry.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 pub(super) fn check(trace: &Trace) -> Vec<Finding> {
     let mut identical: BTreeMap<Vec<u8>, Vec<usize>> = BTreeMap::new();
@@ -25,7 +28,7 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
         }
     }
     let resent = identical.values().filter_map(|calls| resent(trace, calls));
-    resent.chain(repeated_items(trace)).collect()
+    resent.chain(repeated_items(trace, &identical)).collect()
 }
 
 /// Returns whether the request creates a key only if it is absent, which makes it idempotent.
@@ -69,7 +72,10 @@ fn resent(trace: &Trace, calls: &[usize]) -> Option<Finding> {
             let text = format!("at revision {again} it undid the write of revision {overwritten}");
             (false, text)
         }
-        None if reply.compare_failed && !can_recognize_itself(request) => {
+        None if reply.compare_failed
+            && defeats_own_guard(request)
+            && !can_recognize_itself(request) =>
+        {
             let text = "the client was told that its comparison failed";
             (!may_be_verified(trace, last), text.to_owned())
         }
@@ -108,6 +114,19 @@ fn change_between(
     found.map(|(revision, _)| *revision)
 }
 
+/// Returns whether the transaction changes something that it compares. Otherwise its comparison
+/// failed for another reason, such as a lost lock.
+fn defeats_own_guard(request: &Request) -> bool {
+    let writes = request.writes();
+    request.compares().iter().any(|compare| {
+        let is_stable = matches!(
+            compare.target_union,
+            Some(TargetUnion::CreateRevision(_) | TargetUnion::Lease(_))
+        );
+        !is_stable && writes.iter().any(|keys| keys.contains(&compare.key))
+    })
+}
+
 /// Returns whether a failed comparison is an expected result of resending the transaction: it
 /// creates a marker key, only deletes, or inspects the keys in its `else` branch.
 fn can_recognize_itself(request: &Request) -> bool {
@@ -135,21 +154,26 @@ fn may_be_verified(trace: &Trace, index: usize) -> bool {
 
 /// Finds an item that was added to a list or a queue twice, by different requests. A list is a
 /// value that grows, and a queue is a directory of keys.
-fn repeated_items(trace: &Trace) -> Vec<Finding> {
-    let mut writers = BTreeMap::new();
-    for (index, call) in trace.calls.iter().enumerate() {
-        writers.extend(call.committed().map(|revision| (revision, index)));
+fn repeated_items(trace: &Trace, identical: &BTreeMap<Vec<u8>, Vec<usize>>) -> Vec<Finding> {
+    let (mut writers, mut acknowledged) = (BTreeMap::new(), BTreeSet::new());
+    for calls in identical.values() {
+        let has_succeeded = calls.iter().any(|it| trace.calls[*it].success().is_some());
+        for &index in calls {
+            let revision = trace.calls[index].committed();
+            writers.extend(revision.map(|revision| (revision, index)));
+            acknowledged.extend(revision.filter(|_| has_succeeded));
+        }
     }
-    let is_acknowledged = |revision: &Revision| {
-        let writer = writers.get(revision);
-        writer.is_some_and(|index| trace.calls[*index].success().is_some())
-    };
+    let is_acknowledged = |revision: &Revision| acknowledged.contains(revision);
     let mut findings = Vec::new();
     for (collection, items) in collections(trace) {
         let repeated = items.iter().filter(|(_, revisions)| revisions.len() > 1);
         let repeated: Vec<_> = repeated.collect();
-        let is_routine =
-            |revisions: &[Revision]| revisions.iter().filter(|it| is_acknowledged(it)).count() > 1;
+        let is_routine = |revisions: &[Revision]| {
+            let time = |position: usize| trace.history[&revisions[position]].at;
+            revisions.iter().filter(|it| is_acknowledged(it)).count() > 1
+                || time(1) > time(0) + RETRY_DELAY_MAX
+        };
         if items.len() - repeated.len() < UNIQUE_ITEMS_MIN
             || repeated.iter().any(|(_, revisions)| is_routine(revisions))
         {
@@ -254,6 +278,15 @@ mod tests {
             unreachable!()
         };
         txn.failure.push(get_operation("k"));
+        assert_eq!(severities(resend_after_commit(&Request::Txn(txn))), []);
+    }
+
+    #[test]
+    fn a_fenced_write_may_be_resent_after_its_lock_is_lost() {
+        let Request::Txn(mut txn) = cas("k", 7, "8") else {
+            unreachable!()
+        };
+        txn.compare[0].key = "lock".into();
         assert_eq!(severities(resend_after_commit(&Request::Txn(txn))), []);
     }
 

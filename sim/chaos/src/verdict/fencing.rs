@@ -32,12 +32,13 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
         return Vec::new();
     }
     let locks = locks(trace);
-    let is_lock_key = |key: &[u8]| locks.values().any(|lock| lock.keys.contains(key));
+    let lock_keys = locks.values().flat_map(|lock| &lock.keys);
+    let lock_keys: BTreeSet<_> = lock_keys.map(Vec::as_slice).collect();
     let (mut by_key, mut fences) = (BTreeMap::<_, Vec<usize>>::new(), BTreeSet::new());
     for (index, call) in trace.calls.iter().enumerate() {
         let (compares, puts) = (call.request.compares(), call.request.puts());
         let mut writes = call.request.writes();
-        writes.retain(|keys| !is_lock_key(keys.0));
+        writes.retain(|keys| !lock_keys.contains(keys.0));
         if !writes.is_empty() {
             fences.extend(compares.iter().map(|compare| &*compare.key));
         }
@@ -56,13 +57,19 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
         groups.entry(group).or_default().extend(calls);
     }
     groups.values_mut().for_each(|calls| calls.sort_unstable());
+    let grants = trace
+        .calls
+        .iter()
+        .filter(|it| it.request == Request::LeaseGrant);
+    let grants: Vec<_> = grants.collect();
     let mut findings = Vec::new();
     for (name, lock) in &locks {
         // A client that fences some writes with this lock leaves the others unfenced on purpose.
         if !lock.keys.iter().any(|key| fences.contains(&**key)) {
             let expired = lock.tenures.iter().map(|it| has_expired(trace, it));
             let expired: Vec<_> = expired.collect();
-            let check = |calls: &Vec<usize>| check_group(trace, name, lock, &expired, calls);
+            let check =
+                |calls: &Vec<usize>| check_group(trace, name, lock, &expired, &grants, calls);
             findings.extend(groups.values().filter_map(check));
         }
     }
@@ -75,9 +82,10 @@ fn check_group(
     name: &[u8],
     lock: &Lock,
     expired: &[bool],
+    grants: &[&Call],
     calls: &[usize],
 ) -> Option<Finding> {
-    let (mut protected_write, mut finding) = (None, None);
+    let (mut protected_write, mut finding, mut is_deliberate) = (None, None, false);
     for &index in calls {
         let call = &trace.calls[index];
         let committed = call.committed()?;
@@ -95,6 +103,10 @@ fn check_group(
             call.has_failed().then_some(())?;
             continue;
         }
+        // A client that writes while it waits for a new lease knows that it has no lock.
+        let next = grants.partition_point(|grant| grant.sent <= call.sent);
+        let grant = grants[..next].last().filter(|_| call.head >= released);
+        is_deliberate |= grant.is_some_and(|it| it.ended.is_none_or(|it| call.sent < it));
         finding.get_or_insert_with(|| {
             let message = format!(
                 "`{}` committed at revision {committed}, but the lock {} had expired with lease {} \
@@ -108,7 +120,7 @@ fn check_group(
             Verdict::UnfencedWrite.found(lock.is_exclusive, at, &calls, message)
         });
     }
-    finding
+    finding.filter(|_| !is_deliberate)
 }
 
 /// Returns whether a tenure ended without the client asking for that.
@@ -237,6 +249,17 @@ mod tests {
         run.call(acquire("lock/a", 0xa));
         run.expire("lock/a");
         run.call(put("data", "3"));
+        assert_eq!(severities(run), []);
+    }
+
+    #[test]
+    fn a_key_that_is_written_while_the_lease_is_replaced_is_not_protected() {
+        let mut run = holding("lock/a");
+        run.expire("lock/a");
+        run.call(put("data", "2"));
+        run.at(100).call(Request::LeaseGrant);
+        run.trace.calls.last_mut().unwrap().ended = None;
+        run.at(200).call(put("data", "3"));
         assert_eq!(severities(run), []);
     }
 
