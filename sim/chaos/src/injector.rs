@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
-use crate::schedule::{Armed, Message, Schedule};
+use crate::schedule::{Armed, Message, Schedule, SlowGrants};
 use crate::state::{Block, Link, MEMBERS, State, lock};
 use crate::trace::{Injection, Request};
 
@@ -33,6 +33,7 @@ pub(crate) struct Injector {
     has_traffic: AtomicBool,
     added: AtomicUsize,
     schedule: Mutex<Schedule>,
+    grants: Mutex<SlowGrants>,
     /// Canceling this token ends the planned faults early.
     planned: CancellationToken,
     /// Canceling this token ends the faults that the HTTP API has added so far.
@@ -69,6 +70,10 @@ impl Injector {
         for (index, fault) in plan.iter().enumerate() {
             schedule.arm(fault.clone(), Some(index));
         }
+        let mut grants = SlowGrants::default();
+        if plan.iter().any(|fault| fault.kind == Kind::LeaseExpiry) {
+            grants.arm();
+        }
         Arc::new(Self {
             state,
             cluster,
@@ -77,6 +82,7 @@ impl Injector {
             has_traffic: AtomicBool::new(false),
             added: AtomicUsize::new(0),
             schedule: Mutex::new(schedule),
+            grants: Mutex::new(grants),
             planned: CancellationToken::new(),
             requested: Mutex::default(),
         })
@@ -103,6 +109,10 @@ impl Injector {
         }
         let holds = due.into_iter().map(|it| self.start(it, origin.clone()));
         futures_util::future::join_all(holds).await;
+        if let Message::Request(Request::LeaseGrant) = message {
+            let delay = lock(&self.grants).delay(self.state.now());
+            tokio::time::sleep(delay).await;
+        }
     }
 
     /// Adds a fault from the HTTP API, whose trigger counts from now. If it starts immediately,
@@ -303,10 +313,11 @@ impl Injector {
             let ttl = self.cluster.time_to_live(lease).await?;
             if ttl < 0 {
                 if !self.state.trace().is_revoked(lease) {
+                    lock(&self.grants).arm();
                     return Ok(());
                 }
                 // The client gave the lease up first, so wait for its next one.
-                lease = self.state.trace().last_renewed_lease().unwrap_or(lease);
+                lease = self.state.trace().last_lease().unwrap_or(lease);
             }
             // A new leader extends all leases, so the last second can start more than once.
             last_second = (ttl == 0).then(|| last_second.unwrap_or_else(Instant::now));

@@ -66,12 +66,6 @@ pub(crate) fn generate(seed: u64, kinds: &[Kind]) -> Vec<Fault> {
         let scale = 20 << plan.random.below(6);
         plan.add_message_faults(seed / 3, scale);
     }
-    // Slow grants reveal the writes that do not depend on a lock, because those continue.
-    if plan.faults.iter().any(|it| it.kind == Kind::LeaseExpiry) {
-        for grant in [1, 2] {
-            plan.add(Kind::Delay, Traffic::LeaseGrant, (grant, grant), (400, 400));
-        }
-    }
     // Leaving out the other kinds last keeps the remaining faults of a seed the same.
     plan.faults.retain(|fault| kinds.contains(&fault.kind));
     plan.faults

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 use quorate_sim::scenario::chaos::{Fault, Kind, Traffic, Trigger};
 
-use crate::trace::{Keys, Request};
+use crate::trace::{Keys, Request, Time};
 
 /// A message that can trigger faults.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +32,31 @@ pub(crate) struct Armed {
 /// The faults that have not started yet.
 #[derive(Debug, Default)]
 pub(crate) struct Schedule(Vec<Armed>);
+
+/// Delays the lease grants before and after a lease expiry. Each delay is a period in which the
+/// client cannot hold a lock, which reveals the writes that do not depend on one.
+#[derive(Debug, Default)]
+pub(crate) struct SlowGrants {
+    is_armed: bool,
+    until: Time,
+}
+
+impl SlowGrants {
+    const DELAY: Duration = Duration::from_millis(600);
+
+    /// Makes the next grant start a delay.
+    pub(crate) fn arm(&mut self) {
+        self.is_armed = true;
+    }
+
+    /// Returns how long to hold a grant that arrives at `now`.
+    pub(crate) fn delay(&mut self, now: Time) -> Duration {
+        if std::mem::take(&mut self.is_armed) {
+            self.until = now + Self::DELAY;
+        }
+        self.until.saturating_sub(now)
+    }
+}
 
 impl Armed {
     pub(crate) fn new(fault: Fault, planned: Option<usize>) -> Self {
@@ -134,7 +159,7 @@ mod tests {
     use quorate_sim::scenario::chaos::Script;
 
     use super::*;
-    use crate::trace::fixture::{cas, list, put};
+    use crate::trace::fixture::{cas, list, ms, put};
 
     /// Returns the positions of the messages at which the fault fires.
     fn fires_at(fault: &str, messages: &[Message<'_>]) -> Vec<usize> {
@@ -152,6 +177,15 @@ mod tests {
         let requests = [&inside, &put("/jobs/2", "v"), &outside, &inside, &inside];
         let fault = "do = 'crash'\nfrom = { after = 'txn', occurrence = 2, prefix = '/jobs/' }";
         assert_eq!(fires_at(fault, &requests.map(Message::Request)), [3]);
+    }
+
+    #[test]
+    fn concurrent_grants_share_one_delay() {
+        let mut grants = SlowGrants::default();
+        assert_eq!(grants.delay(ms(0)), ms(0));
+        grants.arm();
+        let delays = [1000, 1100, 2000].map(|now| grants.delay(ms(now)));
+        assert_eq!(delays, [ms(600), ms(500), ms(0)]);
     }
 
     #[test]

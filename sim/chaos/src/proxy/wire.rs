@@ -220,7 +220,10 @@ impl Codec {
             Method::LeaseGrant => {
                 let response = decode!(etcdserverpb, LeaseGrantResponse);
                 let (lease, ttl) = (response.id, response.ttl);
-                Reply::ok(0, format!("lease {lease} granted, TTL {ttl} s"))
+                Reply {
+                    lease: Some(lease),
+                    ..Reply::ok(0, format!("lease {lease} granted, TTL {ttl} s"))
+                }
             }
             Method::KeepAlive => match decode!(etcdserverpb, LeaseKeepAliveResponse).ttl {
                 ..=0 => Reply::error(LEASE_NOT_FOUND),

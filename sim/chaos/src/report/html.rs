@@ -69,7 +69,11 @@ pub(super) fn write(report: &Report, path: &Path, scenario: String) -> io::Resul
         message: seen.clone(),
     };
     let mut headline = Headline::new(&failure, &Record::default(), &report.reproduce);
-    (headline.anomaly, headline.faults) = (anomaly, report.cause().1);
+    headline.anomaly = anomaly;
+    headline.faults = match report.cause() {
+        ("Needs", faults) => faults,
+        (_, faults) => format!("not determined; at most {faults}"),
+    };
     headline.hint = hint.to_owned();
     let evidence = Evidence {
         rule: rule.to_owned(),

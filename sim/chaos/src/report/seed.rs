@@ -141,7 +141,8 @@ impl Report {
     }
 }
 
-const TIMEOUT_HINT: &str = "The command did not exit. If it needs longer, raise --timeout; for a service, use --stop-after.";
+const TIMEOUT_HINT: &str = "The command did not exit. If it needs longer, raise --timeout; \
+                            for a service, use --stop-after.";
 
 /// Explains a run in which the command sent no request.
 pub(crate) fn no_requests(outcome: &Outcome) -> String {

@@ -88,6 +88,8 @@ pub(crate) struct Reply {
     pub(crate) wrote: bool,
     /// Whether a transaction took its `else` branch.
     pub(crate) compare_failed: bool,
+    /// The ID of a newly granted lease.
+    pub(crate) lease: Option<i64>,
     pub(crate) text: String,
 }
 
@@ -203,12 +205,12 @@ impl Trace {
         calls.any(|call| call.request == Request::LeaseRevoke(lease))
     }
 
-    /// Returns the lease of the client's latest keep-alive.
-    pub(crate) fn last_renewed_lease(&self) -> Option<i64> {
-        self.calls.iter().rev().find_map(|call| match call.request {
-            Request::KeepAlive(lease) => Some(lease),
-            _ => None,
-        })
+    /// Returns the lease that the client was granted last.
+    pub(crate) fn last_lease(&self) -> Option<i64> {
+        self.calls
+            .iter()
+            .rev()
+            .find_map(|call| call.success()?.lease)
     }
 
     /// Returns the faults that took effect.

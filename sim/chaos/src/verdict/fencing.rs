@@ -2,13 +2,20 @@
 //!
 //! A lock is a key with a lease that the client creates only if it is absent, or acquires from the
 //! lock or election service. The trace does not say what a lock protects. A key counts as protected
-//! if, until the lock expired, the client wrote it only while the lock was held.
+//! if, until the lock expired, the client wrote it only while the lock was held. A finding is an
+//! error only if the writes also visibly paused while nobody held the lock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_sim::scenario::chaos::Kind;
 
 use super::duplicate::{creates_if_absent, directory};
 use super::finding::{Finding, Verdict};
 use crate::trace::{Call, Keys, Request, Revision, Trace};
+
+/// A shorter pause in the writes could be an accident of scheduling.
+const PAUSE_MIN: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Default)]
 struct Lock {
@@ -50,10 +57,19 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
             }
         }
     }
-    // Keys that are written once, as in a log, are judged together with their siblings.
+    // Numbered keys are judged together, and so are keys in a directory that are written once.
     let mut groups = BTreeMap::<_, Vec<usize>>::new();
     for (key, calls) in by_key {
-        let group = if calls.len() > 1 { key } else { directory(key) };
+        let digits = key
+            .iter()
+            .rev()
+            .take_while(|it| it.is_ascii_digit())
+            .count();
+        let group = if calls.len() > 1 {
+            &key[..key.len() - digits]
+        } else {
+            directory(key)
+        };
         groups.entry(group).or_default().extend(calls);
     }
     groups.values_mut().for_each(|calls| calls.sort_unstable());
@@ -115,12 +131,33 @@ fn check_group(
                 Keys(name, &[]),
                 tenure.lease
             );
+            let is_proven = lock.is_exclusive && pauses_without_lock(trace, lock, calls);
             let calls: Vec<_> = protected_write.into_iter().chain([index]).collect();
             let at = call.reply.as_ref().map_or(call.sent, |reply| reply.at);
-            Verdict::UnfencedWrite.found(lock.is_exclusive, at, &calls, message)
+            Verdict::UnfencedWrite.found(is_proven, at, &calls, message)
         });
     }
     finding.filter(|_| !is_deliberate)
+}
+
+/// Returns whether there was a period without a holder in which the client would have sent one of
+/// the writes `calls`, had it kept its usual pace, but did not.
+fn pauses_without_lock(trace: &Trace, lock: &Lock, calls: &[usize]) -> bool {
+    let times: Vec<_> = calls.iter().map(|it| trace.calls[*it].sent).collect();
+    let mut intervals: Vec<_> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
+    intervals.sort_unstable();
+    let Some(usual) = intervals.get(intervals.len() / 2) else {
+        return false;
+    };
+    let time = |revision| trace.history[&revision].at;
+    let releases = lock.tenures.iter().filter_map(|it| it.released.map(time));
+    let starts = std::iter::once(trace.calls[0].sent).chain(releases);
+    let acquisitions = lock.tenures.iter().map(|it| time(it.acquired));
+    starts.zip(acquisitions).any(|(from, to)| {
+        let has_write = times.iter().any(|it| (from..to).contains(it));
+        let pause = trace.time_without(from, to, |kind| kind != Kind::LeaseExpiry);
+        !has_write && pause >= PAUSE_MIN.max(*usual * 3 / 2)
+    })
 }
 
 /// Returns whether a tenure ended without the client asking for that.
@@ -197,8 +234,6 @@ fn locks(trace: &Trace) -> BTreeMap<Vec<u8>, Lock> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_sim::scenario::chaos::Kind;
-
     use super::*;
     use crate::trace::fixture::{Run, acquire, cas, delete, put};
     use crate::verdict::finding::Severity::{self, Error, Warning};
@@ -206,7 +241,8 @@ mod tests {
     fn holding(key: &str) -> Run {
         let mut run = Run::new();
         run.fault(Kind::LeaseExpiry, 0, 1000);
-        run.call(acquire(key, 0xa));
+        run.call(Request::LeaseGrant);
+        run.at(600).call(acquire(key, 0xa));
         run.call(put("data", "1"));
         run
     }
@@ -224,6 +260,14 @@ mod tests {
             run.call(put("data", "2"));
             assert_eq!(severities(run), [expected]);
         }
+    }
+
+    #[test]
+    fn writes_that_are_too_rare_to_show_a_pause_only_warn() {
+        let mut run = holding("lock/a");
+        run.expire("lock/a");
+        run.at(1600).call(put("data", "2"));
+        assert_eq!(severities(run), [Warning]);
     }
 
     #[test]
@@ -257,9 +301,9 @@ mod tests {
         let mut run = holding("lock/a");
         run.expire("lock/a");
         run.call(put("data", "2"));
-        run.at(100).call(Request::LeaseGrant);
+        run.at(700).call(Request::LeaseGrant);
         run.trace.calls.last_mut().unwrap().ended = None;
-        run.at(200).call(put("data", "3"));
+        run.at(800).call(put("data", "3"));
         assert_eq!(severities(run), []);
     }
 

@@ -38,14 +38,17 @@ impl Verdict {
             Self::MissedEvents => [
                 "missed-events",
                 "Missed watch events",
-                "A client that continues a watch or a list sees every change, or reads the keys again",
-                "Watch from the last revision seen plus one. After a compaction, list again and watch from the list's revision plus one.",
+                "A client that continues a watch or a list sees every change, or reads the keys \
+                 again",
+                "Watch from the last revision seen plus one. After a compaction, list again and \
+                 watch from the list's revision plus one.",
             ],
             Self::DuplicateWrite => [
                 "duplicate-write",
                 "Duplicate write",
                 "A write whose outcome is unknown is repeated only if that is harmless",
-                "Do not resend a write after a timeout or a lost connection, or guard it with a key that is unique to the operation.",
+                "Do not resend a write after a timeout or a lost connection, or guard it with a \
+                 key that is unique to the operation.",
             ],
             Self::UnfencedWrite => [
                 "unfenced-write",
@@ -57,7 +60,8 @@ impl Verdict {
                 "no-recovery",
                 "No recovery",
                 "A client replaces a lost watch, lease or token after the faults end",
-                "Treat a compacted watch, an expired lease and an invalid token as permanent, and create a new one.",
+                "Treat a compacted watch, an expired lease and an invalid token as permanent, \
+                 and create a new one.",
             ],
             Self::NoBackoff => [
                 "no-backoff",
@@ -69,7 +73,8 @@ impl Verdict {
                 "no-failover",
                 "No failover",
                 "A client leaves a faulty member while others are healthy",
-                "Configure all endpoints, set request deadlines, and make watches require a leader.",
+                "Configure all endpoints, set request deadlines, and make watches require a \
+                 leader.",
             ],
         }
     }
