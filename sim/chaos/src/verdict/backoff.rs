@@ -39,13 +39,13 @@ fn requests(trace: &Trace, indexes: &[usize]) -> Option<Finding> {
     let times: Vec<_> = calls.iter().map(|call| call.sent).collect();
     let burst = busiest_window(&times)?;
     let (indexes, calls) = (&indexes[burst.clone()], &calls[burst]);
-    // Many callers that each wait can reach any rate together. Only one caller that does not wait
-    // sends nearly every request right after the previous one has failed.
-    let immediate = calls.windows(2).filter(|pair| {
-        let wait = pair[0].ended.and_then(|it| pair[1].sent.checked_sub(it));
-        wait.is_some_and(|wait| wait < IMMEDIATE)
-    });
-    let is_proven = immediate.count() * 10 >= calls.len() * 9;
+    // Many callers that each wait can reach any rate together, but their requests then overlap.
+    let waits = calls
+        .windows(2)
+        .map(|it| it[1].sent.checked_sub(it[0].ended?));
+    let waits: Option<Vec<_>> = waits.collect();
+    let immediate = waits.iter().flatten().filter(|wait| **wait < IMMEDIATE);
+    let is_proven = immediate.count() * 10 >= calls.len() * 7;
     if !is_proven && calls.len() < FAILURES_MAX {
         return None;
     }
@@ -70,7 +70,7 @@ mod tests {
     use quorate_sim::scenario::chaos::Kind;
 
     use super::*;
-    use crate::trace::fixture::{Run, put};
+    use crate::trace::fixture::{Run, ms, put};
     use crate::verdict::finding::Severity::{Error, Warning};
 
     #[test]
@@ -79,6 +79,15 @@ mod tests {
         run.fault(Kind::LeaseExpiry, 0, 0);
         (0..300).for_each(|lease| run.fail(Request::LeaseRevoke(lease), "not found"));
         assert!(check(&run.finish()).is_empty());
+    }
+
+    #[test]
+    fn overlapping_requests_come_from_several_callers_and_only_warn() {
+        let mut run = Run::new();
+        run.fault(Kind::NoSpace, 0, 5000);
+        (0..300).for_each(|time_ms| run.at(time_ms).fail(put("k", "v"), "no space"));
+        run.trace.calls[100].ended = Some(ms(105));
+        assert_eq!(check(&run.finish())[0].severity, Warning);
     }
 
     #[test]
