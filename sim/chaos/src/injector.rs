@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate_sim::scenario::chaos::{Fault, Kind, Node, Trigger};
+use quorate_sim::scenario::chaos::{Fault, Kind, Node, Traffic, Trigger};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
 use crate::schedule::{Armed, Message, Schedule, SlowGrants};
 use crate::state::{Block, Link, MEMBERS, State, lock};
-use crate::trace::{Injection, Request};
+use crate::trace::{Call, Injection, Request};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// How far into a lease's last second writes are still forwarded. The remainder is shorter than
@@ -34,6 +34,8 @@ pub(crate) struct Injector {
     added: AtomicUsize,
     schedule: Mutex<Schedule>,
     grants: Mutex<SlowGrants>,
+    /// The plan index of the fault that the slow grants belong to.
+    lease_expiry: Option<usize>,
     /// Canceling this token ends the planned faults early.
     planned: CancellationToken,
     /// Canceling this token ends the faults that the HTTP API has added so far.
@@ -71,7 +73,8 @@ impl Injector {
             schedule.arm(fault.clone(), Some(index));
         }
         let mut grants = SlowGrants::default();
-        if plan.iter().any(|fault| fault.kind == Kind::LeaseExpiry) {
+        let lease_expiry = plan.iter().position(|it| it.kind == Kind::LeaseExpiry);
+        if lease_expiry.is_some() {
             grants.arm();
         }
         Arc::new(Self {
@@ -83,6 +86,7 @@ impl Injector {
             added: AtomicUsize::new(0),
             schedule: Mutex::new(schedule),
             grants: Mutex::new(grants),
+            lease_expiry,
             planned: CancellationToken::new(),
             requested: Mutex::default(),
         })
@@ -110,9 +114,22 @@ impl Injector {
         let holds = due.into_iter().map(|it| self.start(it, origin.clone()));
         futures_util::future::join_all(holds).await;
         if let Message::Request(Request::LeaseGrant) = message {
-            let delay = lock(&self.grants).delay(self.state.now());
-            tokio::time::sleep(delay).await;
+            self.slow_grant(origin).await;
         }
+    }
+
+    /// Holds a lease grant during a [`SlowGrants`] period. The grant that starts the period is
+    /// recorded as a delay, so that reports and shrinking account for it.
+    async fn slow_grant(self: &Arc<Self>, origin: Origin) {
+        let delay = lock(&self.grants).delay(self.state.now());
+        if delay < SlowGrants::DELAY {
+            return tokio::time::sleep(delay).await;
+        }
+        let is_grant = |call: &&Call| call.request == Request::LeaseGrant;
+        let occurrence = self.state.trace().calls.iter().filter(is_grant).count();
+        let trigger = Trigger::after(Traffic::LeaseGrant, occurrence as u64);
+        let armed = Armed::new(Fault::new(Kind::Delay, trigger, delay), self.lease_expiry);
+        let _ = self.start(armed, origin).await;
     }
 
     /// Adds a fault from the HTTP API, whose trigger counts from now. If it starts immediately,
@@ -122,10 +139,8 @@ impl Injector {
             Trigger::At(Duration::ZERO) => {
                 let index = self.state.trace().faults.len();
                 let _ = self.start(Armed::new(fault, None), Origin::default()).await;
-                return self.state.trace().faults[index]
-                    .error
-                    .clone()
-                    .map_or(Ok(()), Err);
+                let error = self.state.trace().faults[index].error.clone();
+                return error.map_or(Ok(()), Err);
             }
             Trigger::At(delay) => self.start_after(delay, Armed::new(fault, None)),
             _ => lock(&self.schedule).arm(fault, None),
@@ -148,13 +163,8 @@ impl Injector {
         *lock(&self.schedule) = Schedule::default();
         self.planned.cancel();
         std::mem::take(&mut *lock(&self.requested)).cancel();
-        while self
-            .state
-            .trace()
-            .faults
-            .iter()
-            .any(|it| it.ended.is_none())
-        {
+        let is_active = |fault: &Injection| fault.ended.is_none();
+        while self.state.trace().faults.iter().any(is_active) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

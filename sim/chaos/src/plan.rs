@@ -94,7 +94,7 @@ impl Generator {
         if seed % 8 == 5 {
             self.add(Kind::LeaseRevoke, Traffic::KeepAlive, within(2), (0, 0));
         }
-        if seed % 2 == 0 {
+        if seed.is_multiple_of(2) {
             self.add(Kind::Delay, Traffic::Watch, within(1), (200, 400));
         }
         // A partition or a blackhole is most revealing if a watch is still on its member.

@@ -42,7 +42,7 @@ pub(crate) struct SlowGrants {
 }
 
 impl SlowGrants {
-    const DELAY: Duration = Duration::from_millis(600);
+    pub(crate) const DELAY: Duration = Duration::from_millis(600);
 
     /// Makes the next grant start a delay.
     pub(crate) fn arm(&mut self) {

@@ -1,5 +1,6 @@
 //! The result of one seed, and its text form.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use quorate_sim::scenario::chaos::Fault;
@@ -46,7 +47,7 @@ impl Report {
                 .as_ref()
                 .is_none_or(|it| it.faults.contains(index))
         };
-        let needed = started.filter(is_kept);
+        let needed = BTreeSet::from_iter(started.filter(is_kept)).into_iter();
         needed
             .map(|index| self.plan.faults[index].clone())
             .collect()

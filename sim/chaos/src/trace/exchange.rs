@@ -52,21 +52,21 @@ impl Exchange {
     /// Records that a message from the client reached the proxy.
     pub(crate) fn on_sent(&mut self, trace: &mut Trace, now: Time, sent: &Sent) {
         match (sent, self.connection) {
-            (Sent::Request(request), Some(connection)) => {
-                if trace.reserve(now, request.fingerprint().len()) {
-                    self.open.push_back(trace.calls.len());
-                    trace.calls.push(Call {
-                        connection,
-                        member: trace.connections[connection].member,
-                        request: request.clone(),
-                        sent: now,
-                        lacks_deadline: self.lacks_deadline,
-                        head: trace.head,
-                        reply: None,
-                        ended: None,
-                        is_delivered: false,
-                    });
-                }
+            (Sent::Request(request), Some(connection))
+                if trace.reserve(now, request.fingerprint().len()) =>
+            {
+                self.open.push_back(trace.calls.len());
+                trace.calls.push(Call {
+                    connection,
+                    member: trace.connections[connection].member,
+                    request: request.clone(),
+                    sent: now,
+                    lacks_deadline: self.lacks_deadline,
+                    head: trace.head,
+                    reply: None,
+                    ended: None,
+                    is_delivered: false,
+                });
             }
             (Sent::CancelWatch(id), _) => {
                 if let Some(watch) = self.watches.remove(id) {

@@ -155,7 +155,9 @@ fn pauses_without_lock(trace: &Trace, lock: &Lock, calls: &[usize]) -> bool {
     let acquisitions = lock.tenures.iter().map(|it| time(it.acquired));
     starts.zip(acquisitions).any(|(from, to)| {
         let has_write = times.iter().any(|it| (from..to).contains(it));
-        let pause = trace.time_without(from, to, |kind| kind != Kind::LeaseExpiry);
+        let pause = trace.time_without(from, to, |kind| {
+            !matches!(kind, Kind::LeaseExpiry | Kind::Delay)
+        });
         !has_write && pause >= PAUSE_MIN.max(*usual * 3 / 2)
     })
 }

@@ -11,6 +11,8 @@ mod finding;
 mod recovery;
 mod watch;
 
+use std::collections::BTreeSet;
+
 use quorate_sim::scenario::chaos::Kind;
 
 pub(crate) use self::finding::{Finding, Severity, Verdict};
@@ -53,5 +55,7 @@ pub(crate) fn suspects(trace: &Trace, finding: Option<&Finding>) -> Vec<usize> {
     };
     let mut faults: Vec<_> = trace.faults.iter().collect();
     faults.sort_by_key(rank);
-    faults.iter().filter_map(|it| it.planned).collect()
+    let mut seen = BTreeSet::new();
+    let planned = faults.iter().filter_map(|it| it.planned);
+    planned.filter(|index| seen.insert(*index)).collect()
 }

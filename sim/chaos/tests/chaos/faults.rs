@@ -176,6 +176,8 @@ async fn a_lease_expires_although_the_client_sends_keep_alives() {
         let mut responses = client.lease_keep_alive(receiver).await.unwrap();
         assert_eq!(responses.message().await.unwrap().unwrap().ttl, 0, "{kind}");
     }
+    let slow_grant = &served.status()["faults"][1]["description"];
+    assert_eq!(slow_grant, "delay at lease-grant 2 for 600ms");
 }
 
 #[tokio::test]
