@@ -91,7 +91,14 @@ fn stuck_on(trace: &Trace, loss: Loss<'_>, attempts: &[usize]) -> Option<Finding
         }
         _ => false,
     };
-    if attempts.len() < STUCK_ATTEMPTS
+    // Requests that were already in flight do not show that the client ignored the error.
+    let (mut rounds, mut told) = (0, None);
+    for call in attempts.iter().map(|index| &trace.calls[*index]) {
+        if told <= Some(call.sent) {
+            (rounds, told) = (rounds + 1, call.ended);
+        }
+    }
+    if rounds < STUCK_ATTEMPTS
         || duration < STUCK_TIME
         || trace.calls[attempts[0]..].iter().any(replaces)
     {
@@ -198,7 +205,7 @@ fn connected_until(trace: &Trace) -> Time {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trace::fixture::{Run, put};
+    use crate::trace::fixture::{Run, ms, put};
     use crate::verdict::finding::Severity::{self, Error, Warning};
 
     fn severities(run: Run) -> Vec<Severity> {
@@ -228,6 +235,17 @@ mod tests {
                 assert_eq!(severities(run), expected, "{error} {interval_ms}");
             }
         }
+    }
+
+    #[test]
+    fn concurrent_requests_count_as_one_attempt() {
+        let mut run = Run::new();
+        run.fault(Kind::LeaseExpiry, 0, 0);
+        for time_ms in [0, 1, 2, 1500] {
+            run.at(time_ms).fail(Request::KeepAlive(7), LEASE_NOT_FOUND);
+        }
+        run.trace.calls[0].ended = Some(ms(100));
+        assert_eq!(severities(run), []);
     }
 
     #[test]
