@@ -35,7 +35,10 @@ fn all_pages() -> Vec<PathBuf> {
     let others = [
         "CHANGELOG.md",
         "bench/README.md",
+        "core/tests/etcd-bugs.md",
         "lib/backup/README.md",
+        "sim/chaos/README.md",
+        "sim/chaos/programs/README.md",
         "CONTRIBUTING.md",
         "SECURITY.md",
         "scenarios/README.md",
@@ -137,7 +140,7 @@ fn assert_exists(test: &str) {
 /// backticks: either `path::function` or the path of a simulator scenario file.
 #[test]
 fn every_listed_etcd_bug_has_a_regression_test() {
-    let page = read("docs/internals/etcd-bugs.md");
+    let page = read("core/tests/etcd-bugs.md");
     let bugs: Vec<_> = page.split("\n- ").skip(1).collect();
     assert!(bugs.len() > 50, "found only {} bugs", bugs.len());
     for bug in bugs {

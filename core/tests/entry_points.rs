@@ -37,8 +37,8 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["member::sort"],
     ),
     (
-        "It reads a counter for a metric.",
-        &["Replica::log_bytes_written"],
+        "These read a value for a metric.",
+        &["Replica::log_bytes_written", "RunningPeer::verdict"],
     ),
 ];
 

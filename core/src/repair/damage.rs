@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::types::Index;
 
-/// What an operator can do about a member that has lost state. It ends every such error message.
+/// The operator's remedy for a member that has lost state. It ends every such error message.
 pub const REMEDY: &str = "If the other members have a quorum, start this member with \
     --auto-rejoin, or run `quoratectl member remove` and add it again with an empty data \
     directory. Otherwise, run `quorateutl recover` on a member whose data is intact, or restore a \

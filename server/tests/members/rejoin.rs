@@ -188,7 +188,7 @@ async fn two_empty_members_wait_for_the_third_and_form_no_second_cluster() {
 }
 
 #[tokio::test]
-async fn founder_of_a_grown_cluster_rejoins_although_its_flags_list_no_peer() {
+async fn first_member_of_a_grown_cluster_rejoins_although_its_flags_list_no_peer() {
     let mut members = vec![Member::temporary(0).with_args(FLAG).started()];
     members[0].put("key", "value").await;
     for number in 1..3 {

@@ -44,11 +44,7 @@ impl<S, E> Machine<S, E> {
                 self.id = found.replica.metadata().member;
             }
             config.member = self.id;
-            Ok(Boot::Node(Box::new(self.recover(
-                directory,
-                config,
-                &[],
-            )?)))
+            Ok(Boot::Node(Box::new(self.load(directory, config, &[])?)))
         });
         match opened {
             Err(error) if error.is_damage() => {

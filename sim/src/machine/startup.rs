@@ -66,7 +66,7 @@ impl<S, E> Machine<S, E> {
         initial_members: &[MemberRecord],
     ) -> Result<StartupState, OpenError> {
         let directory = self.open_directory(&config)?;
-        self.recover(directory, config, initial_members)
+        self.load(directory, config, initial_members)
     }
 
     pub(super) fn open_directory(&mut self, config: &Config) -> Result<Directory, OpenError> {
@@ -83,7 +83,7 @@ impl<S, E> Machine<S, E> {
         Ok((opened, preloaded))
     }
 
-    pub(super) fn recover(
+    pub(super) fn load(
         &self,
         (opened, preloaded): Directory,
         config: Config,
