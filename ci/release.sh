@@ -119,7 +119,9 @@ echo "== archive"
 name=quorate-v$version-linux-$architecture
 mkdir "$work/$name"
 cp "${programs[@]/#/$stage/}" README.md CHANGELOG.md SECURITY.md LICENSE "$work/$name"
-cp -r --parents docs sim/chaos/README.md "$work/$name"
+# The manual, and the pages that it links to.
+cp -r --parents docs {bench,lib/backup,scenarios,sim/chaos}/README.md CONTRIBUTING.md core/tests/etcd-bugs.md \
+    .github/workflows/simulation.yml "$work/$name"
 ln -s quorate "$work/$name/etcd"
 ln -s quoratectl "$work/$name/etcdctl"
 ln -s quorateutl "$work/$name/etcdutl"

@@ -92,8 +92,8 @@ pub(crate) struct Arguments {
 pub(crate) enum Serve {
     /// Run the cluster without a command until Ctrl-C, and then print the verdicts.
     ///
-    /// Prints the environment variables that a command would get. Faults come from the HTTP API,
-    /// and from --seed or --scenario if given.
+    /// Prints the environment variables that a command would get. Faults come only from the HTTP
+    /// API, unless you pass --seed, --faults or --scenario. Exits with 1 if a verdict is an error.
     Serve(Options),
 }
 

@@ -34,6 +34,7 @@ mod verdict;
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 fn main() -> ExitCode {
     if std::env::args_os()
@@ -43,7 +44,21 @@ fn main() -> ExitCode {
         reaper::main();
         return ExitCode::SUCCESS;
     }
-    let result = match cli::Arguments::parse() {
+    let arguments = cli::Arguments::try_parse().unwrap_or_else(|mut error| {
+        let is_stray = matches!(
+            error.kind(),
+            ErrorKind::UnknownArgument | ErrorKind::ArgumentConflict | ErrorKind::InvalidSubcommand
+        );
+        if is_stray && !std::env::args_os().any(|it| it == "--") {
+            let tip = "to test a command, put it after `--`";
+            error.insert(
+                ContextKind::Suggested,
+                ContextValue::StyledStrs(vec![tip.into()]),
+            );
+        }
+        error.exit()
+    });
+    let result = match arguments {
         cli::Arguments {
             serve: Some(cli::Serve::Serve(options)),
             ..

@@ -119,6 +119,9 @@ impl Report {
             lines.push(format!("{label}: {faults}."));
             let errors = findings.iter().filter(|it| it.severity == Severity::Error);
             lines.extend(errors.map(|it| format!("Fix: {}", it.verdict.fix())));
+        } else if trace.faults.is_empty() {
+            let waiting = self.plan.faults.iter().take(LISTED_FAULTS_MAX);
+            lines.extend(waiting.map(|it| format!("Not reached: {it}.")));
         } else {
             let failed = trace.faults.iter().filter(|it| it.error.is_some());
             lines.extend(

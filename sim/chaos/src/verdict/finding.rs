@@ -47,8 +47,8 @@ impl Verdict {
                 "duplicate-write",
                 "Duplicate write",
                 "A write whose outcome is unknown is repeated only if that is harmless",
-                "Do not resend a write after a timeout or a lost connection, or guard it with a \
-                 key that is unique to the operation.",
+                "Do not resend a write whose outcome is unknown, or make it idempotent with a key \
+                 that stays the same across retries.",
             ],
             Self::UnfencedWrite => [
                 "unfenced-write",

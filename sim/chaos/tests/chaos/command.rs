@@ -114,6 +114,10 @@ fn a_search_that_injects_nothing_does_not_pass() {
         &output,
         "seed 1: passed, but no fault was injected (1 request)",
     );
+    assert_contains(
+        &output,
+        "Not reached: watch-reset with compaction at watch-event",
+    );
     assert_contains(&output, "no failure handling was tested");
 }
 
@@ -124,6 +128,7 @@ fn unusable_input_exits_with_2() {
     fs::write(directory.path().join("a.toml"), scenario).unwrap();
     for (arguments, message) in [
         ("--seed 1", "no command to test"),
+        ("--seed 1 pytest -x", "put it after `--`"),
         ("-- ./missing", "cannot run ./missing: command not found"),
         ("-- echo {endpoints}", "sent no request to the cluster"),
         ("-- echo {endpoints}", "| http://127.0.0.1:"),
