@@ -55,11 +55,11 @@ impl ClientPool {
     }
 
     /// Tells the group of clients that uses `urls` to stop. Each client first finishes its current
-    /// request.
-    pub(super) fn detach(&mut self, urls: &[String]) {
-        if let Some(stop) = self.stop_flags.remove(urls) {
-            stop.store(true, Ordering::Relaxed);
-        }
+    /// request. The returned function tells whether all of them have.
+    pub(super) fn detach(&mut self, urls: &[String]) -> impl Fn() -> bool + use<> {
+        let stop = self.stop_flags.remove(urls).unwrap_or_default();
+        stop.store(true, Ordering::Relaxed);
+        move || Arc::strong_count(&stop) == 1
     }
 
     /// Stops all clients and waits until their last requests have been recorded.

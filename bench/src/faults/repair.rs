@@ -20,6 +20,8 @@ use crate::fleet::Fleet;
 const REPAIRED: &str = "repaired a damaged file";
 const REJOINED: &str = "finished rejoining";
 
+const FAILURES_LISTED: usize = 10;
+
 /// This many MiB of entries push older ones out of the leader's log cache.
 const LOG_CACHE_MIB: usize = 20;
 /// This many MiB of incompressible values make a member read the oldest ones from its files.
@@ -72,15 +74,19 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
     put_random(&runner.fleet, options.data_mib, &mut random).await?;
     let follower = runner.fleet.follower().await?;
     runner.detach_clients(&follower).await?;
-    let failed_before = runner.failed_requests();
+    let failed_before = runner.failed_requests().len();
     runner
         .step("data directory lost", async |runner| {
             runner.fleet.lose_disk(&follower)?;
             start_and_heal(&mut runner.fleet, &follower, REJOINED).await
         })
         .await?;
-    let failed = runner.failed_requests() - failed_before;
-    println!("  failed requests on the other members during that rejoin: {failed}");
+    let failed = runner.failed_requests().split_off(failed_before);
+    let count = failed.len();
+    println!("  failed requests on the other members during that rejoin: {count}");
+    for outcome in failed.iter().take(FAILURES_LISTED) {
+        println!("    {outcome:?}");
+    }
     runner.finish().await
 }
 

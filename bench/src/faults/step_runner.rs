@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quorate_sim_clients::history::Outcome;
 use quorate_sim_real::network::Network;
 use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
@@ -128,21 +129,29 @@ impl StepRunner {
     /// the cluster.
     pub(super) async fn remove(&mut self, name: &str) -> Result<(), String> {
         let url = &self.fleet.member(name).process.client_url;
-        self.clients.detach(std::slice::from_ref(url));
+        let _ = self.clients.detach(std::slice::from_ref(url));
         self.fleet.remove(name).await
     }
 
     /// Stops the workload clients that connect to the named member.
     pub(super) async fn detach_clients(&mut self, name: &str) -> Result<(), String> {
         let url = &self.fleet.member(name).process.client_url;
-        self.clients.detach(std::slice::from_ref(url));
+        let have_stopped = self.clients.detach(std::slice::from_ref(url));
+        until("stopping the member's clients", async || {
+            have_stopped()
+                .then_some(())
+                .ok_or_else(|| "a request is in flight".to_owned())
+        })
+        .await?;
         self.reset_downtime().await
     }
 
-    /// Returns the number of client requests that have failed so far.
-    pub(super) fn failed_requests(&self) -> usize {
-        let (rejected, unknown) = count_failures(&self.clients.recorder.history().calls);
-        rejected + unknown
+    /// Returns the outcomes of the client requests that have failed so far, oldest first.
+    pub(super) fn failed_requests(&self) -> Vec<Outcome> {
+        let history = self.clients.recorder.history();
+        let outcomes = history.calls.iter().map(|call| &call.outcome);
+        let failed = outcomes.filter(|it| !matches!(it, Outcome::Answered(_)));
+        failed.cloned().collect()
     }
 
     /// Runs `work` as the test step called `name`. Then waits until all members serve reads, all
