@@ -137,6 +137,19 @@ fn suites_that_cargo_test_skips_are_in_the_test_slow_alias() {
     );
 }
 
+/// Tests in other packages run these binaries. `cargo test` builds a package's binaries only if it
+/// also runs one of that package's integration tests, and a leftover binary would hide the gap.
+#[test]
+fn cargo_test_builds_the_binaries_that_other_packages_run() {
+    let tested = packages().into_iter().map(|package| package.targets);
+    let tested = tested.filter(|targets| targets.iter().any(|it| it.is_test() && it.test));
+    let built = tested.flatten().filter(|target| target.is_bin());
+    let built: BTreeSet<_> = built.map(|target| target.name).collect();
+    for binary in ["quorate", "quorateutl", "quorate-sim"] {
+        assert!(built.contains(binary), "{binary} is not in {built:?}");
+    }
+}
+
 #[test]
 fn cargo_run_starts_a_member() {
     let defaults = packages().into_iter().filter_map(|it| it.default_run);

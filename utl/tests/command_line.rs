@@ -1,0 +1,20 @@
+//! Tests of the `quorateutl` binary that need no member. Their presence also makes `cargo test`
+//! build the binary, which the tests of `quorate-sim chaos` run.
+
+use std::process::Command;
+
+#[test]
+fn a_missing_snapshot_is_reported_on_stderr() {
+    let directory = tempfile::tempdir().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_quorateutl"))
+        .current_dir(&directory)
+        .args(["snapshot", "status", "missing.db"])
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert_eq!(output.stdout, b"");
+    assert_eq!(
+        String::from_utf8(output.stderr).unwrap(),
+        "Error: stat missing.db: no such file or directory\n"
+    );
+}
