@@ -10,7 +10,7 @@ use quorate_sim::scenario::chaos::{Fault, Kind, Node, Traffic, Trigger};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, require_binary};
 use crate::schedule::{Armed, Message, Schedule, SlowGrants};
 use crate::state::{Block, Link, MEMBERS, State, lock};
 use crate::trace::{Call, Injection, Request};
@@ -290,6 +290,7 @@ impl Injector {
                 active.release_and_wait().await;
             }
             Kind::Restore => {
+                require_binary(&self.restore_tool)?;
                 let backup = cluster.back_up().await?;
                 active.release_and_wait().await;
                 cluster.restore(&self.restore_tool, backup.path()).await?;

@@ -1,7 +1,6 @@
 //! Runs the seeds, shrinks their failures and reports the results. Also implements `serve`.
 
 use std::io::{IsTerminal as _, Write as _};
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,6 +12,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::cli::{Arguments, Options, shell_quote};
+use crate::cluster::require_binary;
 use crate::command::Program;
 use crate::outcome::{Failure, Outcome, Policy};
 use crate::plan::{self, Plan};
@@ -262,20 +262,12 @@ impl Planner {
 
 fn setup(options: &Options, planner: &Planner) -> Result<Setup, String> {
     let current = std::env::current_exe().map_err(|error| error.to_string())?;
-    let require = |path: &PathBuf| match path.is_file() {
-        true => Ok(()),
-        false => Err(format!(
-            "cannot find {}: install quorate and quorateutl next to quorate-sim, or build them \
-             with `cargo build --release`",
-            path.display()
-        )),
-    };
     let server = options.binary.clone();
     let server = server.unwrap_or_else(|| current.with_file_name("quorate"));
     let restore_tool = current.with_file_name("quorateutl");
-    require(&server)?;
+    require_binary(&server)?;
     if planner.kinds().any(|kind| kind == Kind::Restore) {
-        require(&restore_tool)?;
+        require_binary(&restore_tool)?;
     }
     let is_interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP] {

@@ -384,6 +384,18 @@ impl Cluster {
     }
 }
 
+/// Returns an error that explains how to get the server or `quorateutl`, if `path` does not exist.
+pub(crate) fn require_binary(path: &Path) -> Result<(), String> {
+    match path.is_file() {
+        true => Ok(()),
+        false => Err(format!(
+            "cannot find {}: install quorate and quorateutl next to quorate-sim, or build them \
+             with `cargo build --release`",
+            path.display()
+        )),
+    }
+}
+
 fn socket(directory: &Path, member: usize, role: &str) -> PathBuf {
     directory.join(format!("m{}.{role}", member + 1))
 }

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::TcpStream;
+use std::path::Path;
 
 use quorate_net::client::{Client, Config};
 use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
@@ -21,8 +22,13 @@ struct Served {
 
 impl Served {
     fn start(arguments: &[&str]) -> Self {
+        Self::start_binary(crate::BINARY.as_ref(), arguments)
+    }
+
+    fn start_binary(binary: &Path, arguments: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut command = crate::chaos(&directory, &["serve", "--json"]);
+        let mut command = crate::command_in(&directory, binary);
+        command.args(["serve", "--json"]);
         let process = Process::spawn(command.args(arguments));
         process.wait_for_log("}\n");
         Self {
@@ -253,8 +259,23 @@ async fn a_restore_makes_revisions_go_backwards() {
     served.put(0, "new").await;
     let lost = served.put(0, "new").await;
     served.heal();
-    assert!(served.has_key(0, "old").await && !served.has_key(0, "new").await);
+    assert_eq!(served.status()["faults"][0]["error"], Value::Null);
+    assert!(served.has_key(0, "old").await);
+    assert!(!served.has_key(0, "new").await);
     assert!(served.put(0, "again").await < lost);
+}
+
+#[test]
+fn the_api_rejects_a_restore_if_quorateutl_is_missing() {
+    let installed = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    for name in ["quorate", "quorate-sim-chaos"] {
+        let built = Path::new(crate::BINARY).with_file_name(name);
+        std::fs::hard_link(built, installed.path().join(name)).unwrap();
+    }
+    let served = Served::start_binary(&installed.path().join("quorate-sim-chaos"), &[]);
+    let (status, body) = served.api("POST", &[], r#"{"do": "restore"}"#);
+    assert_eq!(status, 409, "{body}");
+    assert_contains(body["error"].as_str().unwrap(), "quorateutl: install");
 }
 
 #[tokio::test]
