@@ -4,14 +4,18 @@ use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::path::Path;
 
+use futures_util::{SinkExt as _, StreamExt as _};
 use quorate_net::client::{Client, Config};
 use quorate_net::grpc::etcdserverpb::auth_client::AuthClient;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::tls::TlsInfo;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::retry::wait_for;
-use quorate_testkit::{Process, Signal, assert_contains, http, requests, tls_channel, wait_until};
+use quorate_testkit::{
+    Process, Signal, TIMEOUT, assert_contains, http, requests, tls_channel, wait_until,
+};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 use tonic::transport::Channel;
 
 struct Served {
@@ -211,6 +215,27 @@ async fn a_crashed_member_refuses_connections_until_it_restarts() {
     served.put(1, "new").await;
     served.heal();
     assert!(served.has_key(0, "new").await);
+}
+
+#[tokio::test]
+async fn a_websocket_is_forwarded_until_its_member_crashes() {
+    let served = Served::start(&[]);
+    let stream = tokio::net::TcpStream::connect(served.address(0)).await;
+    let url = "ws://localhost/v3/watch";
+    let opened = tokio_tungstenite::client_async(url, stream.unwrap()).await;
+    let (mut socket, _) = opened.unwrap();
+    let watch = json!({"create_request": {"key": "aw==", "start_revision": 1}});
+    socket.send(watch.to_string().into()).await.unwrap();
+    served.put(1, "k").await;
+    let mut receive = async || timeout(TIMEOUT, socket.next()).await.unwrap()?.ok();
+    for expected in ["created", "events"] {
+        assert_contains(receive().await.unwrap().to_text().unwrap(), expected);
+    }
+    served.inject(json!({"do": "crash", "node": "m1", "for": "1h"}));
+    // A put that was retried can cause a second event before the connection closes.
+    while let Some(message) = receive().await {
+        assert_contains(message.to_text().unwrap(), "events");
+    }
 }
 
 #[tokio::test]
