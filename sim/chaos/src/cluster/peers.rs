@@ -44,7 +44,13 @@ async fn forward(
     if head.starts_with(b"GET /members ") {
         return None;
     }
-    let ends = sender(&head, urls).into_iter().chain([member]);
+    let sender = sender(&head, urls);
+    if sender.is_none() {
+        // A partition would miss any Raft messages that reused this connection, so prevent reuse.
+        let headers = head.iter().position(|byte| *byte == b'\n')? + 1;
+        head.splice(headers..headers, *b"connection: close\r\n");
+    }
+    let ends = sender.into_iter().chain([member]);
     let blocks: Vec<_> = ends.map(Block::Peers).collect();
     let (from_member, to_member) = UnixStream::connect(socket).await.ok()?.into_split();
     let (from_peer, to_peer) = peer.into_split();

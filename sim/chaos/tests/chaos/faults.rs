@@ -205,6 +205,19 @@ async fn a_partitioned_member_is_reachable_but_stale() {
     assert!(served.has_key(2, "new").await);
 }
 
+/// Members pool their connections, and a probe does not name its sender. If its connection stayed
+/// open, a partitioned member could use it for Raft messages.
+#[tokio::test]
+async fn a_connection_from_a_probe_cannot_bypass_a_partition() {
+    let served = Served::start(&[]);
+    let members = served.client(0).member_list(false).await.unwrap().members;
+    let address = members[0].peer_urls[0].replace("http://", "");
+    let probe = "GET /raft/probing HTTP/1.1\r\nhost: localhost\r\n\r\n";
+    let response = http::send(&address, probe).unwrap();
+    assert_eq!(response.status, 200);
+    assert_contains(&response.head, "connection: close");
+}
+
 #[tokio::test]
 async fn a_crashed_member_refuses_connections_until_it_restarts() {
     let served = Served::start(&[]);
