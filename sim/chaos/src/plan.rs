@@ -100,7 +100,8 @@ impl Generator {
         // A partition or a blackhole is most revealing if a watch is still on its member.
         let (kind, duration_ms) = match seed % 4 {
             0 => (Kind::WatchStall, (300, 800)),
-            _ => (Kind::WatchReset, (200, 400)),
+            // A shorter gap proves nothing, because a new watch may not have been confirmed yet.
+            _ => (Kind::WatchReset, (300, 500)),
         };
         let watch = self.add(kind, Traffic::WatchEvent, within(8), duration_ms);
         watch.compact = seed % 4 != 2;

@@ -191,6 +191,7 @@ impl Gaps<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan;
     use crate::trace::fixture::{Run, list, put};
     use crate::verdict::finding::Severity::{self, Error, Warning};
 
@@ -224,6 +225,19 @@ mod tests {
             (findings[0].severity, &*findings[0].message),
             (Error, expected)
         );
+    }
+
+    #[test]
+    fn every_generated_reset_of_a_new_watch_can_prove_a_gap() {
+        let resets = (0..100).flat_map(|seed| plan::generate(seed, &[Kind::WatchReset]));
+        let shortest = resets.map(|fault| fault.duration).min().unwrap();
+        let mut run = Run::new();
+        let mut stream = run.watch("/a/", 0);
+        run.call(put("/a/1", "v"));
+        run.at(shortest.as_millis() as u64);
+        run.end(&mut stream, WatchEnd::Broken);
+        run.watch("/a/", 0);
+        assert_eq!(severities(run), [Error]);
     }
 
     #[test]
