@@ -37,6 +37,10 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["member::sort"],
     ),
     (
+        "The server only calls another type's method with this name.",
+        &["Listing::into_response"],
+    ),
+    (
         "These read a value for a metric.",
         &["Replica::log_bytes_written", "RunningPeer::verdict"],
     ),

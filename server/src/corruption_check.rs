@@ -25,7 +25,10 @@ use tracing::{error, info, warn};
 
 use crate::config::Config;
 use crate::queue::Queue;
-use crate::state::{self, ServerState};
+use crate::state::ServerState;
+
+/// The slowest rate at which a peer is expected to hash values that it reads from disk.
+const HASH_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// The result of an initial corruption check that did not pass.
 #[derive(Debug)]
@@ -81,7 +84,9 @@ pub(crate) async fn serve_queries(
                 let response = match at {
                     Some(revision) => {
                         let endpoints = transport.endpoints(member);
-                        let request_timeout = state.limits.request_timeout;
+                        let hashing =
+                            Duration::from_secs(state.size_bytes() / HASH_BYTES_PER_SECOND);
+                        let request_timeout = state.limits.request_timeout + hashing;
                         let client = transport.client();
                         fetch_peer_hash(
                             client,
@@ -118,11 +123,7 @@ pub(crate) async fn hash_local(
     let view = state.view.clone();
     let started = std::time::Instant::now();
     let hashed = tokio::task::spawn_blocking(move || hash(&view, revision)).await;
-    let hashed = hashed.map_err(|_| RequestError::Stopped)?;
-    if matches!(hashed, Err(RequestError::Other(_))) {
-        state.repair.findings.push(state::Finding::FailedHash);
-    }
-    let hashed = hashed?;
+    let hashed = hashed.map_err(|_| RequestError::Stopped)??;
     state.metrics.hash_revision.observe(started.elapsed());
     Ok(hashed)
 }

@@ -17,6 +17,15 @@ use crate::state::ServerState;
 pub(crate) struct LocalMember<'a>(pub(crate) &'a EventLoop);
 
 impl Member for LocalMember<'_> {
+    fn is_voter(&self) -> bool {
+        let state = self.0.state();
+        let status = state.status();
+        status
+            .members
+            .iter()
+            .any(|it| it.id == state.member.0 && !it.is_learner)
+    }
+
     fn gauges(&self) -> Gauges {
         let state = self.0.state();
         for link in self

@@ -97,6 +97,7 @@ mod sync;
 #[cfg(not(madsim))]
 #[expect(unsafe_code, reason = "wraps system calls and C functions")]
 mod sys;
+mod value_fetch;
 #[doc(hidden)]
 pub mod vitals;
 

@@ -54,7 +54,7 @@ use crate::queue::Queue;
 #[cfg(not(madsim))]
 use crate::spans::CallTracer;
 use crate::start_error::StartError;
-use crate::state::{Finding, Limits, ServerState};
+use crate::state::{Limits, ServerState};
 use crate::vitals::Vitals;
 
 /// The maximum number of IO threads. Benchmarks showed no gain from more.
@@ -110,7 +110,7 @@ struct Driver {
     checkpoint_queue: Arc<Queue<checkpointer::Work>>,
     snapshot_queue: Arc<Queue<snapshots::Work>>,
     compression_queue: Arc<Queue<Infallible>>,
-    scrub_queue: Arc<Queue<Finding>>,
+    scrub_queue: Arc<Queue<quorate_core::repair::FileDamage>>,
     /// The flag that shutdown sets to cancel a checkpoint in progress. Finishing a large checkpoint
     /// could exceed the shutdown timeout.
     cancel_checkpoint: CancelFlag,
@@ -373,7 +373,6 @@ impl Driver {
             links.scrub_interval.map(scrubber),
             Arc::clone(&state),
             Arc::clone(&inbox),
-            stop_sender.clone(),
         );
         let consensus = Consensus::new(node, factory.parts.clock, Arc::clone(&state), sinks);
         let (wal_inbox, wal_state) = (Arc::clone(&inbox), Arc::clone(&state));

@@ -13,7 +13,7 @@ use hyper::body::Body;
 use quorate_core::boundary::{Input, Request, Response};
 use quorate_core::error::RequestError;
 use quorate_core::node::REMOVED;
-use quorate_core::repair::{PeerState, RejoinRequest};
+use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
 use quorate_core::types::{LeaseId, MemberId, Revision};
 use quorate_net::peer::{
     CallError, Endpoint, Identity, IncomingSnapshot, LocalNode, PeerClient, PeerEvent, PeerStatus,
@@ -35,6 +35,7 @@ use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::services;
 use crate::state::{Command, ServerState};
+use crate::value_fetch;
 
 /// How often the leader polls the versions of its peers. etcd uses a similar interval.
 const VERSIONS_INTERVAL: Duration = Duration::from_secs(4);
@@ -177,6 +178,11 @@ async fn serve(
         Arc::clone(&inbox),
     ));
     tokio::spawn(poll_activity(Arc::clone(&transport), Arc::clone(&inbox)));
+    tokio::spawn(value_fetch::serve_queries(
+        Arc::clone(&transport),
+        Arc::clone(&state),
+        Arc::clone(&inbox),
+    ));
     tokio::spawn(corruption_check::serve_queries(
         hash_queries,
         Arc::clone(&transport),
@@ -393,6 +399,10 @@ impl LocalNode for LocalPeerNode {
         };
         self.state().repair.send(&self.inbox, command);
         response.await.ok()
+    }
+
+    async fn copy_value(&self, id: ValueId) -> ValueCopy {
+        value_fetch::copy_local(self.state(), id).await
     }
 
     async fn downgrade_enabled(&self) -> Result<bool, RequestError> {

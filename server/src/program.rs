@@ -21,10 +21,6 @@ pub fn main() -> ExitCode {
     allocator::log_failures();
     // Abort on any panic, because a member with a dead thread would still look alive.
     std::panic::set_hook(Box::new(|panic| {
-        // A reader of a damaged value has no way to return an error.
-        if let Some(report) = panic.payload_as_str().filter(|it| is_damage_report(it)) {
-            restart::exit_or_restart(report);
-        }
         lines::fatal("panic", panic);
         let backtrace = std::backtrace::Backtrace::force_capture();
         print_last_message(format!("{panic}\n{backtrace}\n"));

@@ -1,7 +1,6 @@
 //! Restarts the process in place after the member has lost state, so that it can rejoin its
 //! cluster without a supervisor.
 //!
-//! Damage can surface as a panic on any thread, so only a new process image is known to be clean.
 //! `exec` keeps the process ID, and acts like a crash as far as the data directory is concerned.
 
 use std::os::unix::process::CommandExt as _;

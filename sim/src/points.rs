@@ -95,7 +95,12 @@ pub const POINTS: &[Point] = &[
     point(
         "borrowed.refused",
         "borrowed value refused",
-        "a member read a corrupted file-backed value, reported the file and exited",
+        "a member read a corrupted file-backed value, and requested a copy",
+    ),
+    point(
+        "value.repaired",
+        "damaged value repaired",
+        "a member repaired a corrupted file-backed value without a restart",
     ),
     point(
         "member.stopped-by-disk",

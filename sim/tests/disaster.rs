@@ -53,7 +53,7 @@ fn repair_seeds_pass_and_reach_every_fault_and_step() {
         "finds a damaged WAL segment",
         "writes a checkpoint as a repair",
         "loses power during a local repair",
-        "exits on a damaged value",
+        "repairs a damaged value",
         "diverges at its start",
         "diverges while running",
         "leads with altered data",

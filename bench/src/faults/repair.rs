@@ -154,20 +154,9 @@ async fn value(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), Str
     // After a restart, the oldest large values are read from the checkpoint.
     fleet.stop(&follower).await?;
     fleet.start(&follower).await?;
-    let rejoins = fleet.member(&follower).times_logged(REJOINED);
     let repairs = fleet.member(&follower).times_logged(REPAIRED);
     flip_value(fleet, &follower, "member/snap", &needle)?;
-    until("waiting for the scrubber to find the damage", async || {
-        let member = fleet.member(&follower);
-        // The value is in memory for a moment after startup, and local repair then suffices.
-        let is_healed =
-            member.times_logged(REJOINED) > rejoins || member.times_logged(REPAIRED) > repairs;
-        is_healed
-            .then_some(())
-            .ok_or_else(|| "it is not repaired".to_owned())
-    })
-    .await?;
-    fleet.update_ids().await
+    wait_for_log(fleet, &follower, REPAIRED, repairs).await
 }
 
 async fn stopped_checkpoint(runner: &mut StepRunner) -> Result<(), String> {

@@ -77,10 +77,10 @@ pub struct State {
 /// The progress of a request that is applied in steps; see [`State::poll_apply`].
 #[derive(Debug)]
 pub(crate) struct Applying {
-    mode: ResponseMode,
+    pub(crate) mode: ResponseMode,
     /// Whether the request fits the quota. `None` until the request has been authorized.
     fits_quota: Option<bool>,
-    progress: Progress,
+    pub(crate) progress: Progress,
 }
 
 impl Applying {
@@ -227,7 +227,7 @@ impl State {
             budget,
         };
         Some(if let Some(put) = &request.put {
-            Poll::Ready(kv::put(store, step.lessor, put).map(Response::Put))
+            kv::poll_put(store, step, put).map_ok(Response::Put)
         } else if let Some(txn) = &request.txn {
             kv::poll_txn(store, step, txn).map_ok(Response::Txn)
         } else if let Some(delete) = &request.delete_range {

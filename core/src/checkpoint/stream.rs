@@ -15,9 +15,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::job::{CheckpointError, Job};
+use super::job::{CheckpointError, Job, damaged_value};
 use super::schema::{self, Contents};
-use crate::disk::{Content, DiskError, DiskErrorKind, DiskFile};
+use crate::disk::{Content, DiskError, DiskFile};
 use crate::types::{Index, Term};
 
 /// A reference-counted handle to a [`Job`]. A `Job` is a consistent view of the member's state,
@@ -77,12 +77,7 @@ impl Job {
     /// which can change without a client write, for example at a restart.
     pub fn data_hash(&self) -> Result<u32, CheckpointError> {
         if let Some(damage) = self.pin.find_damaged_value() {
-            return Err(CheckpointError::Disk(DiskError {
-                operation: "read",
-                kind: DiskErrorKind::Failed,
-                message: damage.to_string(),
-                path: damage.path,
-            }));
+            return Err(damaged_value(damage));
         }
         let contents = Contents {
             consistent_index: Index(0),

@@ -28,7 +28,7 @@ impl Budget {
     pub(crate) fn unlimited<T>(poll: impl FnOnce(&mut Self) -> Poll<T>) -> T {
         match poll(&mut Self::new(usize::MAX)) {
             Poll::Ready(result) => result,
-            Poll::Pending => unreachable!("an operation pauses only when its budget is spent"),
+            Poll::Pending => panic!("the operation needs a value that is damaged on disk"),
         }
     }
 

@@ -25,26 +25,34 @@ pub(crate) struct PausedCompare {
 }
 
 /// Returns whether all `compares` are true at `revision`.
-pub(super) fn all_hold(shared: &Arc<Shared>, revision: i64, compares: &[pb::Compare]) -> bool {
-    compares.iter().all(|compare| {
-        Budget::unlimited(|budget| poll_compare(shared, revision, compare, &mut None, budget))
-    })
+pub(super) fn all_hold(
+    shared: &Arc<Shared>,
+    revision: i64,
+    compares: &[pb::Compare],
+) -> Result<bool, RequestError> {
+    for compare in compares {
+        if !Budget::unlimited(|budget| poll_compare(shared, revision, compare, &mut None, budget))?
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Returns whether `compare` is true at `revision`. Pauses once `budget` is spent, and leaves the
-/// progress in `paused`.
+/// progress in `paused`. Fails on a damaged value.
 pub(super) fn poll_compare(
     shared: &Arc<Shared>,
     revision: i64,
     compare: &pb::Compare,
     paused: &mut Option<PausedCompare>,
     budget: &mut Budget,
-) -> Poll<bool> {
+) -> Poll<Result<bool, RequestError>> {
     let keys = KeyRange::new(&compare.key, &compare.range_end);
     let by_value = is_target(compare, CompareTarget::Value);
-    let decode = match by_value {
-        true => StoredRecord::decode,
-        false => StoredRecord::decode_without_value,
+    let decode = |record: StoredRecord| match by_value {
+        true => shared.damage.check(record.try_decode()),
+        false => Ok(record.decode_without_value()),
     };
     let mut progress = paused.take().unwrap_or_else(|| PausedCompare {
         scan: Scan::new(revision),
@@ -65,17 +73,22 @@ pub(super) fn poll_compare(
         let collected = scan.collect(store, keys, usize::MAX, &mut records, budget);
         drop(state);
         progress.has_found_key |= !records.is_empty();
-        let all_hold = records.drain(..).map(decode).all(|kv| {
+        if collected.is_err() {
+            return Poll::Ready(Ok(false));
+        }
+        for record in records.drain(..) {
+            let kv = decode(record)?;
             budget.spend_bytes(kv.value.len());
-            holds_for(compare, &kv)
-        });
-        if collected.is_err() || !all_hold {
-            return Poll::Ready(false);
+            if !holds_for(compare, &kv) {
+                return Poll::Ready(Ok(false));
+            }
         }
     }
     // If the compare's range contains no key, a compare of the value always fails. For any other
     // target, such as the version, the missing key's field counts as zero.
-    Poll::Ready(progress.has_found_key || (!by_value && holds_for(compare, &KeyValue::default())))
+    Poll::Ready(Ok(
+        progress.has_found_key || (!by_value && holds_for(compare, &KeyValue::default()))
+    ))
 }
 
 fn is_target(compare: &pb::Compare, target: CompareTarget) -> bool {

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use super::arena::Arena;
 use super::arena::rewrite::{FrozenChunk, NextChunk, RecordForm, RewriteOutcome, RewrittenChunk};
 use super::codec::{Base, Dictionary};
+use super::damage::{DamageList, Verified};
 use super::record;
 use super::state::Shared;
 use super::stored_record::{self, RecordCompressor};
@@ -131,7 +132,7 @@ impl Compressor {
             chunk.dictionary = Some(Arc::new(trained));
             self.shared.write_background().arena.dictionary = chunk.dictionary.clone();
         }
-        if let Some(outcome) = self.worker.compress_chunk(&chunk) {
+        if let Some(outcome) = self.worker.compress_chunk(&chunk, &self.shared.damage) {
             let mut state = self.shared.write_background();
             state.arena.install_rewrite(&chunk, outcome);
         }
@@ -161,7 +162,7 @@ pub(super) fn catch_up(shared: &Shared) {
             NextChunk::Nothing => return,
             NextChunk::Skipped => {}
             NextChunk::Chunk(chunk) => {
-                if let Some(outcome) = worker.compress_chunk(&chunk) {
+                if let Some(outcome) = worker.compress_chunk(&chunk, &shared.damage) {
                     shared.write().arena.install_rewrite(&chunk, outcome);
                 }
             }
@@ -220,7 +221,11 @@ impl Worker {
 
     /// Compresses the values in an arena chunk. Returns `None` if the result is too large for one
     /// chunk.
-    fn compress_chunk(&mut self, chunk: &FrozenChunk) -> Option<RewriteOutcome> {
+    fn compress_chunk(
+        &mut self,
+        chunk: &FrozenChunk,
+        damage: &DamageList,
+    ) -> Option<RewriteOutcome> {
         let mut rewritten = RewrittenChunk::default();
         let (mut has_changed, mut incompressible_bytes) = (false, 0);
         let dictionary = chunk.dictionary.as_deref();
@@ -240,11 +245,15 @@ impl Worker {
                     base
                 }
                 RecordForm::AwaitingCompression(file_backed, previous) => {
+                    let Ok(record) = damage.check(self.read_file_backed(record, file_backed))
+                    else {
+                        // The repair queues this chunk again.
+                        rewritten.bytes.extend_from_slice(record);
+                        rewritten.finish_record(start, Some(Arc::clone(file_backed)))?;
+                        continue;
+                    };
                     has_changed = true;
-                    let (record, previous) = (
-                        self.read_file_backed(record, file_backed),
-                        rewritten.base_of(previous),
-                    );
+                    let previous = rewritten.base_of(previous);
                     self.compress_record(&record, previous, dictionary, &mut rewritten.bytes)
                 }
             };
@@ -262,9 +271,9 @@ impl Worker {
 
     /// Returns the complete encoded `KeyValue`. Reads the value from the file location
     /// `file_backed`, and takes all other fields from `record`.
-    fn read_file_backed(&mut self, record: &[u8], file_backed: &Base) -> Vec<u8> {
+    fn read_file_backed(&mut self, record: &[u8], file_backed: &Base) -> Verified<Vec<u8>> {
         let mut encoded = Vec::new();
-        stored_record::append(record, file_backed, &mut encoded);
+        stored_record::append(record, file_backed, &mut encoded)?;
         self.unreleased_bytes += encoded.len();
         if self.unreleased_bytes >= RELEASE_BYTES
             && let Some(source) = file_backed.source()
@@ -272,7 +281,7 @@ impl Worker {
             self.unreleased_bytes = 0;
             source.release();
         }
-        encoded
+        Ok(encoded)
     }
 
     /// Appends `record`, an encoded `KeyValue`, to `out`. The value is compressed if possible.

@@ -77,8 +77,9 @@ fn hash_pinned(
         let rows;
         (rows, next) = pin.read_batch(from, PIN_BATCH_ROWS)?;
         // The hasher uses the stored checksums of large values, which would hide damage.
-        if let Some(damage) = rows.find_damaged_value() {
-            return Some(Err(RequestError::Other(damage.to_string().into())));
+        if let Some(value) = rows.damaged_values().first() {
+            pin.find_damaged_value();
+            return Some(Err(value.to_error()));
         }
         let rows = rows.rows().take_while(|row| row.main <= revision);
         hasher.add_all(rows.filter(|row| {

@@ -8,6 +8,7 @@
 //! the `kvs` field, and finally encodes `more` and `count`. The store keeps `KeyValue`s in protobuf
 //! encoding, so they are copied without re-encoding.
 
+use std::sync::Arc;
 use std::vec::IntoIter;
 
 use prost::Message as _;
@@ -15,8 +16,10 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::budget::Budget;
+use super::damage::{DamageList, Verified, expect_intact};
 use super::header;
 use super::stored_record::StoredRecord;
+use crate::error::RequestError;
 
 /// The protobuf tag of `RangeResponse.kvs`.
 const TAG_KVS: u8 = 0x12;
@@ -35,11 +38,11 @@ pub(super) enum Projection {
 }
 
 impl Projection {
-    pub(super) fn apply(self, record: StoredRecord) -> KeyValue {
+    pub(super) fn apply(self, record: StoredRecord) -> Verified<KeyValue> {
         match self {
-            Self::Record => record.decode(),
-            Self::WithoutValue => record.decode_without_value(),
-            Self::KeyOnly => record.decode_key_only(),
+            Self::Record => record.try_decode(),
+            Self::WithoutValue => Ok(record.decode_without_value()),
+            Self::KeyOnly => Ok(record.decode_key_only()),
         }
     }
 }
@@ -56,8 +59,10 @@ pub struct Listing {
     pub(super) rows: IntoIter<StoredRecord>,
     pub(super) projection: Projection,
     /// The encoded size of the rows that have not been written to the response yet. Initialized by
-    /// [`Self::with_encoded_len`].
+    /// [`Self::deferred`].
     remaining_bytes: usize,
+    /// The list of the store's damaged values. Also set by [`Self::deferred`].
+    damage: Option<Arc<DamageList>>,
 }
 
 impl Listing {
@@ -96,8 +101,9 @@ impl Listing {
         self.rows.as_slice().last().map(StoredRecord::key)
     }
 
-    /// Computes the encoded size of all rows. This decompresses nothing, but visits every row.
-    pub(super) fn with_encoded_len(mut self) -> Self {
+    /// Prepares for encoding the rows later. This decompresses nothing, but visits every row.
+    pub(super) fn deferred(mut self, damage: &Arc<DamageList>) -> Self {
+        self.damage = Some(Arc::clone(damage));
         let fields = self.rows.as_slice().iter().map(|row| {
             let len = self.row_len(row);
             1 + prost::length_delimiter_len(len) + len
@@ -113,7 +119,19 @@ impl Listing {
 
     /// Encodes the next key-value pairs as `RangeResponse.kvs` fields and appends them to `out`.
     /// Stops when `out` is at least `bytes` long or no pairs are left.
+    ///
+    /// Fails on a damaged value. The caller must then discard `out`.
+    pub fn try_write(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<(), RequestError> {
+        let written = self.encode(out, bytes);
+        self.damage.get_or_insert_default().check(written)
+    }
+
+    /// Like [`Self::try_write`], but panics on a damaged value.
     pub fn write(&mut self, out: &mut Vec<u8>, bytes: usize) {
+        expect_intact(self.encode(out, bytes));
+    }
+
+    fn encode(&mut self, out: &mut Vec<u8>, bytes: usize) -> Verified<()> {
         let start = out.len();
         while out.len() < bytes
             && let Some(row) = self.rows.next()
@@ -122,44 +140,61 @@ impl Listing {
             out.push(TAG_KVS);
             prost::encode_length_delimiter(len, out).expect("writing to a Vec cannot fail");
             match self.projection {
-                Projection::Record => row.append_to(out),
+                Projection::Record => row.append_to(out)?,
                 projection => projection
-                    .apply(row)
+                    .apply(row)?
                     .encode(out)
                     .expect("writing to a Vec cannot fail"),
             }
         }
         self.remaining_bytes -= out.len() - start;
+        Ok(())
     }
 
     /// Decodes the next rows into `kvs`, until `budget` is spent or no rows are left.
-    pub(super) fn decode_into(&mut self, kvs: &mut Vec<KeyValue>, budget: &mut Budget) {
+    pub(super) fn decode_into(
+        &mut self,
+        kvs: &mut Vec<KeyValue>,
+        budget: &mut Budget,
+    ) -> Verified<()> {
         kvs.reserve_exact(self.rows.len());
         while !budget.is_spent()
             && let Some(row) = self.rows.next()
         {
-            let kv = self.projection.apply(row);
+            let kv = self.projection.apply(row)?;
             budget.spend(1);
             budget.spend_bytes(kv.value.len());
             kvs.push(kv);
         }
+        Ok(())
     }
 
-    /// Decodes all remaining rows into a complete `RangeResponse`.
+    /// Decodes all remaining rows into a complete `RangeResponse`. Fails on a damaged value.
+    pub fn try_into_response(mut self) -> Result<pb::RangeResponse, RequestError> {
+        self.damage.take().unwrap_or_default().check(self.decode())
+    }
+
+    /// Like [`Self::try_into_response`], but panics on a damaged value.
     pub fn into_response(self) -> pb::RangeResponse {
-        let projection = self.projection;
-        pb::RangeResponse {
+        expect_intact(self.decode())
+    }
+
+    pub(super) fn decode(mut self) -> Verified<pb::RangeResponse> {
+        let (mut kvs, mut budget) = (Vec::new(), Budget::UNLIMITED);
+        self.decode_into(&mut kvs, &mut budget)?;
+        Ok(pb::RangeResponse {
             header: Some(self.header()),
-            kvs: self.rows.map(|row| projection.apply(row)).collect(),
+            kvs,
             more: self.more,
             count: self.count,
-        }
+        })
     }
 
     fn row_len(&self, row: &StoredRecord) -> usize {
         match self.projection {
             Projection::Record => row.record_len(),
-            projection => projection.apply(row.clone()).encoded_len(),
+            Projection::WithoutValue => row.clone().decode_without_value().encoded_len(),
+            Projection::KeyOnly => row.clone().decode_key_only().encoded_len(),
         }
     }
 }

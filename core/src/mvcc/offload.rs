@@ -18,7 +18,7 @@ use super::backing_file::BackingFile;
 use super::codec::Base;
 use super::record;
 use super::state::Shared;
-use super::stored_record::StoredRecord;
+use super::stored_record::{StoredRecord, check_file_backed};
 use crate::types::Index;
 
 /// Finds the on-disk copy of a value in a memory-mapped checkpoint or WAL segment.
@@ -183,6 +183,11 @@ fn relocate_record(
     // covers the other fields, including the checksum from when the value was first moved to a
     // file.
     let is_same = record::parse(&found).is_some_and(|fields| found[fields.value] == *value);
-    let stored = is_same.then(|| StoredRecord::file_backed(&found, source))??;
+    // If the old file is damaged, only that checksum can verify the new copy.
+    let is_usable = is_same
+        || record::parse(&found)
+            .and(check_file_backed(current, base))
+            .is_some();
+    let stored = is_usable.then(|| StoredRecord::file_backed(&found, source))??;
     (stored.bytes == current).then_some(stored)
 }

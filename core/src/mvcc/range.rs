@@ -33,7 +33,8 @@ pub(super) fn range(
     current: Option<i64>,
     request: &pb::RangeRequest,
 ) -> Result<pb::RangeResponse, RequestError> {
-    list(shared, current, request, TotalCount::Exact).map(Listing::into_response)
+    let listing = list(shared, current, request, TotalCount::Exact)?;
+    shared.damage.check(listing.decode())
 }
 
 /// Executes a range request like [`range`], but returns the key-value pairs in their stored form.
@@ -81,7 +82,7 @@ pub(super) fn poll_range(
             None => RangeRead::start(shared, Some(current), request, TotalCount::Exact, budget)?,
             Some(RangeRead::Scanning(scan)) => scan.step(shared, shared.read(), request, budget)?,
             Some(RangeRead::Listed(mut listing, mut kvs)) => {
-                listing.decode_into(&mut kvs, budget);
+                shared.damage.check(listing.decode_into(&mut kvs, budget))?;
                 if listing.is_empty() {
                     let response = listing.into_response();
                     return Poll::Ready(Ok(pb::RangeResponse { kvs, ..response }));
@@ -193,7 +194,8 @@ impl RangeScan {
             self.seen += self.scan.count(store, keys, budget)?;
         }
         drop(state);
-        self.selection.add(request, &mut self.batch, budget);
+        let added = self.selection.add(request, &mut self.batch, budget);
+        shared.damage.check(added)?;
         if !self.scan.is_done() {
             return Ok(RangeRead::Scanning(self));
         }

@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::budget::Budget;
+use super::damage::Verified;
 use super::stored_record::StoredRecord;
 
 /// Returns whether the response lists the range's keys in ascending order, without filters.
@@ -85,22 +86,24 @@ impl Selection {
         request: &pb::RangeRequest,
         batch: &mut Vec<StoredRecord>,
         budget: &mut Budget,
-    ) {
+    ) -> Verified<()> {
         if has_filters(request) {
             batch.retain(|record| passes_filters(request, record));
         }
         if is_default_order(request) {
             batch.truncate(self.capacity - self.in_key_order.len());
-            return self.in_key_order.append(batch);
+            self.in_key_order.append(batch);
+            return Ok(());
         }
         for record in batch.drain(..) {
             self.arrived += 1;
-            let rank = (self.rank(request, &record, budget), self.arrived);
+            let rank = (self.rank(request, &record, budget)?, self.arrived);
             self.sorted.insert(rank, record);
             if self.sorted.len() > self.capacity {
                 self.sorted.pop_last();
             }
         }
+        Ok(())
     }
 
     /// Returns the records within the limit, and whether the limit cut off any others.
@@ -113,7 +116,12 @@ impl Selection {
     }
 
     /// Decompresses the record's value only if the request sorts by value.
-    fn rank(&self, request: &pb::RangeRequest, record: &StoredRecord, budget: &mut Budget) -> Rank {
+    fn rank(
+        &self,
+        request: &pb::RangeRequest,
+        record: &StoredRecord,
+        budget: &mut Budget,
+    ) -> Verified<Rank> {
         let descends = request.sort_order() == SortOrder::Descend;
         let number = match request.sort_target() {
             SortTarget::Key => self.arrived.cast_signed(),
@@ -121,18 +129,18 @@ impl Selection {
             SortTarget::Create => record.metadata().create,
             SortTarget::Mod => record.metadata().modified,
             SortTarget::Value => {
-                let value = record.clone().decode().value;
+                let value = record.clone().try_decode()?.value;
                 budget.spend_bytes(value.len());
-                return match descends {
+                return Ok(match descends {
                     true => Rank::ValueDescending(Reverse(value)),
                     false => Rank::Value(value),
-                };
+                });
             }
         };
-        match descends {
+        Ok(match descends {
             true => Rank::NumberDescending(Reverse(number)),
             false => Rank::Number(number),
-        }
+        })
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
-use std::sync::{RwLockReadGuard, RwLockWriteGuard, TryLockError};
+use std::sync::{Arc, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 
 use bytes::Bytes;
 use quorate_proto::mvccpb::KeyValue;
@@ -15,6 +15,7 @@ use quorate_proto::mvccpb::KeyValue;
 use super::HashKv;
 use super::arena::{Arena, Lane, Location, NewRow};
 use super::budget::Budget;
+use super::damage::DamageList;
 use super::history::History;
 use super::index::{Index, IndexPosition};
 use super::record::{self, Fields};
@@ -78,6 +79,7 @@ pub(super) struct Shared {
     /// a file that has since been deleted. The `Relocator` visits these responses and replaces such
     /// references, so that the file's disk space can be freed.
     pub(super) streams: Registry,
+    pub(super) damage: Arc<DamageList>,
     /// A copy of `State::revision` that can be read without the lock.
     revision: AtomicI64,
     /// A copy of `State::compacted` that can be read without the lock.
@@ -93,6 +95,7 @@ impl Shared {
             is_writer_waiting: AtomicBool::new(false),
             pins: RwLock::default(),
             streams: Registry::default(),
+            damage: Arc::default(),
             revision,
             compacted,
         }

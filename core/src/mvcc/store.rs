@@ -170,7 +170,7 @@ impl Store {
         compare: &pb::Compare,
         paused: &mut Option<PausedCompare>,
         budget: &mut Budget,
-    ) -> Poll<bool> {
+    ) -> Poll<Result<bool, RequestError>> {
         let revision = self.shared.revision();
         compare::poll_compare(&self.shared, revision, compare, paused, budget)
     }
@@ -254,11 +254,27 @@ impl<'a> WriteTxn<'a> {
 
     /// Returns the current version of `key`, including this transaction's own writes.
     pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
-        let found = match &self.guard {
+        self.find(key).map(StoredRecord::decode)
+    }
+
+    /// Like [`Self::get`]. A damaged value is an error if `needs_value` is set, and else omitted.
+    pub(crate) fn try_get(
+        &self,
+        key: &[u8],
+        needs_value: bool,
+    ) -> Result<Option<KeyValue>, RequestError> {
+        let read = self.find(key).map(StoredRecord::try_decode).transpose();
+        match self.shared.damage.check(read) {
+            Err(_) if !needs_value => Ok(self.find(key).map(StoredRecord::decode_without_value)),
+            read => read,
+        }
+    }
+
+    fn find(&self, key: &[u8]) -> Option<StoredRecord> {
+        match &self.guard {
             Some(state) => state.find(key, self.revision().0),
             None => self.shared.read().find(key, self.revision().0),
-        };
-        found.map(StoredRecord::decode)
+        }
     }
 
     /// Executes a range request that sees this transaction's own writes.

@@ -299,6 +299,7 @@ impl OpenResponse {
             self.checkpoints = 0;
             return None;
         }
+        self.holds_files |= pass.should_copy;
         (!self.holds_files).then(Pass::copying)
     }
 }
@@ -317,7 +318,7 @@ fn relocate(
     let in_memory = |bytes| StoredRecord { bytes, base: None };
     if projection != Projection::Record {
         return Some(in_memory(
-            projection.apply(row.clone()).encode_to_vec().into(),
+            projection.apply(row.clone()).ok()?.encode_to_vec().into(),
         ));
     }
     let modified = |row: &StoredRecord| row.metadata().modified;
@@ -329,7 +330,8 @@ fn relocate(
     // checksum are compared only as a safeguard against bugs.
     let identity = |row: &StoredRecord| (modified(row), row.record_len(), row.append_checksum(0));
     let current = current.filter(|current| identity(current) == identity(row));
-    current.or_else(|| should_copy.then(|| in_memory(row.clone().into_encoded())))
+    // A damaged row stays in place, and fails the response when the client reaches it.
+    current.or_else(|| should_copy.then(|| row.clone().try_into_encoded().ok().map(in_memory))?)
 }
 
 fn lock<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {

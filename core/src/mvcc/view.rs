@@ -10,6 +10,7 @@ use quorate_proto::mvccpb::KeyValue;
 use super::arena::batch::RowBatch;
 use super::budget::Budget;
 use super::compressor::{Compressor, VALUE_BYTES_MIN};
+use super::damage::{Verified, expect_intact};
 use super::hasher::Hasher;
 use super::listing::Listing;
 use super::offload::OffloadHandle;
@@ -33,6 +34,8 @@ type PinnedBatch = (RowBatch, Option<(i64, i64)>);
 /// Each read sees a consistent state at one revision. A long read releases the store's lock after
 /// at most a few hundred keys, and then acquires it again. Results hold reference-counted pointers
 /// to the store's buffers instead of copies.
+///
+/// A read of a damaged file-backed value fails. If the method cannot return an error, it panics.
 #[derive(Clone, Debug)]
 pub struct View {
     pub(super) shared: Arc<Shared>,
@@ -57,14 +60,28 @@ impl View {
     /// Returns the version of `key` just before `revision`, for a watch's `prev_kv`. Returns `None`
     /// if the key did not exist then, or if that revision is compacted.
     pub fn get_before(&self, key: &[u8], revision: Revision) -> Option<KeyValue> {
-        let found = {
-            let state = self.shared.read();
-            if revision.0 - 1 < state.compacted {
-                return None;
-            }
-            state.find(key, revision.0 - 1)
-        };
-        found.map(StoredRecord::decode)
+        self.find_before(key, revision).map(StoredRecord::decode)
+    }
+
+    pub(crate) fn try_get_before(
+        &self,
+        key: &[u8],
+        revision: Revision,
+    ) -> Result<Option<KeyValue>, RequestError> {
+        let read = self
+            .find_before(key, revision)
+            .map(StoredRecord::try_decode);
+        self.shared.damage.check(read.transpose())
+    }
+
+    fn find_before(&self, key: &[u8], revision: Revision) -> Option<StoredRecord> {
+        let state = self.shared.read();
+        (revision.0 > state.compacted).then(|| state.find(key, revision.0 - 1))?
+    }
+
+    /// Reads the value of a row of this store.
+    pub(crate) fn load(&self, row: StoredRow) -> Result<Row, RequestError> {
+        self.shared.damage.check(row.load())
     }
 
     /// Executes a range request, with all of etcd's options. The response header contains only the
@@ -76,7 +93,8 @@ impl View {
     /// Executes a range request like [`Self::range`], but defers decompressing and encoding the
     /// rows.
     pub fn list(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
-        range::list(&self.shared, None, request, TotalCount::Exact).map(Listing::with_encoded_len)
+        range::list(&self.shared, None, request, TotalCount::Exact)
+            .map(|listing| listing.deferred(&self.shared.damage))
     }
 
     /// Like [`Self::list`], but the result's `count` can be lower than the number of keys in the
@@ -84,7 +102,7 @@ impl View {
     /// revision takes longer than reading one page.
     pub fn list_uncounted(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
         range::list(&self.shared, None, request, TotalCount::Optional)
-            .map(Listing::with_encoded_len)
+            .map(|listing| listing.deferred(&self.shared.damage))
     }
 
     /// Executes a read-only transaction, whose operations must all be ranges. The response header
@@ -106,7 +124,7 @@ impl View {
         revision: i64,
         request: &pb::TxnRequest,
     ) -> Result<pb::TxnResponse, RequestError> {
-        let succeeded = compare::all_hold(&self.shared, revision, &request.compare);
+        let succeeded = compare::all_hold(&self.shared, revision, &request.compare)?;
         let operations = if succeeded {
             &request.success
         } else {
@@ -130,7 +148,8 @@ impl View {
         })
     }
 
-    /// Reads every file-backed value, and reports the first one that has changed on disk.
+    /// Reads every file-backed value, and returns the first one that has changed on disk. The node
+    /// learns of all that have, and repairs them.
     pub fn find_damaged_value(&self) -> Option<FileDamage> {
         self.pin().find_damaged_value()
     }
@@ -231,7 +250,7 @@ impl View {
 
     /// Simulates bit rot by flipping one bit in a value that the store reads from the checkpoint or
     /// WAL segment at `path`. Returns whether such a value exists. Reading the value afterward
-    /// panics.
+    /// fails.
     pub fn corrupt_file_backed_value(
         &self,
         path: &str,
@@ -348,14 +367,25 @@ impl Pin {
 
     /// See [`View::find_damaged_value`].
     pub(crate) fn find_damaged_value(&self) -> Option<FileDamage> {
-        let mut next = Some((0, 0));
-        loop {
+        let (mut next, mut first) = (Some((0, 0)), None);
+        while let Some(from) = next {
             let batch;
-            (batch, next) = self.read_batch(next?, PIN_BATCH_ROWS)?;
-            if let Some(damage) = batch.find_damaged_value() {
-                return Some(damage);
+            (batch, next) = self.read_batch(from, PIN_BATCH_ROWS)?;
+            for value in batch.damaged_values() {
+                self.view.shared.damage.add(&value);
+                first.get_or_insert(value.damage);
             }
         }
+        first
+    }
+
+    /// Reads a row of [`Self::stored_history`]. If its value is damaged, all others are checked too,
+    /// so that the next scan does not fail on them.
+    pub(crate) fn load(&self, row: StoredRow) -> Result<Row, FileDamage> {
+        row.load().map_err(|value| {
+            self.find_damaged_value();
+            value.damage
+        })
     }
 
     /// Examines up to `limit` rows, starting at the (main, sub) revision `from`. Returns those that
@@ -408,21 +438,19 @@ impl StoredRow {
     pub(crate) fn key(&self) -> &[u8] {
         self.record.key()
     }
-}
 
-impl From<StoredRow> for Row {
-    fn from(row: StoredRow) -> Self {
-        Self {
-            main: row.main,
-            sub: row.sub,
-            tombstone: row.tombstone,
-            key_value: row.record.into_encoded(),
-        }
+    fn load(self) -> Verified<Row> {
+        Ok(Row {
+            main: self.main,
+            sub: self.sub,
+            tombstone: self.tombstone,
+            key_value: self.record.try_into_encoded()?,
+        })
     }
 }
 
 fn decode_rows(rows: Vec<StoredRow>) -> Vec<Row> {
-    rows.into_iter().map(Row::from).collect()
+    expect_intact(rows.into_iter().map(StoredRow::load).collect())
 }
 
 /// Returns up to `limit` rows in revision order, starting at the (main, sub) revision `from`. Rows

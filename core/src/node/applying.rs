@@ -23,6 +23,9 @@ use crate::types::{Index, MemberId, Term, Ticket, Time};
 impl Node {
     /// Continues with the entries that earlier flushes have left unapplied.
     pub(super) fn apply_backlog(&mut self) {
+        if self.backlog.is_stalled() {
+            return;
+        }
         let (entries, began_at) = self.backlog.begin_flush(self.cx.now);
         self.apply_batch(entries, began_at);
         // Lease renewals have waited for the batch. Treat a long wait like a stall of the process.
@@ -220,6 +223,11 @@ impl Node {
         }
         self.announce_effects(request);
         let is_physical = request.compaction.is_some_and(|it| it.physical);
+        // The response is incomplete. Clients take a timeout to mean that the outcome is unknown.
+        let applied = match (mode, paused.applying.mode) {
+            (ResponseMode::Wanted, ResponseMode::Unwanted) => Err(RequestError::Timeout),
+            _ => applied,
+        };
         self.reply_to_proposal(ticket, applied, is_physical);
         Poll::Ready(Ok(()))
     }

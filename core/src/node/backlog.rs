@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 use raft::eraftpb::Entry;
 
 use crate::apply::Applying;
+use crate::apply::kv::ResponseMode;
 use crate::mvcc::Budget;
 use crate::types::Time;
 
@@ -67,6 +68,24 @@ impl Backlog {
     /// Whether an entry is partly applied.
     pub(super) fn is_paused(&self) -> bool {
         self.paused.is_some()
+    }
+
+    /// Whether the partly applied entry waits for a damaged value.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.request
+            .as_ref()
+            .is_some_and(|it| it.applying.progress.is_stalled)
+    }
+
+    /// Lets a stalled entry repeat its read. Unless the value `is_repaired`, the entry gives up its
+    /// response, which may be all that needs the value.
+    pub(super) fn retry_stalled(&mut self, is_repaired: bool) {
+        if let Some(request) = &mut self.request
+            && std::mem::take(&mut request.applying.progress.is_stalled)
+            && !is_repaired
+        {
+            request.applying.mode = ResponseMode::Unwanted;
+        }
     }
 
     /// Renews the budget. Returns the batch to continue or begin, and the time when it began.

@@ -112,7 +112,9 @@ impl Checkpoints {
     /// can be ahead of Raft after a restart, and no snapshot record may be written then.
     fn can_repair(&self, cx: &Context) -> bool {
         let is_repairable = |damage| repair_index(damage) <= cx.state.index;
-        self.damage.iter().any(is_repairable) && cx.consensus.applied() >= cx.state.index
+        self.damage.iter().any(is_repairable)
+            && cx.state.store.damage().count() == 0
+            && cx.consensus.applied() >= cx.state.index
     }
 
     fn forget_repaired_damage(&mut self) {

@@ -11,7 +11,8 @@
 //!
 //! The alarm can name the wrong member. While it is active, a member that can rejoin its cluster
 //! therefore runs a *self-check*, and stops if a quorum of voters agrees on another hash. As leader,
-//! it clears the alarm once all members agree.
+//! it clears the alarm once all members agree. The leader also compares hashes before another
+//! member copies its data (see `agreement`).
 //!
 //! Only one check runs at a time. [`crate::corruption`] interprets the hashes.
 
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
 
+use super::agreement::Agreement;
 use super::context::Context;
 use super::reads::ReadPurpose;
 use crate::boundary::{GatheredHashes, Output};
@@ -27,7 +29,7 @@ use crate::corruption::{
     compare_with_leader, find_divergence,
 };
 use crate::mvcc::HashKv;
-use crate::types::{MemberId, Revision, Ticket, Time};
+use crate::types::{MemberId, Revision, Term, Ticket, Time};
 
 /// The schedule and progress of the periodic corruption checks.
 #[derive(Debug)]
@@ -44,6 +46,7 @@ pub(super) struct CorruptionChecks {
     self_check: Option<(Time, u32)>,
     /// A peer whose hash differed at startup, until a CORRUPT alarm is active.
     disputed_by: Option<MemberId>,
+    pub(super) agreement: Agreement,
 }
 
 #[derive(Debug)]
@@ -64,6 +67,8 @@ enum Stage {
     Compactions(Vec<HashKv>),
     /// The self-check is waiting for this member's hash and the voters' hashes.
     SelfCheck,
+    /// The leader of this term is waiting for the hashes that `agreement` needs.
+    Agreement(Term),
 }
 
 impl CorruptionChecks {
@@ -79,6 +84,7 @@ impl CorruptionChecks {
             verified_revision: Revision(0),
             self_check: None,
             disputed_by: None,
+            agreement: Agreement::default(),
         }
     }
 
@@ -89,6 +95,15 @@ impl CorruptionChecks {
     pub(super) fn on_dispute(&mut self, peer: MemberId) {
         self.enable_self_check();
         self.disputed_by = Some(peer);
+    }
+
+    /// Returns whether a snapshot could spread corruption, after which a self-check would stop a
+    /// correct member.
+    pub(super) fn must_withhold_snapshots(&mut self, cx: &Context) -> bool {
+        self.self_check.is_some()
+            && cx.state.has_alarm(pb::AlarmType::Corrupt)
+            && (self.agreement.poll(cx))
+                .is_none_or(|it| !it.is_confirmed && !it.different.is_empty())
     }
 
     /// Returns whether to start a self-check now. Each one hashes all data on every voter, so their
@@ -129,6 +144,10 @@ impl CorruptionChecks {
         if self.is_self_check_due(cx) {
             self.stage = Stage::SelfCheck;
             self.request_hashes(cx, None, other_members(cx));
+        } else if self.agreement.is_wanted(cx) {
+            self.stage = Stage::Agreement(cx.consensus.term());
+            let revision = self.agreement.earlier.map(|it| it.hash.hash_revision);
+            self.request_hashes(cx, revision, other_members(cx));
         } else if self.full_check_due <= cx.now.min(self.compaction_check_due) {
             self.full_check_due = cx.now.after(cx.config.corrupt_check_interval);
             if cx.consensus.is_leader() {
@@ -181,6 +200,13 @@ impl CorruptionChecks {
                 self.compare_compactions(cx, hashes, &gathered.peers)
             }
             (Stage::SelfCheck, Some(Ok(own))) => finish_self_check(cx, own, &gathered.peers),
+            (Stage::Agreement(term), own) if term == cx.consensus.term() => {
+                let own = own.map_or(self.agreement.earlier, Result::ok);
+                self.agreement.on_hashes(cx, own, &gathered.peers);
+                if let Some(own) = own.filter(|_| self.self_check.is_some()) {
+                    finish_self_check(cx, own, &gathered.peers);
+                }
+            }
             // Hashing the local store failed. The next scheduled check retries.
             _ => {}
         }

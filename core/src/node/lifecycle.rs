@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::boundary::Output;
-use crate::repair::{Cause, REMEDY};
+use crate::repair::Cause;
 use crate::types::Time;
 
 /// How long a member keeps running after it has been removed from the cluster. The delay lets its
@@ -51,7 +51,7 @@ impl Lifecycle {
 
     /// Stops the node because this member must not run under its ID again.
     pub(super) fn on_lost_state(&mut self, cause: Cause, out: &mut Vec<Output>) {
-        self.stop(format!("{cause}. {REMEDY}"), out);
+        self.stop(cause.with_remedy(), out);
         self.lost_state = Some(cause);
     }
 

@@ -22,6 +22,7 @@
 //! Invariant: the node's only clock is the `now` passed to `handle`. After the driver stalls, the
 //! node catches up on the missed Raft ticks, but on no more than one election timeout's worth.
 
+mod agreement;
 mod announcer;
 mod applying;
 mod backlog;
@@ -34,6 +35,7 @@ mod force_new_cluster;
 mod leadership;
 mod leases;
 mod lifecycle;
+mod lost_state;
 mod measure;
 mod membership;
 mod phases;
@@ -48,6 +50,7 @@ mod replacement;
 mod snapshots;
 mod status;
 mod upkeep;
+mod values;
 mod versions;
 
 use std::num::NonZeroUsize;
@@ -74,7 +77,6 @@ use crate::consensus::Proposal;
 use crate::error::RequestError;
 use crate::museum::failpoint;
 use crate::policy::{Decision, Policies};
-use crate::repair::Cause;
 use crate::types::{MemberId, Ticket, Time};
 use announcer::Announcer;
 use backlog::Backlog;
@@ -91,6 +93,7 @@ use reads::ReadPurpose;
 use replacement::Replacements;
 use snapshots::Snapshots;
 use upkeep::{COMPACT_INTERVAL, Upkeep};
+use values::ValueRepairs;
 use versions::Versions;
 
 /// The limit on pending proposals and reads. Further requests fail with `too many requests`.
@@ -117,6 +120,7 @@ pub struct Node {
     replacements: Replacements,
     snapshots: Snapshots,
     upkeep: Upkeep,
+    value_repairs: ValueRepairs,
     versions: Versions,
 }
 
@@ -157,6 +161,7 @@ impl Node {
             replacements: Replacements::default(),
             snapshots: Snapshots::default(),
             upkeep: Upkeep::default(),
+            value_repairs: ValueRepairs::default(),
             versions: Versions::new(&cx),
             cx,
         }
@@ -287,6 +292,10 @@ impl Node {
         let cx = &mut self.cx;
         self.queries.list_leases_without_leader(cx);
         self.announcer.announce_store(cx);
+        let is_snapshot = |it: &Output| matches!(it, Output::SendSnapshot { .. });
+        if cx.out.iter().any(is_snapshot) && self.corruption_checks.must_withhold_snapshots(cx) {
+            self.snapshots.withhold(cx);
+        }
         self.snapshots.track_outgoing(&cx.out);
         cx.lifecycle.exit_when_due(cx.now, &mut cx.out);
         self.enter(Phase::Idle);
@@ -300,7 +309,7 @@ impl Node {
         if cx.lifecycle.is_stopped() {
             return Time::NEVER;
         }
-        if self.has_apply_backlog() {
+        if self.has_apply_backlog() && !self.backlog.is_stalled() {
             return cx.now;
         }
         // If a compaction is in progress, wake up soon to run its next step. The exception is a
@@ -312,7 +321,7 @@ impl Node {
         // Revoking an expired lease takes a Raft proposal. If this member cannot propose right now,
         // ignore the next lease expiration when choosing the wake-up time. A later Raft tick
         // handles the expired leases.
-        let leases = if cx.can_propose_internal() {
+        let leases = if cx.can_propose_internal() && !self.backlog.is_stalled() {
             cx.state.lessor.deadline()
         } else {
             Time::NEVER
@@ -328,14 +337,9 @@ impl Node {
         if self.cx.is_valid_sender(from, message.from) {
             self.automation.on_message(from);
             self.replacements.on_message(&self.cx, from);
-            if let Some(commit) = self.cx.consensus.lost_commit_index(&message) {
-                let cause = Cause::Damaged(format!(
-                    "this member acknowledged the entries up to index {}, but its WAL ends at index \
-                     {}; its data directory was emptied, truncated or replaced with an old copy",
-                    commit.0,
-                    self.cx.consensus.last_index().0
-                ));
-                return self.cx.lifecycle.on_lost_state(cause, &mut self.cx.out);
+            lost_state::stop_if_proven(&mut self.cx, &message);
+            if self.cx.lifecycle.is_stopped() {
+                return;
             }
             // A malformed message is dropped, as if the network had lost it.
             let _ = self.cx.consensus.receive(message);
@@ -352,7 +356,10 @@ impl Node {
         }
         let mut query = |query| self.queries.on_request(cx, ticket, query);
         match request {
-            Request::Propose(data) => cx.proposals.open(cx.now, ticket, Proposal::Request(data)),
+            Request::Propose(data) => match self.value_repairs.check_proposal(cx, &data) {
+                Ok(()) => cx.proposals.open(cx.now, ticket, Proposal::Request(data)),
+                Err(error) => cx.reply(ticket, Err(error)),
+            },
             Request::ReadIndex => cx.reads.enqueue(cx.now, ticket, ReadPurpose::Read),
             Request::ChangeMembers(MembersChange::Promote(id)) => query(Query::Promotion(id)),
             Request::ChangeMembers(change) => self.reconfiguration.on_request(cx, ticket, &change),
@@ -387,7 +394,9 @@ impl Node {
             self.enter(Phase::Raft);
             self.cx.consensus.tick();
             self.enter(Phase::Policy);
-            self.automation.on_tick(&mut self.cx, &self.reconfiguration);
+            let is_replacing = self.replacements.is_active(&self.cx);
+            self.automation
+                .on_tick(&mut self.cx, &self.reconfiguration, is_replacing);
         }
         let cx = &mut self.cx;
         if self.tick_due <= cx.now {
@@ -435,7 +444,8 @@ impl Node {
                 self.enter(Phase::LeaseTimer);
                 Leases::propose_expirations(&mut self.cx);
                 self.enter(Phase::Background);
-                self.replacements.add_once_removed(&mut self.cx);
+                self.replacements
+                    .add_once_removed(&mut self.cx, &mut self.corruption_checks.agreement);
                 let elected_at = self.leadership.elected_at();
                 self.versions.propose_when_due(&mut self.cx, elected_at);
             }

@@ -35,8 +35,14 @@ impl Automation {
     }
 
     /// Runs on each Raft tick. On the leader, updates the members' health statistics and executes
-    /// any automatic action that is due, such as promoting a learner.
-    pub(super) fn on_tick(&mut self, cx: &mut Context, reconfiguration: &Reconfiguration) {
+    /// any automatic action that is due, such as promoting a learner. Takes no action while
+    /// a rejoin `is_replacing` a member.
+    pub(super) fn on_tick(
+        &mut self,
+        cx: &mut Context,
+        reconfiguration: &Reconfiguration,
+        is_replacing: bool,
+    ) {
         let Some(monitor) = &mut self.monitor else {
             return;
         };
@@ -44,7 +50,8 @@ impl Automation {
             return monitor.reset();
         }
         monitor.on_tick(cx.consensus.last_index(), &member_samples(cx));
-        let can_act = !cx.consensus.has_pending_change() && cx.can_propose_internal();
+        let can_act =
+            !is_replacing && !cx.consensus.has_pending_change() && cx.can_propose_internal();
         if let Some(decision) = monitor.decide()
             && can_act
             && execute(cx, reconfiguration, decision.step)

@@ -1,12 +1,14 @@
 //! The node's interface for local repair and for rejoins. See [`crate::repair`].
 
-use super::Node;
-use crate::repair::{Cause, DamagedData, FileDamage, PeerState, RejoinRequest};
+use super::{Node, values};
+use crate::repair::{
+    Cause, DamagedData, FileDamage, PeerState, RejoinRequest, ValueCopy, ValueId, ValueQuery,
+};
 use crate::types::{MemberId, Term, Time};
 
 impl Node {
     /// Starts the local repair of a damaged checkpoint or WAL segment. Call [`Self::flush`]
-    /// afterward. A damaged value has no local repair, so the node ignores it.
+    /// afterward. A damaged value is ignored, because the store reports those itself.
     pub fn on_damage(&mut self, damage: FileDamage) {
         if damage.data != DamagedData::Value {
             self.checkpoints.on_damage(&mut self.cx, damage);
@@ -16,6 +18,35 @@ impl Node {
     /// Returns the reported damage that has not been repaired yet.
     pub fn damage(&self) -> &[FileDamage] {
         self.checkpoints.damage()
+    }
+
+    /// Returns the number of damaged values that have been found and not repaired yet.
+    pub fn damaged_values(&self) -> usize {
+        self.cx.state.store.damage().count()
+    }
+
+    /// Returns the damaged values to fetch now. Call this after each [`Self::flush`]. The driver must
+    /// run [`crate::mvcc::View::copy_value`] on the listed members, and end each query with
+    /// [`Self::on_value_copies`].
+    pub fn take_value_queries(&mut self) -> Vec<ValueQuery> {
+        self.value_repairs.take_queries(&self.cx)
+    }
+
+    /// Ends a query, once a copy [repairs](ValueId::is_repaired_by) the value or all members have
+    /// responded or timed out. Call [`Self::flush`] afterward.
+    pub fn on_value_copies(&mut self, id: ValueId, copies: &[(MemberId, ValueCopy)]) {
+        if self.cx.lifecycle.is_stopped() {
+            return;
+        }
+        let is_retry = self.value_repairs.is_missing(id);
+        let file = self.value_repairs.on_copies(&mut self.cx, id, copies);
+        if file.is_none() && is_retry && self.backlog.is_stalled() {
+            values::give_up_if_gone(&mut self.cx, id, copies);
+        }
+        self.backlog.retry_stalled(file.is_some());
+        if let Some(file) = file {
+            self.on_damage(file);
+        }
     }
 
     /// Makes this member compare its KV hash with those of the voters while a CORRUPT alarm is
@@ -48,7 +79,10 @@ impl Node {
     ) -> PeerState {
         let cx = &mut self.cx;
         cx.now = cx.now.max(now);
-        let verdict = self.replacements.on_request(cx, request, is_at_address);
+        let agreement = &mut self.corruption_checks.agreement;
+        let verdict = self
+            .replacements
+            .on_request(cx, agreement, request, is_at_address);
         // Bootstrap uses term 1, and so does a restore, which has data. A join starts at term 0.
         let is_pristine = cx.consensus.term() == Term(1) && cx.state.store.revision().0 <= 1;
         let members = &self.announcer.lists().members;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
 
+use super::agreement::Agreement;
 use super::context::Context;
 use super::corruption::corrupt_members;
 use super::membership::{check_urls, proposal};
@@ -25,6 +26,8 @@ const ATTEMPTS_WITHOUT_DELAY: u32 = 3;
 /// that a failing disk cannot keep the cluster busy with snapshots.
 const DELAY_TIMEOUTS_MIN: u32 = 10;
 const DELAY_TIMEOUTS_MAX: u32 = 1800;
+
+const NO_QUORUM: &str = "the leader is waiting for a healthy quorum without this member";
 
 /// The state of the replacements that this member handles as leader.
 #[derive(Debug, Default)]
@@ -66,10 +69,17 @@ impl Replacements {
         }
     }
 
+    /// Returns whether a member is between the removal of its old ID and the grant of its new one.
+    pub(super) fn is_active(&self, cx: &Context) -> bool {
+        self.active
+            .is_some_and(|(_, at)| cx.now.since(at) <= REQUESTER_TIMEOUT)
+    }
+
     /// `is_at_address` says whether the requester has proved that its peer URLs lead to it.
     pub(super) fn on_request(
         &mut self,
         cx: &mut Context,
+        agreement: &mut Agreement,
         request: &RejoinRequest,
         is_at_address: bool,
     ) -> Verdict {
@@ -77,20 +87,20 @@ impl Replacements {
             return Verdict::NotLeader;
         }
         self.observe(cx, request);
-        self.advance(cx, request, is_at_address)
+        self.advance(cx, agreement, request, is_at_address)
             .unwrap_or_else(|obstacle| obstacle)
     }
 
     /// Adds the learner as soon as the old ID is removed, without waiting for the next request. In
     /// between, only the requester's journal shows that it belongs to the cluster.
-    pub(super) fn add_once_removed(&mut self, cx: &mut Context) {
+    pub(super) fn add_once_removed(&mut self, cx: &mut Context, agreement: &mut Agreement) {
         if let Some(observation) = &mut self.observation
             && observation.term == cx.consensus.term()
             && let Some(request) = observation.removing.take_if(|_| is_settled(cx))
             && find_entry(cx, &request) == Ok(None)
         {
             // The next request meets any obstacle again, and reports it.
-            let _ = self.add(cx, &request);
+            let _ = self.add(cx, agreement, &request);
         }
     }
 
@@ -118,6 +128,7 @@ impl Replacements {
     fn advance(
         &mut self,
         cx: &mut Context,
+        agreement: &mut Agreement,
         request: &RejoinRequest,
         is_at_address: bool,
     ) -> Result<Verdict, Verdict> {
@@ -126,7 +137,14 @@ impl Replacements {
         }
         let entry = find_entry(cx, request)?;
         if !is_at_address {
-            return Err(Verdict::Refused(format!(
+            // Stale DNS records can last for minutes. Only a live member proves a duplicate.
+            let is_duplicate = entry.is_some_and(|it| self.is_responding(cx, it.id));
+            let verdict = if is_duplicate {
+                Verdict::Refused
+            } else {
+                Verdict::Wait
+            };
+            return Err(verdict(format!(
                 "the leader does not reach this process at {}. If another process runs as {}, \
                  stop this one. Otherwise, check DNS and --initial-advertise-peer-urls",
                 request.peer_urls.join(","),
@@ -139,7 +157,7 @@ impl Replacements {
                 return Ok(Verdict::Granted(request.new_id));
             }
             Some(entry) => entry,
-            None => return self.add(cx, request),
+            None => return self.add(cx, agreement, request),
         };
         self.check_quorum_without(cx, old.id)?;
         // An operator has added this member, and it has never started.
@@ -148,6 +166,7 @@ impl Replacements {
         }
         self.check_turn(cx, request, Some(old.id))?;
         let attempts = self.check_rate(cx, &old)?;
+        check_agreement(cx, agreement)?;
         if request.replaces != Some(old.id.0) {
             let is_voter = !old.is_learner || is_rejoining_voter(old.id);
             let old = old.id.0;
@@ -164,24 +183,33 @@ impl Replacements {
         )))
     }
 
-    /// Adds the requester as a learner, after its old ID has been removed.
-    fn add(&mut self, cx: &mut Context, request: &RejoinRequest) -> Result<Verdict, Verdict> {
-        // The alarm would block writes for good. It can name the wrong member, because the check
-        // that raises it trusts the leader's hash.
-        let is_diverged = matches!(request.cause, Cause::Diverged(_));
-        let mut named = corrupt_members(cx).into_iter();
-        if let Some(member) = named.find(|it| is_diverged || Some(it.0) == request.replaces) {
+    /// Adds the requester, after its old ID has been removed.
+    fn add(
+        &mut self,
+        cx: &mut Context,
+        agreement: &mut Agreement,
+        request: &RejoinRequest,
+    ) -> Result<Verdict, Verdict> {
+        if let Some(member) = resolved_alarm(cx, agreement, request)? {
             cx.clear_alarm(member, pb::AlarmType::Corrupt);
             return Ok(wait("the leader is clearing the CORRUPT alarm"));
         }
         self.check_turn(cx, request, None)?;
+        // Every member enforces the learner limit, so a former voter bypasses it as a voter. That
+        // restores the quorum size from before the removal.
+        let is_learner = has_learner_slot(cx, None);
+        let voters = || cx.state.membership.voters();
+        let responding = voters().filter(|it| self.is_responding(cx, it.id)).count();
+        if !is_learner && responding < quorum(voters().count() + 1) {
+            return Err(wait(NO_QUORUM));
+        }
         // The name marks the ID as handed out, so that it is not granted to a later process.
         let change = MembersChange::Add(MemberRecord {
             id: MemberId(request.new_id),
             name: request.name.clone(),
             peer_urls: request.peer_urls.clone(),
             client_urls: Vec::new(),
-            is_learner: true,
+            is_learner,
         });
         if check_urls(&change).is_err() || request.new_id == 0 {
             return Err(Verdict::Refused(
@@ -190,9 +218,18 @@ impl Replacements {
         }
         propose(cx, &change);
         Ok(wait(format!(
-            "the leader is adding learner {:x}",
+            "the leader is adding member {:x}",
             request.new_id
         )))
+    }
+
+    fn is_responding(&self, cx: &Context, id: MemberId) -> bool {
+        let heard = self
+            .observation
+            .as_ref()
+            .and_then(|it| it.last_heard.get(&id));
+        id == cx.config.member
+            || heard.is_some_and(|at| cx.now.since(*at) < cx.config.election_timeout())
     }
 
     /// Checks that `old` has been silent for an election timeout, and that a quorum has responded
@@ -212,9 +249,7 @@ impl Replacements {
         let voters = cx.state.membership.voters().count();
         let healthy = cx.state.membership.voters().filter(|it| is_healthy(it.id));
         if healthy.count() < quorum(voters) {
-            return Err(wait(
-                "the leader is waiting for a healthy quorum without this member",
-            ));
+            return Err(wait(NO_QUORUM));
         }
         Ok(())
     }
@@ -226,11 +261,12 @@ impl Replacements {
         request: &RejoinRequest,
         old: Option<MemberId>,
     ) -> Result<(), Verdict> {
-        let members = cx.state.membership.members();
-        let learners: Vec<_> = members
-            .filter(|it| it.is_learner && Some(it.id) != old)
-            .collect();
-        if let Some(other) = learners.iter().find(|it| is_rejoining_voter(it.id)) {
+        let membership = &cx.state.membership;
+        let is_rejoining = |it: &&MemberRecord| {
+            is_rejoining_voter(it.id) && (it.is_learner || it.client_urls.is_empty())
+        };
+        let mut others = membership.members().filter(|it| Some(it.id) != old);
+        if let Some(other) = others.find(is_rejoining) {
             return Err(wait(format!(
                 "{} is rejoining, and members rejoin one at a time. If it is gone for good, run \
                  `quoratectl member remove {:x}`",
@@ -242,7 +278,11 @@ impl Replacements {
                 "another member is rejoining, and members rejoin one at a time",
             ));
         }
-        if learners.len() >= cx.config.learners_max {
+        let is_voter = match old.and_then(|id| membership.member(id)) {
+            Some(old) => !old.is_learner || is_rejoining_voter(old.id),
+            None => is_rejoining_voter(MemberId(request.new_id)),
+        };
+        if !is_voter && !has_learner_slot(cx, old) {
             return Err(Verdict::Refused(format!(
                 "the cluster has reached its limit of {} learners. Run `quoratectl member promote` \
                  or `quoratectl member remove` for one of them, or raise --max-learners",
@@ -281,6 +321,57 @@ impl Replacements {
             last_removed: old.id,
         })
     }
+}
+
+/// Returns whether another learner can be added once `old` is removed.
+fn has_learner_slot(cx: &Context, old: Option<MemberId>) -> bool {
+    let members = cx.state.membership.members();
+    members
+        .filter(|it| it.is_learner && Some(it.id) != old)
+        .count()
+        < cx.config.learners_max
+}
+
+/// Checks that a quorum has the data that the requester will copy.
+fn check_agreement(cx: &Context, agreement: &mut Agreement) -> Result<(), Verdict> {
+    let tally = agreement.poll(cx).unwrap_or_default();
+    match tally.different.first() {
+        _ if tally.is_confirmed => Ok(()),
+        Some(other) => Err(wait(format!(
+            "the data of the leader and of member {:x} differ, and no quorum confirms the \
+             leader's. Start any stopped members. Otherwise, find out which data is correct, stop \
+             all members, and run `quorateutl recover` on the one that has it",
+            other.0
+        ))),
+        None => Err(wait(
+            "the leader is waiting for a quorum to confirm its KV hash",
+        )),
+    }
+}
+
+/// Returns a member whose CORRUPT alarm the requester's removal has resolved. An alarm can name a
+/// correct member, because the check that raises it trusts the leader's hash.
+fn resolved_alarm(
+    cx: &Context,
+    agreement: &mut Agreement,
+    request: &RejoinRequest,
+) -> Result<Option<MemberId>, Verdict> {
+    let named = corrupt_members(cx);
+    if named.is_empty() {
+        return Ok(None);
+    }
+    let tally = agreement
+        .poll(cx)
+        .ok_or_else(|| wait("the leader is comparing KV hashes"))?;
+    let is_diverged = matches!(request.cause, Cause::Diverged(_));
+    let is_resolved = |it: &MemberId| {
+        Some(it.0) == request.replaces || is_diverged && (it.0 == 0 || tally.equal.contains(it))
+    };
+    let is_undisputed = tally.is_confirmed && tally.different.is_empty();
+    Ok(named
+        .into_iter()
+        .find(is_resolved)
+        .filter(|_| is_undisputed))
 }
 
 /// Returns whether the leader's applied membership is current, and Raft would accept a change.

@@ -141,6 +141,16 @@ impl Snapshots {
         accepted.is_stale
     }
 
+    /// Treats the snapshots in `cx.out` as failed transfers, which Raft retries later.
+    pub(super) fn withhold(&mut self, cx: &mut Context) {
+        for output in std::mem::take(&mut cx.out) {
+            match output {
+                Output::SendSnapshot { to, .. } => self.on_sent(cx, to, false),
+                other => cx.out.push(other),
+            }
+        }
+    }
+
     /// Records each outgoing snapshot in `outputs`. The WAL then keeps the entries that follow the
     /// snapshot, because the receiver will need them to catch up.
     pub(super) fn track_outgoing(&mut self, outputs: &[Output]) {

@@ -18,6 +18,7 @@ use std::time::Duration;
 pub use compaction::CompactionSchedule;
 
 use crate::member::quorum;
+use crate::repair::is_rejoining_voter;
 use crate::types::{Index, MemberId};
 
 /// The minimum time between automatic leadership transfers, in election timeouts. A new leader also
@@ -264,6 +265,11 @@ impl PolicyMonitor {
         let count = healthy.len() + unhealthy.len();
         let is_dead = |silent_ticks| self.limits.replace.is_some_and(|it| silent_ticks >= it);
         if !unhealthy.iter().all(|(_, it)| is_dead(it.silent_ticks)) {
+            return None;
+        }
+        // A rejoining voter is a learner for a while, so the count of voters is too low.
+        let mut learners = self.members.iter().filter(|(_, health)| !health.is_voter);
+        if learners.any(|(id, it)| is_rejoining_voter(*id) && !is_dead(it.silent_ticks)) {
             return None;
         }
         // The voter that has been silent the longest is the least likely to return.

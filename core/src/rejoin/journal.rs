@@ -35,8 +35,13 @@ impl Journal {
             Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        let damaged = || Self::new(Cause::Damaged(format!("{JOURNAL} is damaged")));
-        Ok(Some(Self::decode(&bytes).unwrap_or_else(damaged)))
+        Ok(Some(Self::from_bytes(&bytes)))
+    }
+
+    /// Like [`Self::load`], for the contents of an existing file.
+    pub fn from_bytes(bytes: &[u8]) -> Self {
+        Self::decode(bytes)
+            .unwrap_or_else(|| Self::new(Cause::Damaged(format!("{JOURNAL} is damaged"))))
     }
 
     /// Records that the member's data must not be used again, although its files may be valid.

@@ -19,6 +19,7 @@
 //! joiner also waits until every peer has made the same check.
 
 mod journal;
+mod origin;
 mod peers;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ use crate::repair::{
 use crate::replica::{self, OpenError, Opened, Replica};
 use crate::types::{ClusterId, MemberId, Time};
 use crate::wal::{self, Metadata};
+use origin::Origin;
 use peers::Peers;
 
 /// A member listens this long before it bootstraps a cluster. The members of an existing cluster
@@ -47,7 +49,7 @@ const LISTEN_BEFORE_BOOTSTRAP: Duration = Duration::from_secs(1);
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 const IF_QUORUM_IS_LOST: &str = "run `quorateutl recover` on a member whose data is intact, or \
-    restore a backup";
+    restore a backup. If all members are damaged, run `quorateutl salvage`";
 
 /// The flags of a member that waits for a place in a cluster.
 #[derive(Clone, Debug, Default)]
@@ -90,6 +92,8 @@ pub struct Joiner {
     settings: Settings,
     journal: Journal,
     peers: Peers,
+    /// Read when a leader first offers a place.
+    origin: Option<Origin>,
     /// The source of the new ID.
     entropy: u64,
     started_at: Time,
@@ -107,6 +111,7 @@ impl Joiner {
             settings,
             journal,
             peers,
+            origin: None,
             // Zero is not a valid member ID.
             entropy: entropy.max(1),
             started_at: now,
@@ -155,12 +160,16 @@ impl Joiner {
         responses: Vec<Option<PeerState>>,
         disk: &mut D,
     ) -> Result<Step<D>, OpenError> {
+        if let cause @ Cause::Conflict(_) = &self.journal.cause {
+            return Ok(Step::Stop(cause.with_remedy()));
+        }
         self.peers.on_responses(responses);
         let is_new = self.request().is_pristine() && self.journal.new_id.is_none();
         if is_new && self.settings.may_bootstrap && !self.peers.has_history() {
             return self.bootstrap_when_confirmed(now, disk);
         }
         let (cluster, verdict) = self.verdict();
+        let verdict = self.refuse_other_cluster(disk, cluster, verdict);
         failpoint!(let verdict = hook rejoin::reuse_old_id(verdict));
         let refused_since = self.refused_since.take().unwrap_or(now);
         match verdict {
@@ -191,6 +200,35 @@ impl Joiner {
             Verdict::Wait(reason) => Ok(Step::Wait(reason)),
             Verdict::NotLeader | Verdict::Unsupported => unreachable!("these decide nothing"),
         }
+    }
+
+    fn refuse_other_cluster(
+        &mut self,
+        disk: &mut impl Disk,
+        cluster: ClusterId,
+        verdict: Verdict,
+    ) -> Verdict {
+        let is_offer = matches!(verdict, Verdict::Ready { .. } | Verdict::Granted(_));
+        if !is_offer || self.journal.cause == Cause::Missing {
+            return verdict;
+        }
+        let Settings { wal, name, .. } = &self.settings;
+        let read = || Origin::read(disk, wal, name, self.journal.new_id.is_some());
+        let leader = self.peers.running().find(|it| it.verdict == verdict);
+        let entry = leader.and_then(|it| self.peers.own_entry(it));
+        if !self
+            .origin
+            .get_or_insert_with(read)
+            .excludes(cluster, entry)
+        {
+            return verdict;
+        }
+        Verdict::Refused(
+            "its peers run another cluster than the one that its files come from, so these could \
+             be the last copy. Save them with `quorateutl salvage`. To join anyway, move the data \
+             directory aside"
+                .to_owned(),
+        )
     }
 
     fn bootstrap_when_confirmed<D: Disk>(
@@ -345,7 +383,7 @@ impl Joiner {
         journal::set_aside(disk, wal, keep)?;
         self.is_set_aside = true;
         Ok(Step::SetAside(match replaces {
-            Some(old) => format!("the leader will replace member {old:x} with learner {new_id:x}"),
+            Some(old) => format!("the leader will replace member {old:x} with {new_id:x}"),
             None => format!("an operator has added this member as {new_id:x}"),
         }))
     }

@@ -253,3 +253,22 @@ fn power_loss_at_any_operation_leaves_exactly_the_latest_data_set_aside() {
         }
     }
 }
+
+#[test]
+fn a_member_in_conflict_never_rejoins() {
+    let m1 = &mut joiner(1, Journal::new(Cause::Conflict("split brain".to_owned())));
+    assert_starts(
+        &poll(m1, 0, [running(Verdict::Granted(9)), None]),
+        "stop: split brain",
+    );
+}
+
+#[test]
+fn a_journal_of_format_1_still_loads() {
+    let json = r#"{"cause":{"diverged":"other hash"},"new_id":9,"replaces":1}"#;
+    let journal = Journal::from_bytes(
+        format!("{json}\n{:08x}\n", crc32fast::hash(json.as_bytes())).as_bytes(),
+    );
+    assert_eq!(journal.cause, Cause::Diverged("other hash".to_owned()));
+    assert_eq!((journal.new_id, journal.replaces), (Some(9), Some(1)));
+}

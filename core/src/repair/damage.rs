@@ -10,6 +10,12 @@ pub const REMEDY: &str = "If the other members have a quorum, start this member 
     directory. Otherwise, run `quorateutl recover` on a member whose data is intact, or restore a \
     backup";
 
+/// The error for a restored member whose peers still run the old cluster under the same IDs.
+pub const PARTIAL_RESTORE: &str = "this member was restored from a snapshot, but its peers have \
+    already run with it, and would undo the restore. Stop and restore all members before you start \
+    any, or restore with a new --initial-cluster-token. To replace only this member, empty its data \
+    directory and start it with --auto-rejoin";
+
 /// Returns whether an error or panic message reports that the member has lost state.
 pub fn is_damage_report(message: &str) -> bool {
     message.ends_with(REMEDY)
@@ -37,8 +43,8 @@ pub enum DamagedData {
     Checkpoint,
     /// A closed WAL segment. A checkpoint at or after the given index lets it be purged.
     Segment(Index),
-    /// A value that the store reads from the file. There is no copy in memory, so local repair is
-    /// impossible.
+    /// A value that the store reads from the file. There is no copy in memory, so the node fetches
+    /// one from a peer.
     Value,
 }
 

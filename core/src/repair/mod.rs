@@ -1,15 +1,22 @@
 //! The vocabulary of self-repair: reports of damaged files, and the messages of the rejoin protocol.
 //!
-//! There are two levels of repair:
+//! There are three levels of repair:
 //!
 //! - *Local repair* applies if a file is damaged but the state in memory is sound. The node writes
 //!   a new checkpoint, which replaces the damaged checkpoint or lets the damaged WAL segment be
 //!   purged. [`crate::scrub`] looks for such damage in the background.
+//! - A damaged value that the store reads from a file has no copy in memory. The node fetches it
+//!   from a peer (`node/values.rs`), and then makes a local repair.
 //! - A member that has lost state must *rejoin* its cluster under a new ID. See [`crate::rejoin`].
+//!
+//! No repair may end a working quorum, discard a copy that could be the last correct one, hide an
+//! unresolved problem, or undo what an operator did.
 
 mod damage;
 mod protocol;
+mod values;
 
-pub use damage::{DamagedData, FileDamage, REMEDY, is_damage_report};
+pub use damage::{DamagedData, FileDamage, PARTIAL_RESTORE, REMEDY, is_damage_report};
 pub use protocol::{Cause, PeerState, RejoinRequest, RunningPeer, Verdict, is_rejoining_voter};
 pub(crate) use protocol::{ListedMember, rejoining_voter_id};
+pub use values::{ValueCopy, ValueId, ValueQuery};

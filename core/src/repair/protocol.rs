@@ -5,6 +5,7 @@ use std::fmt;
 use quorate_proto::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
 
+use super::REMEDY;
 use crate::types::{ClusterId, MemberId};
 
 /// The reason why a member cannot start under its old ID.
@@ -18,13 +19,31 @@ pub enum Cause {
     Damaged(String),
     /// A quorum of voters agrees on a KV hash that differs from this member's.
     Diverged(String),
+    /// The member has acknowledged writes that its cluster lacks. Only an operator may discard them.
+    Conflict(String),
+}
+
+impl Cause {
+    /// Returns the error message of a member that stops for this reason.
+    pub fn with_remedy(&self) -> String {
+        match self {
+            Self::Conflict(problem) => format!(
+                "{problem}. This member holds writes that the other cluster lacks. To join that \
+                 cluster, move this data directory aside and start with --auto-rejoin. To keep \
+                 this data instead, stop the other cluster and delete member/rejoin"
+            ),
+            _ => format!("{self}. {REMEDY}"),
+        }
+    }
 }
 
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Missing => f.write_str("the data directory is empty"),
-            Self::Damaged(detail) | Self::Diverged(detail) => f.write_str(detail),
+            Self::Damaged(detail) | Self::Diverged(detail) | Self::Conflict(detail) => {
+                f.write_str(detail)
+            }
         }
     }
 }

@@ -256,11 +256,10 @@ impl Source<'_> {
     fn decode(&self, view: &View, rows: &mut Vec<StoredRow>, batch: &mut Batch) {
         for row in rows.drain(..) {
             let main = row.main;
-            let mut event = events::to_event(row);
-            if self.prev_kv {
-                event.prev_kv = events::previous(view, &event);
+            match events::to_event(view, row, self.prev_kv) {
+                Ok(event) => batch.add(main, event),
+                Err(error) => batch.error = Some(error),
             }
-            batch.add(main, event);
         }
     }
 }

@@ -3,12 +3,15 @@
 use quorate_proto::mvccpb;
 
 use super::RESPONSE_REVISIONS_MAX;
+use crate::error::RequestError;
 
 /// The events of one response. A batch is limited in size, but never splits a revision.
 pub(super) struct Batch {
     pub(super) events: Vec<mvccpb::Event>,
     /// The revision of the last event.
     pub(super) last_revision: i64,
+    /// The reason why an event is missing. The batch must then not be sent.
+    pub(super) error: Option<RequestError>,
     revisions: usize,
     bytes_left: usize,
 }
@@ -18,6 +21,7 @@ impl Batch {
         Self {
             events: Vec::new(),
             last_revision: 0,
+            error: None,
             revisions: 0,
             bytes_left: bytes_max,
         }

@@ -168,14 +168,18 @@ impl Hub {
         let bytes_max = CACHE_BYTES_MAX.min(cache_bytes);
         for it in matched {
             // A row without recipients keeps its sequence number, with an empty event.
-            let (mut event, mut previous) = (mvccpb::Event::default(), None);
-            if it.recipients > 0 {
-                event = events::to_event(it.row);
-                if it.needs_prev_kv {
-                    previous = events::previous(view, &event);
-                }
-            }
+            let decoded = match it.recipients {
+                0 => Ok(mvccpb::Event::default()),
+                _ => events::to_event(view, it.row, it.needs_prev_kv),
+            };
+            let is_damaged = decoded.is_err();
+            let mut event = decoded.unwrap_or_default();
+            let previous = event.prev_kv.take();
             self.cache.push(event, previous, bytes_max);
+            if is_damaged {
+                // Each recipient now reads the history, and fails only if it needs the value.
+                self.cache.clear();
+            }
         }
     }
 
@@ -393,12 +397,17 @@ impl Hub {
         // read.
         let compacted = view.compact_revision().0;
         failpoint!(SlowWatchSkips if first < compacted => let compacted = first);
-        if first < compacted {
+        if first < compacted || batch.error.is_some() {
+            let (compact_revision, cancel_reason) = match batch.error {
+                Some(error) if first >= compacted => (0, error.message().to_owned()),
+                _ => (compacted, String::new()),
+            };
             self.scan.remove(key, &watcher.keys, &backlog);
             self.compacted += 1;
             return Some(pb::WatchResponse {
                 canceled: true,
-                compact_revision: compacted,
+                compact_revision,
+                cancel_reason,
                 ..watch_response(watcher.id, 0)
             });
         }

@@ -7,14 +7,19 @@ use prost::Message as _;
 use quorate_proto::mvccpb;
 use quorate_proto::mvccpb::event::EventType;
 
-use crate::mvcc::{Row, StoredRow, View};
+use crate::error::RequestError;
+use crate::mvcc::{StoredRow, View};
 use crate::types::Revision;
 
-/// Decodes an MVCC row into a put or delete event.
-pub(super) fn to_event(row: StoredRow) -> mvccpb::Event {
+/// Decodes an MVCC row into a put or delete event. Fails on a damaged value.
+pub(super) fn to_event(
+    view: &View,
+    row: StoredRow,
+    with_prev_kv: bool,
+) -> Result<mvccpb::Event, RequestError> {
     #[cfg(test)]
     super::steps::count(|steps| steps.decoded += 1);
-    let row = Row::from(row);
+    let row = view.load(row)?;
     let mut kv =
         mvccpb::KeyValue::decode(row.key_value).expect("the store holds valid KeyValue messages");
     let mut kind = EventType::Put;
@@ -26,23 +31,16 @@ pub(super) fn to_event(row: StoredRow) -> mvccpb::Event {
         };
         kind = EventType::Delete;
     }
-    mvccpb::Event {
+    let is_create = !row.tombstone && kv.create_revision == kv.mod_revision;
+    let prev_kv = match with_prev_kv && !is_create {
+        true => view.try_get_before(&kv.key, Revision(kv.mod_revision))?,
+        false => None,
+    };
+    Ok(mvccpb::Event {
         r#type: kind as i32,
         kv: Some(kv),
-        prev_kv: None,
-    }
-}
-
-/// Returns the `prev_kv` for `event`. Returns `None` if the event created the key, or if the
-/// revision just before the event has been compacted.
-pub(super) fn previous(view: &View, event: &mvccpb::Event) -> Option<mvccpb::KeyValue> {
-    let kv = event.kv.as_ref().expect("an event has a key");
-    let is_create = event.r#type == EventType::Put as i32 && kv.create_revision == kv.mod_revision;
-    if is_create {
-        None
-    } else {
-        view.get_before(&kv.key, Revision(kv.mod_revision))
-    }
+        prev_kv,
+    })
 }
 
 /// Reads up to `rows_max` rows, starting at the (main, sub) revision `from`.

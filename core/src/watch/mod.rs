@@ -47,7 +47,7 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
-use crate::error::RequestError;
+use crate::error::{DAMAGED_VALUE, RequestError};
 use crate::museum::failpoint;
 use crate::mvcc::{Pin, StoredRow, View, header};
 use crate::sync::SMALL_SIZES;
@@ -537,6 +537,12 @@ impl Hub {
     pub(crate) fn stream_mut(&mut self, id: StreamId) -> &mut Stream {
         self.streams.get_mut(&id).expect("the stream is open")
     }
+}
+
+/// Returns whether `response` cancels a watch because its next event needs a damaged value. The
+/// watch can resume on another member, or after the repair.
+pub fn is_canceled_by_damage(response: &pb::WatchResponse) -> bool {
+    response.cancel_reason.starts_with(DAMAGED_VALUE)
 }
 
 /// Returns a watch response without events or flags. Unless the caller sets more fields, clients

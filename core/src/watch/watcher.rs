@@ -53,8 +53,8 @@ pub(super) enum WatchState {
     /// The watcher is unsynced: new events are not dispatched to it. It reads its events from the
     /// MVCC history when its client can accept more.
     Behind(Box<Backlog>),
-    /// The watcher was canceled because its next revision was compacted. It remains only to keep
-    /// its watch ID in use until the client sends a cancel request.
+    /// The watcher was canceled because its next revision was compacted or is damaged. It remains
+    /// only to keep its watch ID in use until the client sends a cancel request.
     Compacted,
 }
 

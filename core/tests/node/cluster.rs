@@ -207,6 +207,7 @@ impl Cluster {
                 node.handle(self.now, Input::Wake);
             }
             self.flush(id);
+            self.fetch_values(id);
         }
     }
 
@@ -253,8 +254,10 @@ impl Cluster {
                     self.failing_checkpoints -= 1;
                     return self.handle(id, Input::Checkpointed { index, done: false });
                 }
-                job.write(&mut self.disk(id).files).unwrap();
-                self.handle(id, Input::Checkpointed { index, done: true });
+                let written = job.write(&mut self.disk(id).files);
+                let done = written.is_ok();
+                assert!(done || self.node(id).damaged_values() > 0, "{written:?}");
+                self.handle(id, Input::Checkpointed { index, done });
             }
             Output::Peers(peers) => {
                 let peers = peers.iter().map(|peer| peer.member.0).collect();

@@ -31,7 +31,7 @@ fn cluster_with_checks(corrupt_check: bool, compact_hash_check: bool) -> Cluster
 
 /// Changes the newest value in a member's checkpoint, keeping the checksums valid, and restarts the
 /// member.
-fn corrupt(cluster: &mut Cluster, id: u64) {
+pub(crate) fn corrupt(cluster: &mut Cluster, id: u64) {
     edit_checkpoint(cluster, id, |rows| {
         let newest = rows.last_mut().unwrap();
         let mut record = KeyValue::decode(newest.key_value.clone()).unwrap();

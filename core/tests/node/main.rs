@@ -8,6 +8,7 @@ mod client;
 mod cluster;
 mod corruption;
 mod counts;
+mod damaged_values;
 mod downgrade;
 mod elections;
 mod entries;

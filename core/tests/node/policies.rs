@@ -10,7 +10,7 @@ use super::cluster::{Cluster, TICK};
 use super::members::{add, promote};
 
 impl Cluster {
-    fn set_policies(&mut self, policies: Policies) {
+    pub(crate) fn set_policies(&mut self, policies: Policies) {
         for node in self.nodes.values_mut() {
             node.set_policies(policies);
         }

@@ -5,18 +5,22 @@ use std::time::Duration;
 use quorate_core::checkpoint::{DATABASE, DIRECTORY};
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::node::{LogContents, Recovered};
+use quorate_core::policy::Policies;
 use quorate_core::rejoin::{Joiner, Journal, Settings, Step};
-use quorate_core::repair::{Cause, is_damage_report};
+use quorate_core::repair::{Cause, PARTIAL_RESTORE, is_damage_report};
 use quorate_core::testing::TestDisk;
 use quorate_core::{Term, lease};
+use quorate_proto::etcdserverpb as pb;
 
 use super::cluster::{Cluster, Disk, member};
-use super::members::{add, remove};
+use super::corruption::corrupt;
+use super::members::add;
 
 /// A member without data.
 struct Waiting {
     joiner: Joiner,
     disk: TestDisk,
+    is_at_address: bool,
 }
 
 impl Cluster {
@@ -32,6 +36,7 @@ impl Cluster {
         Waiting {
             joiner: Joiner::new(settings, journal, entropy << 16, self.now),
             disk: TestDisk::with_directory(DIRECTORY),
+            is_at_address: true,
         }
     }
 
@@ -42,7 +47,7 @@ impl Cluster {
         let respond = |urls: &Vec<String>| {
             let mut nodes = self.nodes.iter_mut();
             let (_, node) = nodes.find(|(id, _)| member(**id).peer_urls == *urls)?;
-            Some(node.on_rejoin_request(now, &request, true))
+            Some(node.on_rejoin_request(now, &request, waiting.is_at_address))
         };
         let responses = waiting.joiner.peers().iter().map(respond).collect();
         let step = (waiting.joiner).on_responses(now, responses, &mut waiting.disk);
@@ -74,6 +79,26 @@ impl Cluster {
         self.disks.insert(new_id, Disk::default());
         self.start(new_id, Recovered::joining(lease::Config::default()));
         new_id
+    }
+
+    /// Returns the state of member `id` as a restore with the same IDs would write it.
+    fn restored(&mut self, id: u64) -> Recovered {
+        let mut log = LogContents::default();
+        (log.snapshot_index, log.snapshot_term) = (self.checkpoint(id), Term(1));
+        (log.hard_state.term, log.hard_state.commit) = (1, log.snapshot_index.0);
+        let file = self.disk(id).files.open(DATABASE).unwrap().content();
+        Recovered::from_disk(file.ok(), log, lease::Config::default()).unwrap()
+    }
+
+    /// Returns three members. The first leads and has a wrong value.
+    fn with_diverged_leader() -> Self {
+        let mut cluster = Self::new(3);
+        cluster.put(1, "key", "value").unwrap();
+        cluster.checkpoint(1);
+        corrupt(&mut cluster, 1);
+        let leader = cluster.wait_for_leader();
+        cluster.assert_transfers(leader, 1);
+        cluster
     }
 
     fn led_by_first(size: u64) -> Self {
@@ -123,15 +148,16 @@ fn the_delay_between_rejoins_doubles_after_the_third() {
 }
 
 #[test]
-fn a_voter_is_not_removed_if_the_learner_limit_would_keep_it_out() {
+fn a_voter_rejoins_although_a_spare_fills_the_learner_limit() {
     let mut cluster = Cluster::led_by_first(3);
     cluster.change_members(1, add(4, true)).unwrap();
-    let waiting = &mut cluster.lose_disk(3);
-    let message = cluster.poll_until(waiting, "stopped");
-    assert!(message.contains("--max-learners"), "{message}");
-    assert_eq!(cluster.node(1).conf_state().voters, [1, 2, 3]);
-    cluster.change_members(1, remove(4)).unwrap();
-    cluster.poll_until(waiting, "joined");
+    let id = cluster.rejoin(3);
+    cluster.wait_until_published(id);
+    let members = cluster.node(id).conf_state();
+    assert_eq!(
+        (members.voters, members.learners),
+        (vec![1, 2, id], vec![4])
+    );
 }
 
 #[test]
@@ -170,14 +196,10 @@ fn a_replacement_from_an_earlier_term_does_not_block_the_current_one() {
 fn a_restored_member_prevents_a_bootstrap_before_its_first_election() {
     let mut cluster = Cluster::led_by_first(2);
     cluster.put(1, "key", "value").unwrap();
-    let mut log = LogContents::default();
-    (log.snapshot_index, log.snapshot_term) = (cluster.checkpoint(1), Term(1));
-    (log.hard_state.term, log.hard_state.commit) = (1, log.snapshot_index.0);
-    let file = cluster.disk(1).files.open(DATABASE).unwrap().content();
-    let restored = Recovered::from_disk(file.ok(), log, lease::Config::default());
+    let restored = cluster.restored(1);
     cluster.nodes.clear();
     cluster.network.clear();
-    cluster.start(1, restored.unwrap());
+    cluster.start(1, restored);
     let waiting = &mut cluster.lose_disk(3);
     let step = cluster.poll(waiting);
     assert!(step.starts_with("no leader has responded"), "{step}");
@@ -196,4 +218,115 @@ fn a_member_stops_if_a_heartbeat_shows_that_it_has_lost_entries() {
     assert!(is_damage_report(&reason), "{reason}");
     let cause = cluster.node(3).lost_state();
     assert!(matches!(cause, Some(Cause::Damaged(_))), "{cause:?}");
+}
+
+#[test]
+fn a_disputed_leader_replaces_no_member_even_without_an_alarm() {
+    let mut cluster = Cluster::with_diverged_leader();
+    let waiting = &mut cluster.lose_disk(3);
+    let last = (0..300)
+        .map(|_| cluster.poll(waiting))
+        .collect::<Vec<_>>()
+        .pop()
+        .unwrap();
+    assert!(
+        last.starts_with("the data of the leader and of member 2 differ"),
+        "{last}"
+    );
+    assert_eq!(cluster.node(1).conf_state().voters, [1, 2, 3]);
+}
+
+#[test]
+fn a_disputed_leader_sends_no_snapshot_that_would_outvote_the_correct_member() {
+    let mut cluster = Cluster::with_diverged_leader();
+    cluster
+        .nodes
+        .values_mut()
+        .for_each(|it| it.stop_if_diverged());
+    cluster.partitioned = vec![3];
+    cluster.put_keys(30, &"v".repeat(100_000));
+    let alarm = pb::AlarmRequest {
+        action: pb::alarm_request::AlarmAction::Activate.into(),
+        member_id: 2,
+        alarm: pb::AlarmType::Corrupt.into(),
+    };
+    cluster.apply(1, |it| it.alarm = Some(alarm));
+    cluster.checkpoint(1);
+    cluster.partitioned.clear();
+    cluster.run_for(Duration::from_secs(30));
+    assert!(cluster.snapshots.is_empty() && cluster.stopped.is_empty());
+    let action = pb::alarm_request::AlarmAction::Deactivate.into();
+    cluster.apply(1, |it| {
+        it.alarm = Some(pb::AlarmRequest { action, ..alarm })
+    });
+    cluster.run_until("a snapshot", |it| !it.snapshots.is_empty());
+}
+
+#[test]
+fn a_rejoin_does_not_make_the_leader_remove_a_stopped_voter() {
+    let mut cluster = Cluster::led_by_first(5);
+    cluster.set_policies(Policies {
+        replace_members_after: Duration::from_secs(4),
+        ..Policies::default()
+    });
+    cluster.nodes.remove(&5);
+    cluster.set_connected(1, 5, false);
+    cluster.run_for(Duration::from_secs(10));
+    let id = cluster.rejoin(4);
+    cluster.partitioned = vec![id];
+    cluster.run_for(Duration::from_secs(2));
+    cluster.partitioned.clear();
+    cluster.run_for(Duration::from_secs(10));
+    assert_eq!(cluster.node(1).conf_state().voters, [1, 2, 3, 5, id]);
+}
+
+#[test]
+fn a_member_waits_for_as_long_as_its_dns_record_is_stale() {
+    let mut cluster = Cluster::led_by_first(3);
+    let waiting = &mut cluster.lose_disk(3);
+    waiting.is_at_address = false;
+    assert!((0..600).all(|_| {
+        cluster
+            .poll(waiting)
+            .starts_with("the leader does not reach")
+    }));
+    waiting.is_at_address = true;
+    cluster.poll_until(waiting, "joined");
+}
+
+#[test]
+fn a_restored_member_keeps_its_data_if_the_old_leader_reaches_it() {
+    let mut cluster = Cluster::led_by_first(3);
+    cluster.put(3, "key", "saved").unwrap();
+    let restored = cluster.restored(3);
+    cluster.put(3, "key", "unwanted").unwrap();
+    cluster.run_steps(10);
+    cluster.start(3, restored);
+    assert_eq!(cluster.wait_for_exit(3), PARTIAL_RESTORE);
+    assert_eq!(cluster.node(3).lost_state(), None);
+}
+
+#[test]
+fn a_first_member_that_bootstrapped_again_stops_and_keeps_any_new_writes() {
+    for has_writes in [false, true] {
+        let mut cluster = Cluster::new(1);
+        for id in 2..=3 {
+            cluster.connect_all();
+            cluster.change_members(1, add(id, false)).unwrap();
+            cluster.join(id);
+            cluster.wait_until_published(id);
+        }
+        cluster.partitioned = vec![1];
+        cluster.disks.insert(1, Disk::default());
+        cluster.start(1, Recovered::fresh(&[member(1)], lease::Config::default()));
+        cluster.run_for(Duration::from_secs(5));
+        if has_writes {
+            cluster.put(1, "key", "value").unwrap();
+        }
+        cluster.partitioned.clear();
+        assert!(cluster.wait_for_exit(1).starts_with("split brain"));
+        let cause = cluster.node(1).lost_state().unwrap();
+        assert_eq!(matches!(cause, Cause::Conflict(_)), has_writes);
+        assert_eq!(cluster.stopped.len(), 1);
+    }
 }

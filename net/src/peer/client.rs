@@ -3,13 +3,15 @@
 //! These requests need only a peer URL. A joining member can therefore make them before it knows
 //! its member ID or has opened any Raft stream.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap};
 use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Body;
 use prost::Message as _;
-use quorate_core::repair::{PeerState, RejoinRequest};
+use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
 use quorate_core::{ClusterId, LeaseId, MemberId, Revision};
 use quorate_proto::{decode, etcdserverpb as pb, leasepb};
 use thiserror::Error;
@@ -29,6 +31,12 @@ pub(crate) const PROMOTE_PATH: &str = "/members/promote/";
 
 /// The path of the rejoin protocol, which etcd lacks.
 pub(crate) const REJOIN_PATH: &str = "/members/rejoin";
+
+/// The path at which a member requests a copy of a damaged value. etcd lacks it too.
+pub(crate) const VALUE_PATH: &str = "/members/value";
+
+/// Hashing can read gigabytes from disk. Callers that know the size of the data set a lower limit.
+const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Error from a request to a peer.
 #[derive(Debug, Error)]
@@ -165,7 +173,9 @@ impl PeerClient {
         headers.insert(&X_CLUSTER_ID, hex(cluster.0));
         let body = Full::from(json::write_hash_request(revision.0));
         let request = request(Method::GET, endpoint.uri("/members/hashkv"), headers, body);
-        let response = call(&self.http, request, RESPONSE_BYTES_MAX).await?.ok()?;
+        let response = call_within(HASH_TIMEOUT, &self.http, request, RESPONSE_BYTES_MAX)
+            .await?
+            .ok()?;
         json::read_hash_response(&response.body).map_err(CallError::malformed)
     }
 
@@ -238,6 +248,24 @@ impl PeerClient {
                 Ok(PeerState::unsupported(cluster, &members))
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Requests the member's copy of the value `id`. The caller must verify the copy.
+    pub async fn copy_value(
+        &self,
+        endpoint: &Endpoint,
+        cluster: ClusterId,
+        id: ValueId,
+    ) -> ValueCopy {
+        let headers = HeaderMap::from_iter([(X_CLUSTER_ID.clone(), hex(cluster.0))]);
+        let body = Full::from(serde_json::to_vec(&id).expect("an ID always serializes"));
+        let request = request(Method::POST, endpoint.uri(VALUE_PATH), headers, body);
+        let response = call(&self.http, request, id.length.max(RESPONSE_BYTES_MAX)).await;
+        match response.and_then(BufferedResponse::ok) {
+            Ok(response) => ValueCopy::Found(response.body),
+            Err(CallError::NotFound(_)) => ValueCopy::Gone,
+            Err(_) => ValueCopy::Unavailable,
         }
     }
 
@@ -319,7 +347,16 @@ pub(crate) async fn call(
     // This timeout covers both dialing and waiting for the response headers. The connector also has
     // its own dial timeout, which is shorter unless the cluster is configured for very high
     // latency.
-    let response = timeout(2 * IO_TIMEOUT, http.request(request))
+    call_within(2 * IO_TIMEOUT, http, request, response_bytes_max).await
+}
+
+async fn call_within(
+    headers_timeout: Duration,
+    http: &HttpClient,
+    request: Request<Full<Bytes>>,
+    response_bytes_max: usize,
+) -> Result<BufferedResponse, CallError> {
+    let response = timeout(headers_timeout, http.request(request))
         .await
         .map_err(|_| CallError::timed_out())?;
     let (parts, body) = response.map_err(CallError::unreachable)?.into_parts();

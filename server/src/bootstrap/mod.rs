@@ -19,14 +19,14 @@
 
 mod discovery;
 mod join;
+pub(crate) mod peer_checks;
 #[cfg(not(madsim))]
 mod prefetch;
 #[cfg(not(madsim))]
 mod srv;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use futures_util::future::join_all;
 use quorate_core::apply::Reconciliation;
 use quorate_core::boundary::Write;
 use quorate_core::checkpoint::MemberRecord;
@@ -40,8 +40,7 @@ use quorate_core::replica::{
 };
 use quorate_core::types::MemberId;
 use quorate_core::wal::{self, Metadata, WalError};
-use quorate_net::peer::{Endpoint, PeerClient, TransportConfig};
-use tokio::time::timeout;
+use quorate_net::peer::TransportConfig;
 use tracing::{info, warn};
 
 pub(crate) use discovery::DiscoveryError;
@@ -52,9 +51,6 @@ use crate::config::{Config, ConfigError, has_duplicate_url, parse_cluster};
 use crate::host::{self, SharedDisk};
 use crate::log::lines;
 use crate::vitals::{Phase, StartupProgress};
-
-/// Timeout for fetching the member list from a peer, the same as in etcd.
-const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The maximum number of top-level keys to log when a migration from etcd drops the data of the v2
 /// API. This many keys are enough to identify the application that wrote the data, and do not flood
@@ -170,8 +166,12 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
     log: wal::Options,
     progress: &StartupProgress,
 ) -> Result<Outcome<D>, BootstrapError> {
-    let auto_rejoin = config.repair().auto_rejoin;
+    // An operator who forces a new cluster wants this member's data, not that of its peers.
+    let auto_rejoin = config.repair().auto_rejoin && !config.force_new_cluster;
     match Journal::load(&mut disk)? {
+        Some(journal) if matches!(journal.cause(), Cause::Conflict(_)) => {
+            return Err(ConfigError(journal.cause().with_remedy()).into());
+        }
         Some(journal) if auto_rejoin => return Ok(Outcome::Rejoin(journal)),
         Some(journal) => {
             return Err(BootstrapError::Config(ConfigError(format!(
@@ -225,6 +225,7 @@ async fn open<D: SharedDisk>(
             log_recovery(config, &existing);
             let member = existing.replica.metadata().member;
             let log = &existing.log;
+            let has_voted = log.hard_state.term > 1;
             let request_ids_start_ms = log.request_ids_begin_ms(member, unix_ms(), host::entropy());
             #[cfg(not(madsim))]
             let prefetched = prefetched
@@ -232,7 +233,13 @@ async fn open<D: SharedDisk>(
                 .expect("a panic in the prefetch thread aborts the process");
             #[cfg(madsim)]
             let prefetched = None;
-            restart(config, existing, prefetched, request_ids_start_ms)
+            let state = restart(config, existing, prefetched, request_ids_start_ms)?;
+            // Only a restore creates data without an election.
+            if !has_voted && !config.force_new_cluster && state.recovered.view().revision().0 > 1 {
+                let (members, own) = (state.recovered.members(), state.replica.metadata());
+                peer_checks::check_restore_is_complete(transport, &members, own).await?;
+            }
+            Ok(state)
         }
     };
     Ok(Outcome::Ready(Box::new(state?)))
@@ -364,7 +371,7 @@ pub(crate) async fn create_cluster<D: Disk + Clone>(
     empty: EmptyDisk<D>,
 ) -> Result<BootstrapState<D>, BootstrapError> {
     let (members, metadata) = initial_members(config).await?;
-    check_not_bootstrapped(transport, &members, metadata).await?;
+    peer_checks::check_not_bootstrapped(transport, &members, metadata).await?;
     let replica = empty.begin(metadata)?;
     let recovered = Recovered::fresh(&members, lease_config(config));
     Ok(BootstrapState::new(recovered, replica))
@@ -394,53 +401,6 @@ async fn initial_members(config: &Config) -> Result<(Vec<MemberRecord>, Metadata
         ..config.clone()
     };
     Ok(discovered.initial_members()?)
-}
-
-/// Fails if a peer reports that this member has run before, or was replaced. A member publishes its
-/// client URLs when it starts, so a peer that lists client URLs for it proves an earlier run. The
-/// member might have voted during that run, so it must not start with an empty WAL.
-async fn check_not_bootstrapped(
-    transport: &TransportConfig,
-    members: &[MemberRecord],
-    metadata: Metadata,
-) -> Result<(), BootstrapError> {
-    let local = metadata.member;
-    let client = PeerClient::new(transport);
-    let others = members.iter().filter(|member| member.id != local);
-    let endpoints: Vec<_> = others
-        .flat_map(|member| &member.peer_urls)
-        .filter_map(|url| Endpoint::parse(url).ok())
-        .collect();
-    // Query all peers concurrently, and ignore any peer that times out. A timeout is not an error,
-    // because a peer that is also still starting has bound its port but does not respond yet.
-    let requests = endpoints
-        .iter()
-        .map(|endpoint| timeout(MEMBER_LIST_TIMEOUT, client.members(endpoint)));
-    let responses = join_all(requests).await;
-    let own_urls = members
-        .iter()
-        .find(|it| it.id == local)
-        .map(|it| &it.peer_urls);
-    for (cluster, known) in responses.into_iter().flatten().flatten() {
-        let has_own_urls = |urls| cluster == metadata.cluster && Some(urls) == own_urls;
-        match known
-            .iter()
-            .find(|it| it.id == local.0 || has_own_urls(&it.peer_urls))
-        {
-            Some(entry) if !entry.client_urls.is_empty() => {
-                return Err(BootstrapError::AlreadyBootstrapped(MemberId(entry.id)));
-            }
-            Some(entry) if entry.id != local.0 => {
-                return Err(BootstrapError::Config(ConfigError(format!(
-                    "the cluster is already running, and this member was added to it as {:x}; \
-                     start it with --initial-cluster-state=existing or --auto-rejoin",
-                    entry.id
-                ))));
-            }
-            _ => {}
-        }
-    }
-    Ok(())
 }
 
 fn unix_ms() -> u64 {

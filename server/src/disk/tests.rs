@@ -467,7 +467,7 @@ fn corrupt_file_backed_value_fails_the_hash_and_panics_its_reader() {
     assert_eq!(damage.offset, at.map(|at| at as u64));
     let hashed = view.hash_kv(quorate_core::Revision(0));
     assert_eq!(
-        hashed.map_err(|it| it.message() == damage.to_string()),
+        hashed.map_err(|it| it.message().ends_with(&damage.to_string())),
         Err(true)
     );
     view.get(b"key");

@@ -16,7 +16,7 @@ use super::incremental_sync::IncrementalSyncDisk;
 use crate::host::{SharedDisk, Worker};
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
-use crate::state::{CheckpointInfo, Finding, ServerState};
+use crate::state::{CheckpointInfo, ServerState};
 
 /// A job for the checkpoint thread. Jobs run in order, so a `Work::Send` job sends the most
 /// recently written checkpoint.
@@ -80,7 +80,7 @@ impl<D: SharedDisk> Checkpointer<D> {
             inbox.push(Input::SnapshotSent { to, done });
         };
         if let Err(damage) = replica::verify_checkpoint(&mut self.disk) {
-            self.state.repair.findings.push(Finding::File(damage));
+            self.state.repair.findings.push(damage);
             return on_sent(false);
         }
         match replica::snapshot_to_send(&mut self.disk, &mut message) {

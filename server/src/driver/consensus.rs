@@ -169,6 +169,9 @@ impl Consensus {
         repair::run_commands(&mut self.node, now, &self.state);
         let mut outputs = std::mem::take(&mut self.outputs);
         self.node.flush(&mut outputs);
+        self.state
+            .repair
+            .fetch_values(self.node.take_value_queries());
         repair::report_damage(&self.node, &mut self.damage, &self.state);
         self.apply_token_changes(&mut outputs);
         self.publish();

@@ -15,6 +15,7 @@ pub(super) fn run_commands(node: &mut Node, now: Time, state: &ServerState) {
     for command in state.repair.take_commands() {
         match command {
             Command::Repair(damage) => node.on_damage(damage),
+            Command::ValueCopies(id, copies) => node.on_value_copies(id, &copies),
             Command::Rejoin {
                 request,
                 is_at_address,
@@ -33,11 +34,14 @@ pub(super) fn run_commands(node: &mut Node, now: Time, state: &ServerState) {
 
 /// Logs the damage that the node has learned of or repaired since it was `known`.
 pub(super) fn report_damage(node: &Node, known: &mut Vec<FileDamage>, state: &ServerState) {
+    let vitals = &state.metrics.vitals.repair;
+    vitals
+        .has_damaged_value
+        .store(node.damaged_values() > 0, Relaxed);
     let current = node.damage();
     if current == known.as_slice() {
         return;
     }
-    let vitals = &state.metrics.vitals.repair;
     for damage in current.iter().filter(|it| !known.contains(it)) {
         warn!(
             path = damage.path,

@@ -21,7 +21,7 @@ use crate::host::{self, SharedDisk, Worker};
 use crate::log::lines;
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
-use crate::state::{Finding, ServerState};
+use crate::state::ServerState;
 
 /// An fsync that takes longer than this is logged.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
@@ -164,7 +164,7 @@ impl<D: SharedDisk> WalWriter<D> {
 
 fn report_damage<D: SharedDisk>(replica: &mut Replica<D>, state: &ServerState) {
     for damage in replica.take_damage() {
-        state.repair.findings.push(Finding::File(damage));
+        state.repair.findings.push(damage);
     }
 }
 

@@ -27,13 +27,18 @@ impl Check {
         }
     }
 
-    async fn run(self, gauges: &Gauges, member: &impl Member) -> Result<(), String> {
+    fn run(
+        self,
+        gauges: &Gauges,
+        member: &impl Member,
+        read: &Result<(), String>,
+    ) -> Result<(), String> {
         match self {
             Self::DataCorruption if gauges.alarms.iter().any(|(_, alarm)| *alarm == "CORRUPT") => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
-            Self::NonLearner if gauges.is_learner => Err("not supported for learner".to_owned()),
-            Self::LinearizableRead => member.linearizable_read().await,
+            Self::NonLearner if !member.is_voter() => Err("not supported for learner".to_owned()),
+            Self::LinearizableRead => read.clone(),
             // `DataCorruption` and `NonLearner` reach this arm only if they passed the conditions
             // above. `SerializableRead` always passes, because a serializable read of the in-memory
             // store cannot fail.
@@ -106,13 +111,19 @@ pub(super) async fn check(
             "some health checks cannot be excluded"
         );
     }
-    let gauges = member.gauges();
     let mut report = String::new();
     let mut failed = false;
     let is_included = |check: &&Check| !excluded.iter().any(|name| name == check.name());
-    for check in checks.checks.iter().filter(is_included) {
+    let included = || checks.checks.iter().filter(is_included);
+    // The read comes first, so that the other checks see a member that has caught up.
+    let read = match included().any(|it| matches!(it, Check::LinearizableRead)) {
+        true => member.linearizable_read().await,
+        false => Ok(()),
+    };
+    let gauges = member.gauges();
+    for check in included() {
         let name = check.name();
-        let result = check.run(&gauges, member).await;
+        let result = check.run(&gauges, member, &read);
         metrics.record_health_check(checks.kind, name, result.is_ok());
         match result {
             Ok(()) => report.push_str(&format!("[+]{name} ok\n")),

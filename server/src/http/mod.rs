@@ -46,6 +46,12 @@ pub trait Member {
     /// Returns the current values of the member's gauges.
     fn gauges(&self) -> Gauges;
 
+    /// Returns whether the member knows that it is a voter. A new member does not know its role
+    /// until it has applied its own addition.
+    fn is_voter(&self) -> bool {
+        !self.gauges().is_learner
+    }
+
     /// Waits until a local read would see everything committed before this call (ReadIndex). On
     /// failure, returns the error message to show to the client.
     fn linearizable_read(&self) -> impl Future<Output = Result<(), String>>;

@@ -17,9 +17,11 @@ mod startup_server;
 
 use std::sync::Arc;
 
+use quorate_core::checkpoint::MemberRecord;
 use quorate_core::node::REMOVED;
 use quorate_core::rejoin::Journal;
-use quorate_core::repair::REMEDY;
+use quorate_core::repair::{Cause, PARTIAL_RESTORE};
+use quorate_core::types::{MemberId, Term};
 use quorate_core::wal;
 use quorate_net::peer::TransportConfig;
 use quorate_net::rt::JoinSet;
@@ -147,7 +149,7 @@ async fn run_on<D: SharedDisk>(
             }
             if let Some(cause) = failed.divergence {
                 Journal::condemn(&mut disk, cause.clone()).map_err(BootstrapError::from)?;
-                return Err(StartError::Stopped(format!("{cause}. {REMEDY}")));
+                return Err(StartError::Stopped(cause.with_remedy()));
             }
             // If one diverged peer could keep this member down, no quorum would ever outvote it.
             warn!("no quorum outvotes this member; starting, and raising a CORRUPT alarm");
@@ -166,7 +168,7 @@ async fn run_on<D: SharedDisk>(
         disk.clone(),
         initial_state,
         PeerNetwork {
-            transport,
+            transport: transport.clone(),
             listeners: listeners.peers,
             connections_max: listeners.peer_connections_max,
         },
@@ -238,15 +240,43 @@ async fn run_on<D: SharedDisk>(
         spans.close();
     }
     lines::closed(config);
-    if let Some(cause) = state
-        .repair
-        .lost_state
-        .get()
-        .filter(|_| config.repair().auto_rejoin)
-    {
-        Journal::condemn(&mut disk, cause.clone()).map_err(BootstrapError::from)?;
+    let auto_rejoin = config.repair().auto_rejoin;
+    let mut lost_state = state.repair.lost_state.get().cloned();
+    if auto_rejoin && !is_signaled && failure.is_none() {
+        lost_state = cause_of_removal(&transport, &state).await?;
+        failure = lost_state
+            .as_ref()
+            .map(|cause| StartError::Stopped(cause.with_remedy()));
+    }
+    // Without the journal, a member in conflict would accept more writes after each restart.
+    if let Some(cause) = lost_state.filter(|it| auto_rejoin || matches!(it, Cause::Conflict(_))) {
+        Journal::condemn(&mut disk, cause).map_err(BootstrapError::from)?;
     }
     failure.map_or(Ok(()), Err)
+}
+
+/// Returns the reason to rejoin for a member that has learned of its removal, if there is one.
+async fn cause_of_removal(
+    transport: &TransportConfig,
+    state: &ServerState,
+) -> Result<Option<Cause>, StartError> {
+    let status = state.status().clone();
+    let members = status.members.iter().map(|it| MemberRecord {
+        id: MemberId(it.id),
+        peer_urls: it.peer_urls.clone(),
+        ..MemberRecord::default()
+    });
+    let own = wal::Metadata {
+        member: state.member,
+        cluster: state.cluster,
+    };
+    let members: Vec<_> = members.collect();
+    let cause = bootstrap::peer_checks::find_successor(transport, &members, own).await;
+    // A restore with the original token brings back the original IDs.
+    if cause.is_some() && status.last.1 == Term(1) && status.revision.0 > 1 {
+        return Err(StartError::Stopped(PARTIAL_RESTORE.to_owned()));
+    }
+    Ok(cause)
 }
 
 /// Recovers the member, bootstraps it, or lets it rejoin its cluster.

@@ -72,8 +72,11 @@ pub(super) async fn rejoin<D: Disk + Clone>(
             }
             Step::SetAside(reason) => {
                 warn!(reason, "preparing to join the cluster without data");
-                keep_old_files_if_they_fit(config, &mut disk, &log)
-                    .map_err(BootstrapError::from)?;
+                // The quorum that outvoted this member could consist of copies of one wrong member.
+                if !matches!(cause, Cause::Diverged(_)) {
+                    keep_old_files_if_they_fit(config, &mut disk, &log)
+                        .map_err(BootstrapError::from)?;
+                }
             }
             step => break step,
         }

@@ -18,11 +18,13 @@ use futures_util::stream::{Stream, StreamExt as _};
 use http::Response;
 use http_body::Frame;
 use prost::Message as _;
-use quorate_core::mvcc::{Canceled, Listing, StreamedListing};
+use quorate_core::error::RequestError;
+use quorate_core::mvcc::{Listing, StreamedListing};
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::OrStatus as _;
 use super::framing::{prefix, trailers};
 use super::leader_watch::ResponseStream;
 use crate::event_loop::EventLoop;
@@ -50,11 +52,11 @@ pub(super) struct LazyRangeResponse {
 
 impl LazyRangeResponse {
     /// Reads all rows and builds the complete protobuf message.
-    pub(super) fn materialize(self) -> pb::RangeResponse {
-        pb::RangeResponse {
+    pub(super) fn materialize(self) -> Result<pb::RangeResponse, RequestError> {
+        Ok(pb::RangeResponse {
             header: self.header,
-            ..self.rows.into_response()
-        }
+            ..self.rows.try_into_response()?
+        })
     }
 }
 
@@ -106,20 +108,21 @@ impl MessageEncoder {
     }
 
     /// Encodes the next chunk, or returns `None` once the message is complete.
-    fn next_chunk(&mut self) -> Result<Option<Bytes>, Canceled> {
-        self.rows.with_rows(|rows| {
+    fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+        let chunk = self.rows.with_rows(|rows| {
             if self.head.is_empty() && rows.is_empty() && self.tail.is_empty() {
-                return None;
+                return Ok(None);
             }
             let remaining = self.head.len() + rows.encoded_len() + self.tail.len();
             let mut chunk = Vec::with_capacity(remaining.min(CHUNK_BYTES + LAST_ROW_BYTES));
             chunk.append(&mut self.head);
-            rows.write(&mut chunk, CHUNK_BYTES);
+            rows.try_write(&mut chunk, CHUNK_BYTES).or_status()?;
             if rows.is_empty() {
                 chunk.append(&mut self.tail);
             }
-            Some(chunk.into())
-        })
+            Ok(Some(chunk.into()))
+        });
+        chunk.map_err(|canceled| Status::unavailable(format!("quorate: {canceled}")))?
     }
 }
 
@@ -208,9 +211,8 @@ impl http_body::Body for IncrementalBody {
                         return Poll::Ready(Some(Ok(Frame::data(chunk))));
                     }
                     Ok(None) => this.current = None,
-                    Err(canceled) => {
+                    Err(failure) => {
                         (this.current, this.messages) = (None, None);
-                        let failure = Status::unavailable(format!("quorate: {canceled}"));
                         return Poll::Ready(Some(Ok(Frame::trailers(trailers(Some(&failure))))));
                     }
                 }

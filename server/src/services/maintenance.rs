@@ -18,7 +18,6 @@ use crate::config::ETCD_VERSION;
 use crate::corruption_check;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
-use crate::state::Finding;
 use crate::state::{ServerState, is_v38_client};
 
 #[async_trait]
@@ -142,7 +141,6 @@ async fn hash_data(event_loop: &EventLoop) -> Result<(u32, Revision), Status> {
             Ok(Ok(hash)) => return Ok((hash, revision)),
             Ok(Err(CheckpointError::Superseded)) => {}
             Ok(Err(error)) => {
-                event_loop.state().repair.findings.push(Finding::FailedHash);
                 return Err(Status::internal(format!(
                     "quorate: cannot hash the data: {error}"
                 )));

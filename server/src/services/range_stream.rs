@@ -56,7 +56,7 @@ pub(super) fn materialize(
     chunks: ResponseStream<LazyRangeResponse>,
 ) -> ResponseStream<pb::RangeStreamResponse> {
     Box::pin(chunks.and_then(|chunk| async {
-        let response = kv::run_blocking(move || Ok(chunk.materialize())).await?;
+        let response = kv::run_blocking(move || chunk.materialize()).await?;
         Ok(pb::RangeStreamResponse {
             range_response: Some(response),
         })

@@ -16,7 +16,7 @@ use std::time::Instant;
 use futures_util::Stream;
 use quorate_core::auth::permit_watch;
 use quorate_core::error::RequestError;
-use quorate_core::watch::StreamId;
+use quorate_core::watch::{StreamId, is_canceled_by_damage};
 use quorate_net::grpc::etcdserverpb::watch_server;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -213,6 +213,10 @@ impl Stream for WatchSession {
         let Some(response) = self.next_response(context) else {
             return Poll::Pending;
         };
+        // Clients resume the watches of a broken stream, but not a canceled watch.
+        if is_canceled_by_damage(&response) && self.caller.state().status().members.len() > 1 {
+            return Poll::Ready(Some(Err(Status::unavailable(response.cancel_reason))));
+        }
         self.spans.on_response(&response);
         Poll::Ready(Some(Ok(response)))
     }

@@ -23,8 +23,8 @@ use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::headers::{is_v38_client, with_client_version};
 pub use self::limits::Limits;
+pub(crate) use self::repair::Command;
 use self::repair::RepairChannels;
-pub(crate) use self::repair::{Command, Finding};
 use self::transfers::{SnapshotStream, Transfers};
 pub use self::watch_counts::WatchCounts;
 pub(crate) use self::watch_counts::WatchGauges;

@@ -20,7 +20,7 @@ pub(crate) struct Repair {
     /// The number of damaged files that local repair has yet to replace.
     pub(crate) damaged_files: AtomicU64,
     pub(crate) repaired_files: AtomicU64,
-    /// Whether the member keeps running with a damaged value, because it has no other copy.
+    /// Whether the member has a damaged value that no peer has supplied yet.
     pub(crate) has_damaged_value: AtomicBool,
     pub(crate) scrubbed_bytes: AtomicU64,
     pub(crate) scrub_passes: AtomicU64,

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
-use quorate_testkit::{Member, assert_contains, requests, wait_until};
+use quorate_testkit::{Cluster, Member, Signal, requests, wait_until};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -13,6 +13,13 @@ use crate::slow_readers::wait_for_maps;
 /// them all on the heap and must serve some from a file.
 const VALUES: u64 = 70;
 const VALUE_BYTES: usize = 1_000_000;
+
+/// Inverts a byte of a value in a checkpoint, which holds the values in order.
+fn flip(file: &File, number: u64) {
+    let (offset, mut byte) = ((2 * number + 1) * VALUE_BYTES as u64 / 2, [0]);
+    file.read_exact_at(&mut byte, offset).unwrap();
+    file.write_all_at(&[!byte[0]], offset).unwrap();
+}
 
 #[tokio::test]
 async fn incompressible_values_are_served_from_mapped_files() {
@@ -36,9 +43,9 @@ async fn incompressible_values_are_served_from_mapped_files() {
 }
 
 #[tokio::test]
-async fn reading_a_damaged_value_stops_the_member_with_a_remedy() {
+async fn a_damaged_value_fails_only_its_read() {
     let flags = ["--unsafe-no-fsync", "--scrub-interval=0"];
-    let mut member = Member::single().with_args(&flags).started();
+    let member = Member::single().with_args(&flags).started();
     let mut value = vec![0_u8; VALUE_BYTES];
     SmallRng::seed_from_u64(1).fill(&mut value[..]);
     for number in 0..50 {
@@ -47,26 +54,49 @@ async fn reading_a_damaged_value_stops_the_member_with_a_remedy() {
     member.defragment().await;
     let path = member.data_dir.join("member/snap/db");
     let file = File::options().read(true).write(true).open(path).unwrap();
-    // The checkpoint holds the values in order, with little in between.
-    let flip = |number: u64| {
-        let (offset, mut byte) = ((2 * number + 1) * VALUE_BYTES as u64 / 2, [0]);
-        file.read_exact_at(&mut byte, offset).unwrap();
-        file.write_all_at(&[!byte[0]], offset).unwrap();
-    };
     // The oldest values move to the file in the background, except for one that is flipped just
     // then. A value that is still in memory must read correctly.
     let mut numbers = (0..8).cycle();
     wait_until("the member reads a value from the file", async || {
         let number = numbers.next().unwrap();
-        flip(number);
+        flip(&file, number);
         let read = member.kv().range(requests::get(&number.to_string())).await;
-        flip(number);
+        flip(&file, number);
         read.map(|it| assert!(it.into_inner().kvs[0].value == value))
             .is_err()
     })
     .await;
-    let (status, log) = member.wait_exit();
-    assert_eq!(status.code(), Some(1), "{log}");
-    assert_contains(&log, "member/snap/db is damaged at offset");
-    assert_contains(&log, "restore a backup");
+    member.wait_for_log("member/snap/db is damaged at offset");
+    member.put("other", "value").await;
+}
+
+#[tokio::test]
+async fn a_member_that_the_quorum_needs_fetches_damaged_values_despite_a_frozen_peer() {
+    let flags = ["--unsafe-no-fsync", "--scrub-interval=0"];
+    let mut members = Cluster::temporary(3).with_args(&flags).started();
+    let mut value = vec![0_u8; VALUE_BYTES];
+    SmallRng::seed_from_u64(1).fill(&mut value[..]);
+    for number in 0..45 {
+        members[0].put(&number.to_string(), &value).await;
+    }
+    let leader = members.leader().await;
+    members[(leader + 1) % 3].signal(Signal::STOP);
+    let member = &members[(leader + 2) % 3];
+    assert!(member.has_key("44").await);
+    member.defragment().await;
+    // The oldest values move to the file in the background. Until one has, undo the damage.
+    let path = member.data_dir.join("member/snap/db");
+    let file = File::options().read(true).write(true).open(path).unwrap();
+    let mut numbers = (0..8).cycle();
+    wait_until("the member reads a value from the file", async || {
+        let number = numbers.next().unwrap();
+        flip(&file, number);
+        let read = member.kv().range(requests::get(&number.to_string())).await;
+        read.map(|_| flip(&file, number)).is_err()
+    })
+    .await;
+    member.wait_for_log("repaired a damaged file");
+    let revision = member.put("other", "value").await;
+    let expected = members[leader].hash_kv(revision).await;
+    assert_eq!(member.hash_kv(revision).await, expected);
 }

@@ -56,6 +56,7 @@ async fn wait_for_rejoin(member: &Member) -> u64 {
     assert_eq!(member.get("key").await.unwrap(), "value");
     let listed = member.member_list().await;
     assert_eq!(listed.iter().filter(|it| !it.is_learner).count(), 3);
+    assert!(!member.has_logged("was copied"));
     member.id().await
 }
 
@@ -154,8 +155,10 @@ async fn second_process_does_not_evict_a_member_even_if_it_is_paused() {
         .with_flag("--initial-advertise-peer-urls", &members[original].peer_url);
     second.initial_cluster = members[original].initial_cluster.clone();
     members[original].signal(Signal::STOP);
-    second.assert_start_fails("If another process runs as");
+    second.launch();
+    second.wait_for_log("If another process runs as");
     members[original].signal(Signal::CONT);
+    assert_contains(&second.wait_exit().1, "This member cannot rejoin");
     assert!(
         members[original]
             .member_list()
@@ -279,4 +282,44 @@ async fn scrubber_repairs_the_checkpoint_of_a_running_member() {
     member.kill();
     member.start();
     assert!(member.has_key("key").await);
+}
+
+#[tokio::test]
+async fn member_rejoins_once_more_when_its_old_volume_is_back() {
+    let mut members = cluster(FLAG).await;
+    let member = &mut members[2];
+    let volume = member.data_dir.with_extension("volume");
+    member.terminate();
+    std::fs::rename(&member.data_dir, &volume).unwrap();
+    member.launch();
+    let interim = wait_for_rejoin(member).await;
+    lose_disk(member);
+    std::fs::rename(volume, &member.data_dir).unwrap();
+    member.launch();
+    assert_ne!(wait_for_rejoin(member).await, interim);
+}
+
+async fn assert_damaged_member_avoids_new_cluster(flags: &[&str]) {
+    let mut members = cluster(&[]).await;
+    members[2].put("marked", "some marker").await;
+    members[2].terminate();
+    let mut file = std::fs::read(checkpoint(&members[2])).unwrap();
+    let offset = file.windows(6).position(|it| it == b"marker").unwrap();
+    file[offset] ^= 1;
+    std::fs::write(checkpoint(&members[2]), file).unwrap();
+    members[..2].iter_mut().for_each(lose_disk);
+    for member in &mut members[..2] {
+        member.args.extend(flags.iter().map(ToString::to_string));
+        member.launch();
+    }
+    members[2].args.push(FLAG[0].to_owned());
+    members[2].launch();
+    members[2].wait_for_log("its peers run another cluster");
+    assert!(checkpoint(&members[2]).exists());
+}
+
+#[tokio::test]
+async fn damaged_member_does_not_join_a_new_cluster_with_any_token() {
+    assert_damaged_member_avoids_new_cluster(&[]).await;
+    assert_damaged_member_avoids_new_cluster(&["--initial-cluster-token=other"]).await;
 }

@@ -77,3 +77,23 @@ fn member_without_a_quorum_is_live_but_not_ready() {
     member.wait_for_log(r#""msg":"started""#);
     assert_eq!(http::get(&metrics, "/readyz").status, 200);
 }
+
+#[tokio::test]
+async fn new_learner_is_not_ready_before_it_knows_its_role() {
+    let metrics = free_address();
+    let mut members = Cluster::temporary(2).started();
+    let mut learner = Member::temporary(2)
+        .joining(&members)
+        .with_flag("--listen-metrics-urls", format!("http://{metrics}"));
+    members[0].add_member(&learner, true).await;
+    // Without a leader, nobody sends the learner the entry that added it.
+    assert!(!members[1].has_key("key").await);
+    let leader = members.leader().await;
+    members[leader].kill();
+    learner.launch();
+    learner.wait_for_log("serving metrics");
+    assert_contains(
+        &http::get(&metrics, "/readyz/non_learner").text,
+        "not supported for learner",
+    );
+}

@@ -61,7 +61,10 @@ pub fn check_attached(
     response: &pb::LeaseTimeToLiveResponse,
     view: &View,
 ) -> Result<(), Violation> {
-    let stored = view.range(&everything()).map_or(Vec::new(), |all| all.kvs);
+    let stored = match view.range(&everything()) {
+        Err(error) if error.is_damaged_value() => return Ok(()),
+        read => read.map_or(Vec::new(), |all| all.kvs),
+    };
     let attached = stored.into_iter().filter(|kv| kv.lease == response.id);
     let expected: BTreeSet<_> = attached.map(|kv| kv.key).collect();
     let keys: BTreeSet<_> = response.keys.iter().cloned().collect();

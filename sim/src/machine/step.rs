@@ -84,7 +84,7 @@ impl<S, E> Machine<S, E> {
         process.next_step_ns.take_if(|at| *at <= now_ns)?;
         process.applied_before = process.node.applied().0;
         process.was_leader = process.node.is_leader();
-        let damaged_value = process.damage_search.step(now, &mut process.node).err();
+        process.damage_search.step(now, &mut process.node);
         process.batch_proposals(now);
         if process.inbox.is_empty() || process.node.deadline() <= now {
             process.node.handle(now, Input::Wake);
@@ -95,7 +95,6 @@ impl<S, E> Machine<S, E> {
         }
         let mut outputs = std::mem::take(&mut process.outputs);
         process.node.flush(&mut outputs);
-        outputs.extend(damaged_value.map(|damage| Output::Stop(damage.with_remedy())));
         process.node.check();
         process.node.take_applied().for_each(drop);
         // This step may have completed enough proposals to release the held ones.

@@ -305,7 +305,7 @@ impl World {
         let Err(RequestError::Other(error)) = hashed else {
             return Ok(());
         };
-        let has_bit_rot = self.faults.member_with_bit_rot(&self.machines) == Some(member);
+        let has_bit_rot = self.has_bit_rot(member);
         self.checks.expect("state.content", has_bit_rot, || {
             format!(
                 "{} cannot hash its intact data: {error}",

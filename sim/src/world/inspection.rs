@@ -38,7 +38,7 @@ impl World {
     /// Returns whether the member's memory must match the reference model, because no injected
     /// fault has corrupted its data.
     pub(crate) fn must_match_model(&self, member: MemberId) -> bool {
-        let has_bit_rot = self.faults.member_with_bit_rot(&self.machines) == Some(member);
+        let has_bit_rot = self.has_bit_rot(member);
         !has_bit_rot && !self.checks.corruption.is_altered(member)
     }
 

@@ -222,7 +222,7 @@ impl World {
             return Ok(());
         }
         self.checks.inspect_checkpoint(member, machine)?;
-        let has_bit_rot = self.faults.member_with_bit_rot(&self.machines) == Some(member);
+        let has_bit_rot = self.has_bit_rot(member);
         match &machine.process {
             Some(process) if !has_bit_rot => {
                 self.checks.inspect_memory(process, &self.workload.watchers)
@@ -271,10 +271,10 @@ impl World {
         }
         self.observe_event(&event);
         let source = event.member();
-        let continues = match self.faults.member_with_bit_rot(&self.machines) {
-            Some(member) => self.handle_with_bit_rot(member, event),
-            None => self.handle(event),
-        }?;
+        if matches!(event, Event::Heal) {
+            self.crash_members_with_damaged_values();
+        }
+        let continues = self.handle(event)?;
         self.after_step(source);
         Ok(continues)
     }

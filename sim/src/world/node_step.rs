@@ -62,9 +62,10 @@ impl World {
             self.trace_policy_decision(member, decision.step);
         }
         self.observe_damage(member)?;
-        if let Some(Output::Stop(reason)) = outputs.last()
+        self.fetch_values(member);
+        if let Some(Output::Stop(reason)) = outputs.iter().find(|it| matches!(it, Output::Stop(_)))
             && is_damage_report(reason)
-            && self.faults.member_with_bit_rot(&self.machines) == Some(member)
+            && self.machines.process(member).awaits_values()
         {
             self.count("stopped by damage");
             self.exit_on_corruption(member, reason);
@@ -117,7 +118,7 @@ impl World {
             checks.coverage.mark("run with changes under faults");
         }
         checks.on_progress(machines, member, before)?;
-        let has_bit_rot = self.faults.member_with_bit_rot(machines) == Some(member);
+        let has_bit_rot = machine.process().damage_search.has_bit_rot;
         self.recorder.trace_step(member, position, outputs.len());
         self.recorder
             .node_step(machine, checks, before, has_bit_rot);

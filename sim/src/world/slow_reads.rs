@@ -79,10 +79,13 @@ impl SlowRead {
         let (rows, end) = self.rows.as_mut().expect("a message is being sent");
         let limit = self.received.len() + bytes;
         let is_sent = rows.with_rows(|rows| {
-            rows.write(&mut self.received, limit);
-            rows.is_empty()
+            rows.try_write(&mut self.received, limit)?;
+            Ok(rows.is_empty())
         });
-        if !is_sent.map_err(|_| Failure::Canceled)? {
+        if !is_sent
+            .map_err(|_| Failure::Canceled)?
+            .map_err(Failure::Error)?
+        {
             rows.track(view);
             return Ok(false);
         }
@@ -159,8 +162,9 @@ impl World {
             };
             // The server decodes a whole response at once for a client that wants compression.
             if !is_in_order(&request) && view.has_out_of_line_values() {
-                read.received = rows.into_response().encode_to_vec();
-                return self.end_slow_read(member, &read, Ok(()));
+                let decoded = rows.try_into_response().map_err(Failure::Error);
+                let result = decoded.map(|it| read.received = it.encode_to_vec());
+                return self.end_slow_read(member, &read, result);
             }
             read.begin_message(Some(rows.header()), rows);
         }
@@ -207,6 +211,7 @@ impl World {
                 Err(error) => Some(error.to_string()),
             },
             Err(Failure::Error(RequestError::Compacted)) if is_compacted => None,
+            Err(Failure::Error(error)) if process.is_excused(&error) => None,
             Err(Failure::Error(error)) => Some(format!("it failed with {}", show::error(&error))),
             Err(Failure::Canceled) if is_compacted && has_stalled => None,
             Err(Failure::Canceled) => Some("it was canceled without cause".to_owned()),

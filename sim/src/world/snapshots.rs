@@ -225,6 +225,11 @@ impl World {
                 self.count("backup ended by a snapshot");
                 return Ok(());
             }
+            Err(CheckpointError::Disk(error))
+                if error.operation == "read" && self.has_bit_rot(member) =>
+            {
+                return Ok(());
+            }
             Err(error) => {
                 let detail = format!(
                     "a backup from {} failed before it was complete, at index {index}: {error}",

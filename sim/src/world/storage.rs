@@ -94,6 +94,9 @@ impl World {
             machine.checkpoints += 1;
             machine.checkpoint_index = index;
             self.checks.on_checkpoint(member, &machine.disk, index)?;
+            if !machine.process().node.damage().is_empty() {
+                self.count("disk repaired");
+            }
             self.count("checkpoint written");
         } else {
             self.count("checkpoint failed");

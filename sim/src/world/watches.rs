@@ -2,7 +2,7 @@
 //! responses.
 
 use quorate_core::types::MemberId;
-use quorate_core::watch::StreamId;
+use quorate_core::watch::{StreamId, is_canceled_by_damage};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
@@ -91,6 +91,11 @@ impl World {
                 self.maybe_churn_watcher(member, number);
                 return Ok(());
             };
+            // The server ends the stream, and the client resumes its watches.
+            if is_canceled_by_damage(&response) && process.awaits_values() {
+                self.reconnect(member, stream, number);
+                return Ok(());
+            }
             self.recorder.watch_response(member, number, &response);
             watcher.events += response.events.len() as u64;
             if self.checks.corruption.any_altered() {

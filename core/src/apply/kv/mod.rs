@@ -39,11 +39,19 @@ pub fn put(
     lessor: &mut Lessor,
     request: &pb::PutRequest,
 ) -> Result<pb::PutResponse, RequestError> {
-    operations::check_put(store, lessor, request)?;
-    let (mut txn, mut budget) = (store.begin(), Budget::UNLIMITED);
-    let response = operations::put_in_txn(&mut txn, lessor, request, &mut budget);
-    txn.end();
-    Ok(response)
+    in_one_step(lessor, ResponseMode::Wanted, |step| {
+        poll_put(store, step, request)
+    })
+}
+
+/// Applies a put, unless it has to wait for a damaged value.
+pub(crate) fn poll_put(
+    store: &mut Store,
+    step: &mut Step<'_>,
+    request: &pb::PutRequest,
+) -> Poll<Result<pb::PutResponse, RequestError>> {
+    operations::check_put(store, step.lessor, request)?;
+    operations::put_in_txn(&mut store.begin(), step, request)
 }
 
 /// Applies a `DeleteRange` request.

@@ -37,12 +37,29 @@ pub(crate) struct Progress {
     /// The result of reading the keys that the current delete removes, once that read is complete.
     prev_kvs: Option<Vec<KeyValue>>,
     delete: PausedDelete,
+    /// Whether the last step paused because it needs a damaged value.
+    pub(crate) is_stalled: bool,
+}
+
+impl Progress {
+    /// Pauses the request if `read` has failed on a damaged value, and so lets a later step repeat
+    /// the read. Failing instead would fork the data, because the other members apply the request.
+    pub(super) fn stall_on_damage<T>(
+        &mut self,
+        read: Result<T, RequestError>,
+    ) -> Poll<Result<T, RequestError>> {
+        self.is_stalled = read.as_ref().is_err_and(RequestError::is_damaged_value);
+        match self.is_stalled {
+            true => Poll::Pending,
+            false => Poll::Ready(read),
+        }
+    }
 }
 
 /// One step of applying a request. It ends when the request is complete or `budget` is spent.
 pub(crate) struct Step<'a> {
     pub(crate) lessor: &'a mut Lessor,
-    /// Must be the same in all steps of a request.
+    /// May change between two steps only to `Unwanted`.
     pub(crate) mode: ResponseMode,
     pub(crate) progress: &'a mut Progress,
     pub(crate) budget: &'a mut Budget,
@@ -76,7 +93,8 @@ impl Step<'_> {
                 range_end: request.range_end.clone(),
                 ..pb::RangeRequest::default()
             };
-            let response = ready!(txn.poll_range(&range, &mut progress.range, budget))?;
+            let read = ready!(txn.poll_range(&range, &mut progress.range, budget));
+            let response = ready!(progress.stall_on_damage(read))?;
             progress.prev_kvs = Some(response.kvs);
         }
         let (key, end, paused) = (&request.key, &request.range_end, &mut progress.delete);
@@ -139,16 +157,20 @@ pub(super) fn check_put(
     Ok(())
 }
 
-/// Executes a put. Only reading the previous value is charged to `budget`, because the size of the
-/// request already limits the rest of the work.
+/// Executes a put. Only reading the previous value is charged to the budget, because the size of
+/// the request already limits the rest of the work.
 pub(super) fn put_in_txn(
     txn: &mut WriteTxn<'_>,
-    lessor: &mut Lessor,
+    step: &mut Step<'_>,
     request: &pb::PutRequest,
-    budget: &mut Budget,
-) -> pb::PutResponse {
-    let needs_previous = request.ignore_value || request.ignore_lease || request.prev_kv;
-    let previous = needs_previous.then(|| txn.get(&request.key)).flatten();
+) -> Poll<Result<pb::PutResponse, RequestError>> {
+    let (lessor, budget) = (&mut *step.lessor, &mut *step.budget);
+    let mut previous = None;
+    if request.ignore_value || request.ignore_lease || request.prev_kv {
+        let is_returned = request.prev_kv && step.mode == ResponseMode::Wanted;
+        let read = txn.try_get(&request.key, request.ignore_value || is_returned);
+        previous = ready!(step.progress.stall_on_damage(read))?;
+    }
     // `ignore_value` and `ignore_lease` require the key to exist, but `previous` can still be
     // `None`: an earlier operation in the transaction may have deleted the key after the request
     // was validated. etcd crashes in that case. Quorate uses an empty value or no lease.
@@ -177,10 +199,10 @@ pub(super) fn put_in_txn(
     if lease.0 != 0 {
         lessor.attach(lease, &request.key);
     }
-    pb::PutResponse {
+    Poll::Ready(Ok(pb::PutResponse {
         header: Some(header(txn.revision().0)),
         prev_kv: previous.filter(|_| request.prev_kv),
-    }
+    }))
 }
 
 fn detach(lessor: &mut Lessor, lease: LeaseId, key: &[u8]) {

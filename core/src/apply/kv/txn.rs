@@ -22,7 +22,7 @@ pub(crate) fn poll_txn(
     request: &pb::TxnRequest,
 ) -> Poll<Result<pb::TxnResponse, RequestError>> {
     let (progress, budget) = (&mut *step.progress, &mut *step.budget);
-    let branch = ready!(choose_branch(store, request, progress, &mut 0, budget));
+    let branch = ready!(choose_branch(store, request, progress, &mut 0, budget))?;
     failpoint!(let branch = hook storage::skip_ranges(branch, step.mode));
     if step.progress.responses.is_empty() {
         check_branch(store, step.lessor, &branch)?;
@@ -55,11 +55,12 @@ fn choose_branch<'a>(
     progress: &mut Progress,
     passed: &mut usize,
     budget: &mut Budget,
-) -> Poll<Branch<'a>> {
+) -> Poll<Result<Branch<'a>, RequestError>> {
     let mut succeeded = true;
     for compare in &request.compare {
         if *passed == progress.compared.len() {
-            let holds = ready!(store.poll_compare(compare, &mut progress.compare, budget));
+            let read = ready!(store.poll_compare(compare, &mut progress.compare, budget));
+            let holds = ready!(progress.stall_on_damage(read))?;
             progress.compared.push(holds);
         }
         succeeded = progress.compared[*passed];
@@ -81,14 +82,14 @@ fn choose_branch<'a>(
             Request::RequestPut(put) => Operation::Put(put),
             Request::RequestDeleteRange(delete) => Operation::DeleteRange(delete),
             Request::RequestTxn(txn) => {
-                Operation::Txn(ready!(choose_branch(store, txn, progress, passed, budget)))
+                Operation::Txn(ready!(choose_branch(store, txn, progress, passed, budget))?)
             }
         });
     }
-    Poll::Ready(Branch {
+    Poll::Ready(Ok(Branch {
         succeeded,
         operations,
-    })
+    }))
 }
 
 fn check_branch(store: &Store, lessor: &Lessor, branch: &Branch<'_>) -> Result<(), RequestError> {
@@ -145,14 +146,13 @@ fn execute_leaf(
                 ..pb::RangeResponse::default()
             })))
         }
-        Operation::Range(range) => txn
-            .poll_range(range, &mut step.progress.range, step.budget)
-            .map_ok(Response::ResponseRange),
-        Operation::Put(_) if step.budget.is_spent() => Poll::Pending,
-        Operation::Put(put) => {
-            let response = put_in_txn(txn, step.lessor, put, step.budget);
-            Poll::Ready(Ok(Response::ResponsePut(response)))
+        Operation::Range(range) => {
+            let read = ready!(txn.poll_range(range, &mut step.progress.range, step.budget));
+            step.progress
+                .stall_on_damage(read.map(Response::ResponseRange))
         }
+        Operation::Put(_) if step.budget.is_spent() => Poll::Pending,
+        Operation::Put(put) => put_in_txn(txn, step, put).map_ok(Response::ResponsePut),
         Operation::DeleteRange(delete) => step
             .delete_range(txn, delete)
             .map_ok(Response::ResponseDeleteRange),

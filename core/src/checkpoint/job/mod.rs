@@ -13,9 +13,12 @@
 use super::bolt::Written;
 use super::schema::{self, Contents};
 use super::{snap, temporary};
-use crate::disk::{Disk, DiskError, DiskFile, remove_if_exists, remove_on_error, write_synced};
+use crate::disk::{
+    Disk, DiskError, DiskErrorKind, DiskFile, remove_if_exists, remove_on_error, write_synced,
+};
 use crate::museum::failpoint;
 use crate::mvcc::{Pin, Row, View};
+use crate::repair::FileDamage;
 use crate::sync::SMALL_SIZES;
 use crate::types::{Index, Revision};
 
@@ -116,28 +119,28 @@ impl Job {
 
     /// Returns the MVCC rows that the store held when this job was created, oldest first.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Result<Row, CheckpointError>> {
-        rows(|from| self.pin.stored_history(from, BATCH_ROWS))
+        let mut from = (0, 0);
+        let mut batch = Vec::new().into_iter();
+        std::iter::from_fn(move || {
+            if batch.len() == 0 {
+                let Some(next) = self.pin.stored_history(from, BATCH_ROWS) else {
+                    return Some(Err(CheckpointError::Superseded));
+                };
+                batch = next.into_iter();
+            }
+            let row = batch.next()?;
+            from = (row.main, row.sub + 1);
+            Some(self.pin.load(row).map_err(damaged_value))
+        })
     }
 }
 
-/// Iterates over MVCC rows, fetching them in batches and converting each to a [`Row`] on demand.
-/// `fetch_batch` returns the next rows, starting at the given `(main, sub)` revision, or `None` if
-/// a snapshot has replaced the store.
-fn rows<R: Into<Row>>(
-    mut fetch_batch: impl FnMut((i64, i64)) -> Option<Vec<R>>,
-) -> impl Iterator<Item = Result<Row, CheckpointError>> {
-    let mut from = (0, 0);
-    let mut batch = Vec::new().into_iter();
-    std::iter::from_fn(move || {
-        if batch.len() == 0 {
-            let Some(next) = fetch_batch(from) else {
-                return Some(Err(CheckpointError::Superseded));
-            };
-            batch = next.into_iter();
-        }
-        let row: Row = batch.next()?.into();
-        from = (row.main, row.sub + 1);
-        Some(Ok(row))
+pub(super) fn damaged_value(damage: FileDamage) -> CheckpointError {
+    CheckpointError::Disk(DiskError {
+        operation: "read",
+        kind: DiskErrorKind::Failed,
+        message: damage.to_string(),
+        path: damage.path,
     })
 }
 

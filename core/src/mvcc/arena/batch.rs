@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::{Arena, Data, Header, Location};
 use crate::mvcc::codec::Base;
+use crate::mvcc::damage::DamagedValue;
 use crate::mvcc::stored_record::{StoredRecord, check_file_backed};
-use crate::repair::FileDamage;
 
 /// A batch of history rows (stored key versions). The batch is captured while the store's lock is
 /// held, and can be read after the lock is released.
@@ -99,12 +99,14 @@ impl Arena {
 }
 
 impl RowBatch {
-    /// Reads the file-backed values, and reports the first one that has changed on disk.
-    pub(in crate::mvcc) fn find_damaged_value(&self) -> Option<FileDamage> {
+    /// Reads the file-backed values, and returns those that have changed on disk.
+    pub(in crate::mvcc) fn damaged_values(&self) -> Vec<DamagedValue> {
         let mut bases = self.runs.iter().flat_map(|run| run.bases.iter().flatten());
-        bases.find(|base| base.is_file_backed())?;
-        self.rows()
-            .find_map(|row| check_file_backed(row.stored, row.base?))
+        if !bases.any(|base| base.is_file_backed()) {
+            return Vec::new();
+        }
+        let check = |row: BatchRow<'_>| Some(*check_file_backed(row.stored, row.base?)?);
+        self.rows().filter_map(check).collect()
     }
 
     /// Iterates over the rows (key versions), in the order in which they were passed to

@@ -229,6 +229,30 @@ impl Arena {
         }
     }
 
+    /// Stores `record` in place of the equal, file-backed record of `row`.
+    pub(in crate::mvcc) fn move_to_memory(&mut self, row: Location, record: &[u8]) {
+        self.freeze_all();
+        let old = self
+            .frozen_chunk(row.chunk())
+            .expect("all chunks are frozen");
+        let mut new = RewrittenChunk::default();
+        let fits = old.records().enumerate().all(|(slot, (stored, _))| {
+            let (bytes, base) = match slot == row.slot() {
+                true => (record, None),
+                false => (stored, self.chunk(row).base(slot).cloned()),
+            };
+            let start = new.bytes.len();
+            new.bytes.extend_from_slice(bytes);
+            new.finish_record(start, base).is_some()
+        });
+        let outcome = RewriteOutcome {
+            rewritten: fits.then(|| new.shrunk()),
+            incompressible_bytes: 0,
+        };
+        self.install_rewrite(&old, outcome);
+        self.file_backed_queue.push_back(row.chunk());
+    }
+
     /// Replaces a chunk's records (encoded key-value pairs) with the rewritten ones in `outcome`.
     /// Also queues the chunk's incompressible values to be replaced with references to their copies
     /// on disk.

@@ -8,6 +8,7 @@
 //! GET  /members, /members/hashkv, /version, /downgrade/enabled    queries
 //! POST /leases, /leases/internal, /members/promote/ID             forwarded client requests
 //! POST /members/rejoin          asks for a place in the cluster; Quorate only
+//! POST /members/value           requests a copy of a damaged value; Quorate only
 //! ```
 //!
 //! This server only validates requests. It then passes them to the rest of the member, either as
@@ -31,7 +32,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{Either, Full};
 use hyper::body::Body;
-use quorate_core::repair::{PeerState, RejoinRequest};
+use quorate_core::repair::{PeerState, RejoinRequest, ValueCopy, ValueId};
 use quorate_core::{LeaseId, MemberId, RequestError, Revision};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
@@ -39,7 +40,7 @@ use quorate_proto::raftpb::Message;
 use self::accept::{Acceptor, serve_http};
 pub use self::rejoin::SharedJoiner;
 use self::responses::{error_response, full_response, require_method};
-use super::client::{PROMOTE_PATH, REJOIN_PATH};
+use super::client::{PROMOTE_PATH, REJOIN_PATH, VALUE_PATH};
 use super::endpoint::Connection;
 use super::identity::X_CLUSTER_ID;
 use super::json::Versions;
@@ -105,6 +106,11 @@ pub trait LocalNode: Send + Sync + 'static {
     /// Handles the request of a peer that has no usable data. Returns `None` if this member cannot.
     fn rejoin(&self, _request: RejoinRequest) -> impl Future<Output = Option<PeerState>> + Send {
         std::future::ready(None)
+    }
+
+    /// Reads a value for a peer whose own copy is damaged.
+    fn copy_value(&self, _id: ValueId) -> impl Future<Output = ValueCopy> + Send {
+        std::future::ready(ValueCopy::Unavailable)
     }
 }
 
@@ -206,6 +212,7 @@ impl<N: LocalNode> Service<N> {
                 .unwrap_or_else(|| self.with_cluster_id(self.members())),
             "/members/hashkv" => self.hash_kv(&parts, body).await,
             REJOIN_PATH => self.rejoin(&parts, body).await,
+            VALUE_PATH => self.copy_value(&parts, body).await,
             "/version" => require_method(&Method::GET, &parts).unwrap_or_else(|| self.version()),
             "/downgrade/enabled" => self.downgrade_enabled(&parts).await,
             "/leases" | "/leases/internal" => self.lease(&parts, body).await,

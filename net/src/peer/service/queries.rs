@@ -1,17 +1,18 @@
-//! Handlers for peer queries (members, versions, hashes, downgrade status) and for learner
-//! promotion.
+//! Handlers for peer queries (members, versions, hashes, values, downgrade status) and for
+//! learner promotion.
 
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use hyper::body::Body;
+use quorate_core::repair::ValueCopy;
 use quorate_core::{MemberId, RequestError, Revision};
 use tracing::warn;
 
 use super::responses::{error_response, full_response, json_response, require_method};
 use super::{LocalNode, PeerBody, Service};
-use crate::peer::client::{JSON, PROMOTE_PATH, collect};
+use crate::peer::client::{JSON, PROMOTE_PATH, PROTOBUF, collect};
 use crate::peer::identity::X_CLUSTER_ID;
 use crate::peer::json;
 use crate::peer::limits::LEASE_REQUEST_BYTES_MAX;
@@ -69,6 +70,28 @@ impl<N: LocalNode> Service<N> {
                     message.strip_prefix("etcdserver: ").unwrap_or(message),
                 )
             }
+        }
+    }
+
+    pub(super) async fn copy_value<B>(&self, parts: &Parts, body: B) -> Response<PeerBody>
+    where
+        B: Body<Data = Bytes> + Unpin,
+        B::Error: std::fmt::Display,
+    {
+        if let Some(refusal) = require_method(&Method::POST, parts) {
+            return refusal;
+        }
+        if parts.headers.get(&X_CLUSTER_ID) != Some(&self.transport.identity().cluster_header()) {
+            return error_response(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
+        }
+        let body = collect(body, LEASE_REQUEST_BYTES_MAX).await;
+        let Ok(id) = serde_json::from_slice(&body.unwrap_or_default()) else {
+            return error_response(StatusCode::BAD_REQUEST, "invalid value request");
+        };
+        match self.node.copy_value(id).await {
+            ValueCopy::Found(record) => full_response(StatusCode::OK, PROTOBUF, record.into()),
+            ValueCopy::Gone => error_response(StatusCode::NOT_FOUND, "the value is compacted"),
+            _ => error_response(StatusCode::SERVICE_UNAVAILABLE, "the value is unavailable"),
         }
     }
 

@@ -151,7 +151,9 @@ impl<N: LocalNode> Service<N> {
     /// or the sender and a third process.
     fn check_duplicate(&self, from: MemberId, parts: &Parts) {
         let identity = self.transport.identity();
-        if from == identity.member {
+        // While a rejoined member replays the log, it dials its old ID, and so reaches itself.
+        let process = header_text(parts, &X_PROCESS).and_then(parse_hex);
+        if from == identity.member && process != Some(identity.process) {
             error!(
                 peer = %format_args!("{:x}", from.0),
                 "another process is using this member's ID, so the data directory was copied. Stop \

@@ -125,6 +125,9 @@ impl World {
                 ..pb::RangeRequest::default()
             };
             let found = process.node.view().range(&range);
+            if found.as_ref().is_err_and(|it| process.is_excused(it)) {
+                return Ok(());
+            }
             let found = found.or_violation("Failed read", UNKNOWN)?;
             clients.last_read_ns = clients.last_read_ns.max(began_ns);
             let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();

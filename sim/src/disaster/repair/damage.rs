@@ -9,7 +9,6 @@ use prost::Message as _;
 use quorate_core::checkpoint::{self, DATABASE};
 use quorate_core::disk::{Disk as _, DiskFile as _};
 use quorate_core::rejoin::{JOURNAL, OLD_SUFFIX};
-use quorate_core::types::Revision;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::clients::UNREAD_KEY;
@@ -22,6 +21,7 @@ use crate::network::LinkFault;
 use crate::random::{Purpose, Stream};
 use crate::world::replace_checkpoint;
 
+pub(super) const ALTERED: &str = "altered";
 const NO_FAULTS: &str = "no fault is pending after a power loss";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,14 +110,9 @@ impl World {
             return;
         };
         let choose = |count| random.below(count as u64) as usize;
-        let view = site.node().map(|it| it.view());
-        let is_intact = site.value_damaged_in != Some(site.machine.incarnation);
-        if let Some(view) = view.filter(|_| is_intact)
-            && view.corrupt_file_backed_value(&sector, choose)
-        {
-            let hash = view.hash_kv(Revision(0));
-            assert!(hash.is_err(), "HashKV must fail on a damaged value");
-            site.value_damaged_in = Some(site.machine.incarnation);
+        if let Some(process) = &mut site.machine.process {
+            let view = process.node.view();
+            process.damage_search.has_bit_rot |= view.corrupt_file_backed_value(&sector, choose);
         }
         self.note(index, "fault: bit rot", &sector);
         let members = self.setup.members.len();
@@ -273,7 +268,7 @@ fn alter_checkpoint(site: &mut Site) -> Option<()> {
     let row = rows.first_mut()?;
     let mut pair = KeyValue::decode(row.key_value.clone()).ok()?;
     assert_eq!(pair.key, UNREAD_KEY, "the clients write this key first");
-    pair.value = "altered".into();
+    pair.value = ALTERED.into();
     row.key_value = pair.encode_to_vec().into();
     replace_checkpoint(disk, &loaded.contents, rows).ok()
 }

@@ -9,7 +9,7 @@ use quorate_core::corruption::{
 use quorate_core::error::RequestError;
 use quorate_core::mvcc::View;
 use quorate_core::node::REMOVED;
-use quorate_core::repair::{Cause, DamagedData, is_damage_report};
+use quorate_core::repair::{Cause, DamagedData, ValueCopy};
 use quorate_core::types::{MemberId, Revision};
 use quorate_proto::raftpb::Message;
 
@@ -118,15 +118,42 @@ impl World {
         violation("Unexpected exit", REPAIR, evidence)
     }
 
-    pub(super) fn on_damaged_value(&mut self, index: usize, message: &str) -> Checked {
-        let site = &self.sites[index];
-        if site.value_damaged_in != Some(site.machine.incarnation) {
-            let evidence = format!("{site} has no damaged value, but reported: {message}");
-            return violation("False alarm", REPAIR, evidence);
+    fn fetch_values(&mut self, index: usize) -> Checked {
+        let process = self.sites[index].machine.process_mut();
+        let (queries, is_real) = (process.node.take_value_queries(), process.awaits_values());
+        if process.damage_search.repaired_values > 0 {
+            self.note(index, "repairs a damaged value", "");
         }
-        self.note(index, "exits on a damaged value", "");
-        self.restart(index, Exit::Crash);
+        for query in queries {
+            if !is_real {
+                let evidence = format!(
+                    "{} has no damaged value, but sent {query:?}",
+                    self.sites[index]
+                );
+                return violation("False alarm", REPAIR, evidence);
+            }
+            let respond = |&member: &MemberId| {
+                let peer = self.reach(index, member);
+                (
+                    member,
+                    peer.map_or(ValueCopy::Unavailable, |it| it.copy_value(&query)),
+                )
+            };
+            let copies = query.members.iter().map(respond).collect();
+            let time = (self.now_ns, 2 * self.setup.network.delay_ns);
+            self.sites[index]
+                .machine
+                .finish_value_query(time, &query, copies);
+        }
         Ok(())
+    }
+
+    /// Returns the machine on which `member` runs, if the site at `from` can reach it.
+    fn reach(&self, from: usize, member: MemberId) -> Option<&Machine> {
+        let to = self.safety.site_of(member)?;
+        let is_linked = from == to || self.network.is_linked(address(from), address(to));
+        let site = &self.sites[to];
+        (is_linked && site.running_id() == Some(member)).then_some(&site.machine)
     }
 
     fn condemn(&mut self, index: usize, cause: Cause) -> Checked {
@@ -136,7 +163,7 @@ impl World {
             Cause::Diverged(_) => "diverges while running",
             _ => "learns that it has lost entries",
         };
-        self.note(index, name, &cause.to_string());
+        self.note(index, name, &cause.with_remedy());
         match self.sites[index].machine.condemn(cause) {
             Ok(()) => self.restart(index, Exit::Crash),
             Err(error) => self.on_disk_error(index, error)?,
@@ -181,10 +208,10 @@ impl World {
     fn write_checkpoint(&mut self, index: usize) -> Checked {
         let machine = &mut self.sites[index].machine;
         let checkpointed = machine.write_checkpoint();
-        if !checkpointed.is_written {
+        if !checkpointed.is_written && !machine.process().awaits_values() {
             return self.on_disk_error(index, "a checkpoint failed");
         }
-        if !machine.process().node.damage().is_empty() {
+        if checkpointed.is_written && !machine.process().node.damage().is_empty() {
             self.note(index, "writes a checkpoint as a repair", "");
         }
         self.push_input(index, checkpointed.completion);
@@ -205,6 +232,7 @@ impl World {
             return Ok(());
         };
         self.on_damage_reports(index)?;
+        self.fetch_values(index)?;
         self.check_step(index)?;
         for output in outputs.drain(..) {
             if let Output::Write(write) = &output {
@@ -264,9 +292,6 @@ impl World {
         let site = &self.sites[index];
         if let Some(cause) = site.machine.process().node.lost_state() {
             return self.condemn(index, cause.clone());
-        }
-        if is_damage_report(reason) {
-            return self.on_damaged_value(index, reason);
         }
         if reason != REMOVED || !site.is_retired {
             return violation("Unexpected exit", REJOIN, format!("{site}: {reason}"));
@@ -329,13 +354,12 @@ impl World {
 
     fn peer_hashes(&self, index: usize, peers: &[MemberId], revision: Revision) -> Vec<PeerHash> {
         let query = |&member: &MemberId| {
-            let peer = self.safety.site_of(member).filter(|it| {
-                let is_linked = self.network.is_linked(address(index), address(*it));
-                is_linked && self.sites[*it].running_id() == Some(member)
-            });
-            let node = peer.and_then(|it| self.sites[it].node());
-            let hashed = node.and_then(|it| hash(&it.view(), revision).ok());
-            let answer = hashed.ok_or_else(|| PeerHashError::NoAnswer("no hash".to_owned()));
+            let peer = self.reach(index, member);
+            let answer = match peer.map(|it| hash(&it.process().node.view(), revision)) {
+                Some(Ok(hashed)) => Ok(hashed),
+                Some(Err(RequestError::FutureRev)) => Err(PeerHashError::FutureRevision),
+                _ => Err(PeerHashError::NoAnswer("no hash".to_owned())),
+            };
             PeerHash { member, answer }
         };
         peers.iter().map(query).collect()

@@ -17,11 +17,8 @@ mod safety;
 mod setup;
 mod site;
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-
 use bytes::Bytes;
 use quorate_core::boundary::Input;
-use quorate_core::repair::is_damage_report;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
@@ -130,23 +127,10 @@ impl World {
             }
             let event;
             (self.now_ns, event) = self.queue.pop().expect("the operator always has an event");
-            self.handle_or_exit(event)?;
+            self.handle(event)?;
         }
         let evidence = format!("the run did not finish within {EVENTS_MAX} events");
         violation("Livelock", UNKNOWN, evidence)
-    }
-
-    /// Handles `event`. As in the server, a panic that reports a damaged value ends the process.
-    fn handle_or_exit(&mut self, event: Event) -> Checked {
-        let Event::Local(index, ..) = event else {
-            return self.handle(event);
-        };
-        catch_unwind(AssertUnwindSafe(|| self.handle(event))).unwrap_or_else(|panic| {
-            match panic.downcast_ref::<String>() {
-                Some(message) if is_damage_report(message) => self.on_damaged_value(index, message),
-                _ => resume_unwind(panic),
-            }
-        })
     }
 
     fn handle(&mut self, event: Event) -> Checked {

@@ -3,7 +3,7 @@
 //! uses no damaged checkpoint or closed WAL segment.
 
 use quorate_core::checkpoint::{self, DATABASE};
-use quorate_core::error::RequestError;
+use quorate_core::repair::ValueCopy;
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::{self, WalError};
 
@@ -46,7 +46,6 @@ impl World {
     }
 
     pub(super) fn check_recovery(&mut self) -> Checked {
-        self.restart_on_damaged_values()?;
         let Some((component, missing)) = self.unmet_condition() else {
             self.finish("outcome: recovered");
             return Ok(());
@@ -65,20 +64,6 @@ impl World {
             return violation("No recovery", component, evidence);
         }
         self.schedule(POLL_NS, Event::CheckRecovery);
-        Ok(())
-    }
-
-    /// Acts as a client that reads all values. The scrubber does not read the active WAL segment, or
-    /// a deleted file that still backs values.
-    fn restart_on_damaged_values(&mut self) -> Checked {
-        for index in 0..self.sites.len() {
-            let site = &self.sites[index];
-            let is_damaged = site.value_damaged_in == Some(site.machine.incarnation);
-            let view = site.node().filter(|_| is_damaged).map(|it| it.view());
-            if let Some(Err(RequestError::Other(error))) = view.map(|it| hash(&it, Revision(0))) {
-                self.on_damaged_value(index, &error)?;
-            }
-        }
         Ok(())
     }
 
@@ -129,6 +114,18 @@ impl World {
         None
     }
 
+    /// Returns whether a member waits for a value that is damaged wherever it has been applied.
+    fn is_a_value_lost(&self) -> bool {
+        let running = || {
+            self.sites
+                .iter()
+                .filter_map(|it| it.machine.process.as_ref())
+        };
+        let waiting = running().filter(|it| it.awaits_values());
+        let mut wanted = waiting.filter_map(|it| it.damage_search.last_wanted);
+        wanted.any(|id| running().all(|it| it.node.view().copy_value(id) == ValueCopy::Unavailable))
+    }
+
     /// Returns the reason why the cluster cannot be expected to recover, if there is one.
     fn permanent_obstacle(&self) -> Option<&'static str> {
         let safety = &self.safety;
@@ -148,6 +145,8 @@ impl World {
             Some("outcome: stopped without a quorum")
         } else if is_previous_in_use && !has_quorum(previous, is_intact) {
             Some("limit: the quorum was lost during a conf change")
+        } else if self.is_a_value_lost() {
+            Some("outcome: no member has an intact copy of a value")
         } else {
             None
         }

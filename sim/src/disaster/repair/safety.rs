@@ -7,6 +7,7 @@
 //! - No member is removed while it has usable data, or while another one catches up.
 //! - A second process with a member's flags, or a member that an operator removed, stays out.
 //! - No request succeeds once a majority of the voters has lost state.
+//! - No leader with altered data replaces a member, unless a quorum has that data.
 //! - A member keeps at most one set of old files.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -273,6 +274,11 @@ impl World {
         let is_healthy = self.has_healthy_quorum(leader, members);
         expect(is_healthy, "Removal without a quorum", REJOIN, || {
             evidence("it has not heard from a quorum for an election timeout")
+        })?;
+        let is_alone =
+            self.sites[leader].holds_altered_value() && !self.safety.has_alteration_spread();
+        expect(!is_alone, "Spread of corruption", REJOIN, || {
+            evidence("no other member has the data that the successor will copy")
         })?;
         let mut others = members.iter().filter(|it| it.id != id.0);
         let is_busy = others.any(|it| it.is_learner && is_rejoining_voter(MemberId(it.id)));

@@ -9,7 +9,10 @@ use quorate_core::disk::Disk as _;
 use quorate_core::node::Node;
 use quorate_core::repair::PeerState;
 use quorate_core::types::{MemberId, Ticket, Time};
+use quorate_proto::etcdserverpb as pb;
 
+use super::clients::UNREAD_KEY;
+use super::damage::ALTERED;
 use super::setup::Setup;
 use crate::disk::SimDisk;
 use crate::machine::{self, Task};
@@ -35,8 +38,6 @@ pub(super) struct Site {
     pub(super) change: Option<MembersChange>,
     /// Whether the operator has removed this site for good, or is doing so.
     pub(super) is_retired: bool,
-    /// The incarnation in which a file-backed value was damaged.
-    pub(super) value_damaged_in: Option<u64>,
     /// An old copy of the disk that a fault will restore, with the member's ID and term at the time.
     pub(super) old_copy: Option<(SimDisk, MemberId, u64)>,
     pub(super) data: Data,
@@ -92,7 +93,6 @@ impl Site {
             has_given_up: false,
             change: None,
             is_retired: false,
-            value_damaged_in: None,
             old_copy: None,
             data: Data::default(),
         }
@@ -109,6 +109,16 @@ impl Site {
     /// Returns whether the site is meant to be a member of the cluster in the end.
     pub(super) fn is_wanted(&self) -> bool {
         !self.is_duplicate && !self.is_retired
+    }
+
+    /// Returns whether the running member serves the value that a fault has altered.
+    pub(super) fn holds_altered_value(&self) -> bool {
+        let request = pb::RangeRequest {
+            key: UNREAD_KEY.into(),
+            ..pb::RangeRequest::default()
+        };
+        let found = self.node().and_then(|it| it.view().range(&request).ok());
+        found.is_some_and(|it| it.kvs.iter().any(|kv| kv.value == ALTERED))
     }
 
     /// Returns whether a fault can explain a report of damage.

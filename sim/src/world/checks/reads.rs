@@ -76,11 +76,17 @@ impl Checkers {
         match call {
             Call::Read(request) | Call::SerializableRead(request) => {
                 let result = view.range(request);
+                if result.as_ref().is_err_and(|it| process.is_excused(it)) {
+                    return Ok(None);
+                }
                 check(Reading::Range(request, &result))?;
                 Ok(result.ok().map(ReadResult::Range))
             }
             Call::ReadTxn(request) => {
                 let result = view.read_txn(request);
+                if result.as_ref().is_err_and(|it| process.is_excused(it)) {
+                    return Ok(None);
+                }
                 check(Reading::Txn(request, &result))?;
                 if request.success.is_empty() && request.failure.is_empty() {
                     self.count("transaction without operations");

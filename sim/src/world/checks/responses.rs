@@ -108,6 +108,9 @@ impl Checkers {
         if *error == RequestError::Stopped && self.is_removed(member) {
             return Ok(()); // This error is legitimate: a removed member fails all pending requests and exits.
         }
+        if process.is_excused(error) {
+            return Ok(());
+        }
         let kind = match &pending.call {
             Call::Propose(request) => request_kind(request),
             Call::Read(_) | Call::ReadTxn(_) => RequestCategory::Read,

@@ -368,6 +368,9 @@ impl Checkers {
                 .check_status(facts, known, member, &node.status())?;
         }
         self.audit_auth(process)?;
+        if process.has_damaged_value() {
+            return Ok(());
+        }
         let view = process.node.view();
         state::check_content(&mut self.facts, &self.ledger, member, &view)?;
         self.check_reported_size(member, &view)?;

@@ -1,66 +1,62 @@
-//! Injects bit rot into a file from which a running member reads its values.
+//! Injects bit rot into a file from which a running member reads its values, and carries the
+//! member's queries for intact copies.
 //!
-//! A member serves large values from memory-mapped files, so it sees corruption in those files
-//! without restarting. A member that reads a corrupted value must exit with a message that names
-//! the file and the remedy. A member that never reads the value is restarted by the simulator when
-//! the faults end.
-//!
-//! The checkers treat the affected member like any other, so serving a corrupted value fails the
-//! run.
+//! Requests that need a damaged value may fail until it is repaired. Serving one fails the run.
 
-use std::any::Any;
-
-use quorate_core::checkpoint::DATABASE;
-use quorate_core::repair::is_damage_report;
+use quorate_core::repair::ValueCopy;
 use quorate_core::types::MemberId;
 
-use super::state::Faults;
-use crate::world::machine::Machines;
+use crate::world::World;
 
-/// The path prefixes of the files from which a member may read values instead of holding them in
-/// memory.
-const BACKING_FILES: [&str; 2] = [DATABASE, "member/wal"];
-
-impl Faults {
-    /// Simulates bit rot on the member that the fault at index `number` targets. Flips a bit in one
-    /// value that this member stores in the file at `path`. Returns whether a value was corrupted.
-    ///
-    /// Reading the value later panics, but the panic does not say which member failed. So that the
-    /// simulator can tell, it lets only one member at a time hold a corrupted value.
-    pub(super) fn corrupt_file_backed_value(
-        &mut self,
-        number: usize,
-        machines: &Machines,
-        path: &str,
-    ) -> bool {
-        let member = self.states[number].member();
-        let is_free = self.member_with_bit_rot(machines).unwrap_or(member) == member;
-        let machine = &machines[&member];
-        let Some(process) = machine.process.as_ref().filter(|_| is_free) else {
-            return false;
+impl World {
+    /// Flips a bit in one value that the target of fault `number` reads from the file at `path`.
+    pub(super) fn corrupt_file_backed_value(&mut self, number: usize, path: &str) {
+        let fault = &mut self.faults.states[number];
+        let Some(process) = &mut self.machines[&fault.member()].process else {
+            return;
         };
-        let stream = &mut self.states[number].stream;
-        let choose = |count| stream.below(count as u64) as usize;
-        let has_rotted = process.node.view().corrupt_file_backed_value(path, choose);
-        if has_rotted {
-            self.rotted_process = Some((member, machine.incarnation));
+        let choose = |count| fault.stream.below(count as u64) as usize;
+        if process.node.view().corrupt_file_backed_value(path, choose) {
+            process.damage_search.has_bit_rot = true;
+            self.count("borrowed value rotted");
         }
-        has_rotted
     }
 
-    /// Returns the member whose running process could read a value that an injected bit flip has
-    /// corrupted on disk. Returns `None` if no bit was flipped, or if the affected process has
-    /// since exited.
-    pub(crate) fn member_with_bit_rot(&self, machines: &Machines) -> Option<MemberId> {
-        let (member, incarnation) = self.rotted_process?;
-        (machines[&member].incarnation == incarnation).then_some(member)
+    /// Returns whether a fault has damaged a value of the member's running process.
+    pub(crate) fn has_bit_rot(&self, member: MemberId) -> bool {
+        let process = self.machines[&member].process.as_ref();
+        process.is_some_and(|it| it.damage_search.has_bit_rot)
     }
-}
 
-/// Returns the message of `panic` if the panic reports that a value stored in a file is corrupt.
-/// Returns `None` for any other panic.
-pub(super) fn corruption_message(panic: &(dyn Any + Send)) -> Option<&String> {
-    let message = panic.downcast_ref::<String>()?;
-    let names_a_file = BACKING_FILES.iter().any(|file| message.starts_with(file));
-    (names_a_file && is_damage_report(message)).then_some(message)
+    /// Sends the member's new value queries to the members that it can reach.
+    pub(crate) fn fetch_values(&mut self, member: MemberId) {
+        if self.machines.process(member).damage_search.repaired_values > 0 {
+            self.count("damaged value repaired");
+        }
+        for query in self.machines.process_mut(member).node.take_value_queries() {
+            self.count("borrowed value refused");
+            let respond = |&peer: &MemberId| {
+                let is_linked = peer == member || self.network.is_linked(member, peer);
+                let machine = self.machines.get(&peer).filter(|_| is_linked);
+                (
+                    peer,
+                    machine.map_or(ValueCopy::Unavailable, |it| it.copy_value(&query)),
+                )
+            };
+            let copies = query.members.iter().map(respond).collect();
+            let time = (self.now_ns, 2 * self.setup.options.network.delay_ns);
+            self.machines[&member].finish_value_query(time, &query, copies);
+        }
+    }
+
+    /// Crashes each member that still has a damaged value when the faults end and disks are repaired.
+    /// A simulated value is a copy, so only a restart lets the member see its repaired file.
+    pub(crate) fn crash_members_with_damaged_values(&mut self) {
+        let damaged = self
+            .machines
+            .members_where(|_, it| it.process.as_ref().is_some_and(|it| it.has_damaged_value()));
+        for member in damaged {
+            self.crash(member);
+        }
+    }
 }

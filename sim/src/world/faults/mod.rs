@@ -11,8 +11,6 @@ mod quorum_loss;
 pub(super) mod state;
 mod triggers;
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-
 use quorate_core::boundary::Input;
 use quorate_core::checkpoint::{self, DATABASE, Loaded};
 use quorate_core::types::MemberId;
@@ -154,12 +152,7 @@ impl World {
                 self.recorder.trace(&[10], sector.as_bytes(), || {
                     line(&name(member), "suffers bit rot in", &sector)
                 });
-                if self
-                    .faults
-                    .corrupt_file_backed_value(number, &self.machines, &sector)
-                {
-                    self.count("borrowed value rotted");
-                }
+                self.corrupt_file_backed_value(number, &sector);
             }
             other => unreachable!("{other:?} is not a disk fault"),
         }
@@ -352,32 +345,5 @@ impl World {
                 self.schedule(self.now_ns, event);
             }
         }
-    }
-
-    /// Handles `event` at a time when bit rot might have corrupted a value that `member` reads from
-    /// disk. Reading that value makes the member panic. This function catches the panic and treats
-    /// it as an exit of the member's process. Other panics propagate.
-    ///
-    /// If `event` is `Event::Heal`, which ends all faults, this function crashes the member before
-    /// it handles the event.
-    pub(super) fn handle_with_bit_rot(
-        &mut self,
-        member: MemberId,
-        event: Event,
-    ) -> Result<bool, Violation> {
-        if matches!(event, Event::Heal) {
-            self.crash(member);
-            return self.handle(event);
-        }
-        let panic = match catch_unwind(AssertUnwindSafe(|| self.handle(event))) {
-            Ok(handled) => return handled,
-            Err(panic) => panic,
-        };
-        let Some(message) = bit_rot::corruption_message(&*panic) else {
-            resume_unwind(panic);
-        };
-        self.count("borrowed value refused");
-        self.exit_on_corruption(member, message);
-        Ok(true)
     }
 }

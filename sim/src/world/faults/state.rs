@@ -16,10 +16,6 @@ pub(crate) struct Faults {
     pub(super) conditional: Vec<usize>,
     /// The faults that will start after an event, each with its index in `states`.
     pub(super) awaiting_events: Vec<(usize, AfterEvent)>,
-    /// The last process in which injected bit rot corrupted a file-backed value, as (member,
-    /// `Machine::incarnation`). The store reads such a value directly from the WAL or a checkpoint,
-    /// instead of keeping it on the heap.
-    pub(super) rotted_process: Option<(MemberId, u64)>,
 }
 
 /// The runtime state of one planned fault.
@@ -72,7 +68,6 @@ impl Faults {
             states: plan.iter().enumerate().map(state).collect(),
             conditional: (0..plan.len()).filter(is_conditional).collect(),
             awaiting_events: (0..plan.len()).filter_map(event).collect(),
-            rotted_process: None,
         }
     }
 
