@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_core::checkpoint::DATABASE;
 use quorate_core::disk::{DiskError, DiskErrorKind};
+use quorate_core::rejoin::{JOURNAL, Journal};
+use quorate_core::repair::Cause;
 use quorate_core::wal;
 use quorate_etcd_cli::cobra::Arguments;
 use quorate_etcd_cli::go::os_error;
@@ -78,6 +80,20 @@ pub(crate) fn lock_directory(
         opened => Some(opened.map_err(Failure::general)),
     })
     .unwrap_or_else(|| Err(timed_out(directory)))
+}
+
+/// Returns the reason why the member in `directory` has stopped using its data, if it has.
+pub(crate) fn abandonment(directory: &Path) -> Option<Cause> {
+    let bytes = std::fs::read(directory.join(JOURNAL)).ok()?;
+    Some(Journal::from_bytes(&bytes).cause().clone())
+}
+
+/// Returns a warning if the data in `directory` is known to differ from its cluster's. No checksum
+/// shows that.
+pub(crate) fn divergence(directory: &Path) -> Option<String> {
+    let cause = abandonment(directory)?;
+    matches!(cause, Cause::Diverged(_) | Cause::Conflict(_))
+        .then(|| format!("all data in {}: {cause}", directory.display()))
 }
 
 /// Returns the path of a data directory's `member/snap/db`, as etcdutl prints it.

@@ -21,6 +21,7 @@ mod progress;
 mod recover;
 mod restore;
 mod runtime;
+mod salvage;
 mod sizing;
 mod skip_entry;
 mod status;
@@ -114,6 +115,13 @@ static CLI: CliSpec<Handler> = CliSpec {
                 recover::run,
             )
             .with_flags(recover::FLAGS),
+            Command::<Handler>::new(
+                "salvage",
+                " <data dir>... --output {snapshot} [flags]",
+                "Writes a snapshot from damaged data directories (not in etcdutl)",
+                salvage::run,
+            )
+            .with_flags(salvage::FLAGS),
             Command::<Handler>::new(
                 "sizing",
                 " --nodes {number} | --from {snapshot} [flags]",

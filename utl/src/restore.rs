@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::thread::{Scope, ScopedJoinHandle};
 
 use bytes::Bytes;
-use quorate_core::checkpoint::MemberRecord;
+use quorate_core::checkpoint::{DATABASE, MemberRecord};
 use quorate_core::member::member_id;
 use quorate_core::offline::{Backup, OfflineError, RestoreObserver, RestorePlan};
 use quorate_core::types::{MemberId, Revision};
@@ -135,6 +135,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     log::line("info", "restoring snapshot", &fields);
 
     let source = SnapshotFile::open(file, arguments)?;
+    let path = files::resolve(file)?;
+    let data_dir = path.ancestors().nth(3).filter(|_| path.ends_with(DATABASE));
+    if let Some(reason) = data_dir.and_then(files::divergence) {
+        let fields = [("unverified", log::json_string(reason))];
+        log::line("warn", "restoring the data of a diverged member", &fields);
+    }
     let revision = std::thread::scope(|scope| {
         let mut monitor = source.start_reading(scope);
         let restored = restore(

@@ -136,7 +136,7 @@ impl ReadDisk for ReadOnlySegments {
     }
 }
 
-fn disk_error(operation: &'static str, path: &str, error: &io::Error) -> DiskError {
+pub(crate) fn disk_error(operation: &'static str, path: &str, error: &io::Error) -> DiskError {
     DiskError {
         operation,
         path: path.to_owned(),

@@ -18,6 +18,7 @@
 mod probe;
 mod recovery_check;
 mod replay;
+mod salvage;
 mod survivor;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,7 @@ pub use crate::compat::offline::*;
 pub use probe::{AddressKind, PortState, ProbeResult};
 pub use recovery_check::{Evidence, PeerStatus, Refusal, check_recovery};
 pub use replay::Replay;
+pub use salvage::{Doubt, SalvageError, SalvageSource, Salvaged, salvage};
 pub use survivor::{DiskSummary, Survivor};
 
 /// The subdirectory of the WAL directory in which a restore builds the new WAL.

@@ -14,12 +14,14 @@ mod probe;
 mod report;
 
 use std::io::{BufRead as _, Write as _};
+use std::path::Path;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::lease;
 use quorate_core::member::{cluster_id, member_id};
-use quorate_core::offline::{ProbeResult, RestorePlan, Survivor, check_recovery};
+use quorate_core::offline::{OfflineError, ProbeResult, RestorePlan, Survivor, check_recovery};
+use quorate_core::rejoin::{JOURNAL, OLD_SUFFIX};
 use quorate_core::types::Revision;
 use quorate_core::wal::Metadata;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
@@ -75,6 +77,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let message = format!("{}; stop the member first", failure.message);
         Failure::general(message)
     })?;
+    if let Some(cause) = files::abandonment(Path::new(directory)) {
+        return Err(Failure::general(format!(
+            "this member has stopped using its data: {cause}. Prefer another member or a backup. \
+             To use this data anyway, remove the suffix {OLD_SUFFIX} from any files that the rejoin \
+             has renamed, and delete {directory}/{JOURNAL}; nothing was changed"
+        )));
+    }
     let old_data = OldData::new(files::resolve(directory)?, &wal_options.directory);
     if old_data.roll_back()? {
         output::write("Rolled back an interrupted recovery; the original data is back in place.\n");
@@ -87,7 +96,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         LEARNERS_MAX,
         |_, _| true,
     )
-    .map_err(Failure::general)?;
+    .map_err(|error| match error {
+        OfflineError::Open(error) if error.is_damage() => Failure::general(format!(
+            "{error}. If no member's data is intact, run `quorateutl salvage`"
+        )),
+        error => Failure::general(error),
+    })?;
     let disk_summary = survivor.summary();
     let prober = Prober::new(arguments)?;
     let mut others = probe(&prober, &survivor, arguments)?;

@@ -7,6 +7,7 @@ mod backup;
 mod copied_database;
 mod directories;
 mod recover;
+mod repair;
 mod skip_entry;
 
 use std::path::Path;

@@ -7,6 +7,8 @@
 //! If bbolt later modifies the file, bbolt's first write transaction erases one copy and advances
 //! the transaction ID. Quorate recognizes such a file and skips verification.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::locate::BlockSums;
@@ -72,6 +74,28 @@ impl Database {
             on_read(verifier.update(chunk));
         }
         verifier.finish()
+    }
+
+    /// Returns the whole-file checksum, if the file has one and a copy of it is intact.
+    pub(crate) fn stored_sum(&self) -> Option<u32> {
+        let is_ours = self.meta.txid <= TXID && self.meta.page_size as usize == PAGE_SIZE;
+        let decode = |page| FileChecksum::decode(stored_checksum(&self.bytes, page));
+        Some(decode(0).or(decode(1)).filter(|_| is_ours)?.sum)
+    }
+
+    /// Returns the byte ranges that no checksum confirms, ascending.
+    pub(crate) fn unverified_ranges(&self) -> Vec<Range<usize>> {
+        let Some(sum) = self.stored_sum() else {
+            return std::iter::once(0..self.bytes.len()).collect();
+        };
+        let (data, mut sums) = (
+            &self.bytes[HEADER_BYTES..self.length() as usize],
+            BlockSums::new(),
+        );
+        sums.update(data);
+        let blocks = sums.damaged_blocks(&self.bytes[CHECKSUM_AT + CHECKSUM_BYTES..], sum, data);
+        let in_file = |it: Range<usize>| HEADER_BYTES + it.start..HEADER_BYTES + it.end;
+        blocks.into_iter().map(in_file).collect()
     }
 }
 

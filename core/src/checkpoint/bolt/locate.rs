@@ -71,11 +71,7 @@ impl BlockSums {
     /// Compares these sums with the writer's table, which starts `stored`, and its final sum.
     /// Returns the first damaged block, and the byte in it that explains the difference, if any.
     pub(super) fn locate(&self, stored: &[u8], stored_sum: u32) -> (Range<u64>, Option<u64>) {
-        let table = stored
-            .get(..4 * self.sums.len() + 4)
-            .and_then(|it| it.split_last_chunk());
-        let table = table.filter(|(table, sum)| crc32fast::hash(table).to_le_bytes() == **sum);
-        let (table, _) = table.map_or(&[][..], |(table, _)| table).as_chunks::<4>();
+        let table = self.table(stored);
         let differences = table
             .iter()
             .zip(&self.sums)
@@ -87,6 +83,34 @@ impl BlockSums {
         };
         let byte = changed_byte(&block, difference);
         (block, byte)
+    }
+
+    /// Like [`Self::locate`], but returns every damaged block of `data`, the checksummed bytes.
+    pub(super) fn damaged_blocks(
+        &self,
+        stored: &[u8],
+        stored_sum: u32,
+        data: &[u8],
+    ) -> Vec<Range<usize>> {
+        let ends = (1..).map(|block| block * self.block_bytes as usize);
+        let sums = self.table(stored).iter().map(|it| u32::from_le_bytes(*it));
+        let (mut start, mut before, mut damaged) = (0, 0, Vec::new());
+        for (end, sum) in ends.zip(sums).chain([(data.len(), stored_sum)]) {
+            let mut hasher = crc32fast::Hasher::new_with_initial(before);
+            hasher.update(&data[start..end]);
+            damaged.extend((hasher.finalize() != sum).then_some(start..end));
+            (start, before) = (end, sum);
+        }
+        damaged
+    }
+
+    /// Returns the writer's table, which starts `stored`, or an empty one if it is damaged.
+    fn table<'a>(&self, stored: &'a [u8]) -> &'a [[u8; 4]] {
+        let table = stored
+            .get(..4 * self.sums.len() + 4)
+            .and_then(|it| it.split_last_chunk());
+        let table = table.filter(|(table, sum)| crc32fast::hash(table).to_le_bytes() == **sum);
+        table.map_or(&[][..], |(table, _)| table).as_chunks().0
     }
 }
 

@@ -292,6 +292,15 @@ impl Iterator for Items {
 }
 
 impl Items {
+    /// Like `next`, but continues after an error. Also returns the offset of the item's page.
+    pub(crate) fn next_despite_damage(&mut self) -> Option<Result<(Item, usize), DatabaseError>> {
+        // One damaged key must not make the following ones seem out of order.
+        self.last_key.clear();
+        let item = self.step().transpose()?;
+        let offset = self.stack.last()?.page.location.offset;
+        Some(item.map(|item| (item, offset as usize)))
+    }
+
     fn step(&mut self) -> Result<Option<Item>, DatabaseError> {
         loop {
             let Some(frame) = self.stack.last_mut() else {
