@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use expect_test::expect;
+use quorate_testkit::{Member, assert_contains};
 
 use super::{check, run_at, server, spawn_ctl, wait_for_transcript};
 
@@ -136,4 +137,23 @@ fn top_sorts_clients_by_cpu_usage() {
         [{"member":"m1","clients":[{"user":"","address":"10.0.0.7","agent":"\u001b[2J\"","processor":0.25,"requests":5000.04,"received_bytes":0.0,"sent_bytes":0.0},{"user":"root","address":"","agent":"","processor":0.01,"requests":0.0,"received_bytes":0.0,"sent_bytes":1500000.0}]}]
         exit 0
     "#]]);
+}
+
+#[tokio::test]
+async fn health_check_fails_if_the_endpoints_are_not_one_cluster() {
+    let members = [0, 1].map(|number| Member::temporary(number).started());
+    for member in &members {
+        member.put("key", &member.name).await;
+    }
+    let endpoints = members.each_ref().map(Member::client_address).join(",");
+    let text = run_at(&endpoints, &["check", "health"], b"", &[]);
+    for expected in [
+        "about the cluster ID",
+        "split brain",
+        "about the membership",
+        "data divergence",
+        "exit 1",
+    ] {
+        assert_contains(&text, expected);
+    }
 }

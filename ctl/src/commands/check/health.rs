@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb as pb;
 use serde::Serialize;
 
 use super::diagnosis::{self, Finding, MemberState};
-use super::repair;
+use super::{agreement, repair};
 use crate::commands::endpoint;
 use crate::failure::{Failure, describe_error};
 use crate::globals::{CallTimeout, Context};
@@ -29,6 +29,15 @@ struct Problem {
     remedy: String,
 }
 
+impl From<Finding> for Problem {
+    fn from(finding: Finding) -> Self {
+        Self {
+            cause: finding.problem,
+            remedy: finding.remedy,
+        }
+    }
+}
+
 /// A cluster member and a gRPC client for it. If the client could not be created, `client` holds
 /// the reason.
 pub(in crate::commands) struct Member {
@@ -47,15 +56,26 @@ impl Member {
 
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let session = context.open(CallTimeout::FromFlag).await?;
-    let members = members(&session.client).await?;
+    let (mut members, unlisted) = list_members(&session.client).await?;
+    members.extend(unlisted);
     let states = join_all(members.iter().map(fetch_state)).await;
     let reachable: Vec<_> = states.iter().flatten().collect();
     let now = unix_now();
-    let report: Vec<_> = members
+    let mut report: Vec<_> = members
         .iter()
         .zip(&states)
         .map(|(member, state)| diagnose(member, state, &reachable, now))
         .collect();
+    let numbered = members
+        .iter()
+        .enumerate()
+        .filter(|(at, _)| states[*at].is_ok());
+    let clients: Vec<_> = numbered
+        .filter_map(|(at, it)| Some((at, it.client.as_ref().ok()?)))
+        .collect();
+    for (at, finding) in agreement::check(&clients).await {
+        report[at].problems.push(finding.into());
+    }
     session.printer.report(&report, || format_report(&report))?;
     Failure::silent_if(report.iter().any(|member| !member.problems.is_empty()))
 }
@@ -70,6 +90,12 @@ pub(super) fn unix_now() -> i64 {
 /// `--endpoints` entry that belongs to that member. If there is no such entry, the client uses the
 /// member's advertised client URLs.
 pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>, Failure> {
+    Ok(list_members(client).await?.0)
+}
+
+/// Like [`members`], and also returns the endpoints that the member list lacks. They can be the other
+/// side of a split brain.
+async fn list_members(client: &Client) -> Result<(Vec<Member>, Vec<Member>), Failure> {
     // Use a serializable read, so that a cluster without a leader can be diagnosed.
     let list = client.member_list(false).await.map_err(|error| {
         let error = describe_error(&error);
@@ -102,7 +128,14 @@ pub(in crate::commands) async fn members(client: &Client) -> Result<Vec<Member>,
     };
     let mut members: Vec<_> = list.members.into_iter().map(member).collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(members)
+    configured.retain(|(id, _)| members.iter().all(|it| it.id != *id));
+    let unlisted = configured.into_iter().map(|(id, client)| Member {
+        id,
+        is_rejoining: false,
+        name: "unlisted".to_owned(),
+        client: Ok(client),
+    });
+    Ok((members, unlisted.collect()))
 }
 
 fn client_for_member(client: &Client, member: &pb::Member) -> Result<Client, String> {
@@ -154,16 +187,12 @@ fn diagnose(
             ("unknown", vec![rejoin.unwrap_or_else(unreachable)])
         }
     };
-    let problem = |finding: Finding| Problem {
-        cause: finding.problem,
-        remedy: finding.remedy,
-    };
     MemberHealth {
         id: format!("{:x}", member.id),
         name: member.name.clone(),
         endpoint: member.endpoint(),
         role,
-        problems: findings.into_iter().map(problem).collect(),
+        problems: findings.into_iter().map(Problem::from).collect(),
     }
 }
 

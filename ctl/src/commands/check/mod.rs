@@ -5,6 +5,7 @@
 //! under that prefix while taking measurements, delete those keys, optionally compact and
 //! defragment, and print PASS or FAIL.
 
+mod agreement;
 mod clients;
 mod datascale;
 mod diagnosis;

@@ -11,8 +11,9 @@ pub(super) fn check_files(state: &MemberState) -> Option<Finding> {
     let metrics = Metrics(state.metrics.as_deref()?);
     if metrics.value("quorate_repair_damaged_value", "")? > 0.0 {
         return Some(finding(
-            "damaged value: this member will exit when it needs the value",
-            "the log names the file; restore a backup, and replace the disk",
+            "damaged value: requests that need it fail until another member supplies a copy",
+            "start any stopped members; if none has a copy, overwrite the key that the log names, \
+             and compact. Do not restart this member before then",
         ));
     }
     let files = metrics.value("quorate_repair_damaged_files", "")?;
