@@ -6,11 +6,10 @@ use quorate_proto::v3electionpb::*;
 use quorate_proto::v3lockpb::*;
 use tokio::sync::mpsc::Receiver;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
-use tonic::{Response, Streaming};
+use tonic::{Response, Status, Streaming};
 
-use super::RetryPolicy::{AtMostOnce, Idempotent};
-use super::{Client, ClientError};
+use super::policy::CallKind::{AtMostOnce, Idempotent, Local};
+use super::{Client, ClientError, MemberChannel, require_leader};
 use crate::grpc::etcdserverpb::auth_client::AuthClient;
 use crate::grpc::etcdserverpb::cluster_client::ClusterClient;
 use crate::grpc::etcdserverpb::kv_client::KvClient;
@@ -20,12 +19,19 @@ use crate::grpc::etcdserverpb::watch_client::WatchClient;
 use crate::grpc::v3electionpb::election_client::ElectionClient;
 use crate::grpc::v3lockpb::lock_client::LockClient;
 
+/// Creates a gRPC stub with the client's message size limits. tonic's default rejects responses
+/// over 4 MiB.
+macro_rules! stub {
+    ($client:ident, $stub:ident, $channel:ident) => {
+        $stub::new($channel)
+            .max_decoding_message_size($client.pool.config.response_bytes_max)
+            .max_encoding_message_size($client.pool.config.request_bytes_max)
+    };
+}
+
 impl Client {
-    /// Returns a KV stub with the configured message size limits.
-    fn kv(&self, channel: Channel) -> KvClient<Channel> {
-        KvClient::new(channel)
-            .max_decoding_message_size(self.config.response_bytes_max)
-            .max_encoding_message_size(self.config.request_bytes_max)
+    fn kv(&self, channel: MemberChannel) -> KvClient<MemberChannel> {
+        stub!(self, KvClient, channel)
     }
 
     /// Reads a key or a range of keys.
@@ -91,9 +97,10 @@ impl Client {
         &self,
         requests: Receiver<LeaseKeepAliveRequest>,
     ) -> Result<Streaming<LeaseKeepAliveResponse>, ClientError> {
-        let mut stub = LeaseClient::new(self.any_connection().await?);
-        let requests = self.request_with_leader(ReceiverStream::new(requests));
-        Ok(stub.lease_keep_alive(requests).await?.into_inner())
+        let requests = require_leader(self.pool.request(ReceiverStream::new(requests)));
+        let send =
+            |channel| async move { LeaseClient::new(channel).lease_keep_alive(requests).await };
+        Ok(self.forward_once(send).await?.into_inner())
     }
 
     /// Opens a watch stream. The stream fails if the serving member loses its leader.
@@ -101,9 +108,18 @@ impl Client {
         &self,
         requests: Receiver<WatchRequest>,
     ) -> Result<Streaming<WatchResponse>, ClientError> {
-        let mut stub = WatchClient::new(self.any_connection().await?)
-            .max_decoding_message_size(self.config.response_bytes_max);
-        let requests = self.request_with_leader(ReceiverStream::new(requests));
+        self.forward_once(|channel| self.open_watch(channel, requests))
+            .await
+    }
+
+    pub(super) async fn open_watch(
+        &self,
+        channel: MemberChannel,
+        requests: Receiver<WatchRequest>,
+    ) -> Result<Streaming<WatchResponse>, Status> {
+        let mut stub = WatchClient::new(channel)
+            .max_decoding_message_size(self.pool.config.response_bytes_max);
+        let requests = require_leader(self.pool.request(ReceiverStream::new(requests)));
         Ok(stub.watch(requests).await?.into_inner())
     }
 
@@ -117,13 +133,16 @@ impl Client {
     /// Streams the current leader of an election and every later change. The stream does not fail
     /// over if its member goes down.
     pub async fn observe(&self, name: Bytes) -> Result<Streaming<LeaderResponse>, ClientError> {
-        let mut stub = ElectionClient::new(self.any_connection().await?);
-        let request = self.request(LeaderRequest { name });
-        Ok(stub.observe(request).await?.into_inner())
+        let send = |channel| {
+            let mut stub = stub!(self, ElectionClient, channel);
+            let request = self.pool.request(LeaderRequest { name: name.clone() });
+            async move { stub.observe(request).await }
+        };
+        Ok(self.forward_idempotent(send).await?.into_inner())
     }
 }
 
-/// Defines a `Client` method for each row of the form `RetryPolicy name(Request) -> Response;`. The
+/// Defines a `Client` method for each row of the form `CallKind name(Request) -> Response;`. The
 /// method calls the gRPC stub's method of the same name. If the row lists fields, as in
 /// `Request { id: u64 }`, they become the method's parameters. Otherwise the method takes the whole
 /// request.
@@ -137,7 +156,9 @@ macro_rules! calls {
         ($request:ident { $($field:ident: $type:ty),* }) $response:ty) => {
         $(#[$doc])*
         pub async fn $name(&self, $($field: $type),*) -> Result<$response, ClientError> {
-            let send = |channel, request| async move { $stub::new(channel).$name(request).await };
+            let send = |channel, request| async move {
+                stub!(self, $stub, channel).$name(request).await
+            };
             self.call($policy, $request { $($field),* }, send).await
         }
     };
@@ -145,7 +166,9 @@ macro_rules! calls {
         ($request:ident) $response:ty) => {
         $(#[$doc])*
         pub async fn $name(&self, request: $request) -> Result<$response, ClientError> {
-            let send = |channel, request| async move { $stub::new(channel).$name(request).await };
+            let send = |channel, request| async move {
+                stub!(self, $stub, channel).$name(request).await
+            };
             self.call($policy, request, send).await
         }
     };
@@ -188,21 +211,20 @@ calls! { MaintenanceClient:
     /// Lists, raises or clears alarms.
     AtMostOnce alarm(AlarmRequest) -> AlarmResponse;
     /// Defragments the member at the current endpoint, releasing unused space.
-    AtMostOnce defragment(DefragmentRequest {}) -> DefragmentResponse;
+    Local defragment(DefragmentRequest {}) -> DefragmentResponse;
     /// Validates, enables or cancels a downgrade of the cluster version.
     AtMostOnce downgrade(DowngradeRequest) -> DowngradeResponse;
     /// Transfers leadership to `target_id`. The member at the current endpoint must be the leader.
     AtMostOnce move_leader(MoveLeaderRequest { target_id: u64 }) -> MoveLeaderResponse;
 }
 
-// The lock and election calls below are `Idempotent`, so they can fail over to another member. A
-// waiter's position in a lock or election queue is tied to its lease, so a retry with the same
-// lease keeps the position.
+// `lock` and `campaign` are `Idempotent`, because a waiter's position in the queue is tied to its
+// lease. `unlock` is not: a delayed copy could release a later acquisition with the same lease.
 calls! { LockClient:
     /// Waits until `lease` holds the lock `name`. The response contains the key that owns the lock.
     Idempotent lock(LockRequest { name: Bytes, lease: i64 }) -> LockResponse;
     /// Releases the lock that `key` owns.
-    Idempotent unlock(UnlockRequest { key: Bytes }) -> UnlockResponse;
+    AtMostOnce unlock(UnlockRequest { key: Bytes }) -> UnlockResponse;
 }
 
 calls! { ElectionClient:

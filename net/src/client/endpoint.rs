@@ -175,10 +175,20 @@ impl Endpoint {
             .map_err(|reason| self.unreachable(reason))
     }
 
-    /// Returns an error if the server rejected `connection` with a TLS alert. In that case, the
-    /// server executed none of the calls on the connection.
-    pub(super) fn rejection(&self, connection: &Connection) -> Option<EndpointError> {
-        let reason = connection.rejection.reason()?;
+    /// Returns an error if the call that failed with `status` never reached the server: either the
+    /// server rejected `connection` with a TLS alert, or the channel failed to reconnect.
+    pub(super) fn connect_error(
+        &self,
+        connection: &Connection,
+        status: &tonic::Status,
+    ) -> Option<EndpointError> {
+        let mut causes =
+            std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+        let reconnect = causes.find(|cause| cause.is::<tonic::ConnectError>());
+        let reason = connection
+            .rejection
+            .reason()
+            .or_else(|| Some(root_cause(reconnect?)))?;
         Some(self.unreachable(reason))
     }
 

@@ -1,10 +1,15 @@
-//! Client errors, and the rules for which of them are retryable.
+//! Client errors, and their classification for the retry policy.
 
 use std::error::Error as _;
 
 use tonic::{Code, Status};
 
-use super::endpoint::EndpointError;
+use super::endpoint::{Endpoint, EndpointError};
+use super::login::is_token_error;
+use super::policy::Fault;
+
+/// A learner's rejection. Its status code differs between etcd versions.
+const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 /// Error from a client call.
 #[derive(Debug, thiserror::Error)]
@@ -33,24 +38,45 @@ impl From<Status> for ClientError {
 }
 
 /// Maps every transport error to `Unavailable`, as Go's gRPC client does. tonic reports some
-/// transport errors as `Unknown`, for example when a TLS server restarts between two calls.
+/// transport errors with other codes, for example when a server exits during a response.
 pub(super) fn normalize_status(status: Status) -> Status {
     let source = status.source();
-    let is_broken = source.is_some_and(|source| source.is::<tonic::transport::Error>());
-    if is_broken && status.code() == Code::Unknown {
+    let is_broken = source.is_some_and(|source| {
+        source.is::<tonic::transport::Error>() || source.is::<hyper::Error>()
+    });
+    if is_broken
+        && matches!(
+            status.code(),
+            Code::Unknown | Code::Internal | Code::Cancelled
+        )
+    {
         return Status::unavailable(status.message());
     }
     status
 }
 
+/// Returns the error for a call or stream that the client has stopped waiting for.
+pub(super) fn abandoned_status(endpoint: &Endpoint) -> Status {
+    Status::unavailable(format!(
+        "the member at {endpoint} has stopped serving requests"
+    ))
+}
+
 impl ClientError {
-    /// Returns whether the call that failed with this error may be retried.
-    pub(super) fn is_retryable(&self, is_idempotent: bool) -> bool {
+    pub(super) fn fault(&self) -> Fault {
         match self {
-            Self::Connect(_) => true,
-            Self::Status(status) => is_idempotent && status.code() == Code::Unavailable,
-            Self::NoEndpoints | Self::Token | Self::Deadline => false,
+            Self::Connect(_) => Fault::Unreachable,
+            Self::Status(status) if status.message() == NOT_FOR_LEARNER => Fault::Learner,
+            Self::Status(status) if is_token_error(status.message()) => Fault::Token,
+            Self::Status(status) if status.code() == Code::Unavailable => Fault::Unavailable,
+            Self::Deadline => Fault::Unavailable,
+            Self::Status(_) | Self::NoEndpoints | Self::Token => Fault::Permanent,
         }
+    }
+
+    /// Returns whether the cause is an outage that may pass. The call may have been executed.
+    pub fn is_transient(&self) -> bool {
+        matches!(self.fault(), Fault::Unreachable | Fault::Unavailable)
     }
 
     /// Returns the gRPC status code that etcd's Go client would report.
@@ -90,17 +116,5 @@ mod tests {
         let call = kv.range(pb::RangeRequest::default()).await;
         let status = normalize_status(call.unwrap_err());
         assert_eq!(status.code(), Code::Unavailable, "{status:?}");
-    }
-
-    #[test]
-    fn possibly_executed_write_is_not_retryable() {
-        let status = |code| ClientError::Status(Box::new(Status::new(code, "")));
-        assert!(!status(Code::Unavailable).is_retryable(false));
-        assert!(status(Code::Unavailable).is_retryable(true));
-        assert!(
-            !status(Code::Unknown).is_retryable(true),
-            "only Unavailable is retried"
-        );
-        assert!(!ClientError::Deadline.is_retryable(true));
     }
 }

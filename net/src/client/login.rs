@@ -5,13 +5,12 @@
 //! retries it, even if it is a write.
 
 use std::fmt;
-use std::sync::PoisonError;
 
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::Instant;
-use tonic::metadata::{Ascii, MetadataValue};
 
-use super::{Client, ClientError, RetryPolicy};
+use super::policy::CallKind;
+use super::{Client, ClientError};
 use crate::grpc::etcdserverpb::auth_client::AuthClient;
 
 /// etcd's error message when authentication is disabled.
@@ -47,41 +46,33 @@ impl Client {
     /// Calling this method is optional, because the client logs in automatically when a request
     /// needs it. An explicit call only reports login errors earlier.
     pub async fn log_in(&self) -> Result<(), ClientError> {
-        let Some(User { name, password }) = self.config.user.clone() else {
+        let deadline = Instant::now() + self.pool.config.dial_timeout;
+        self.log_in_until(Some(deadline)).await
+    }
+
+    pub(super) async fn log_in_until(&self, deadline: Option<Instant>) -> Result<(), ClientError> {
+        let Some(User { name, password }) = self.pool.config.user.clone() else {
             return Ok(());
         };
         let request = pb::AuthenticateRequest { name, password };
-        let deadline = Instant::now() + self.config.dial_timeout;
         let authenticate = |channel| {
             let request = request.clone();
             async move { AuthClient::new(channel).authenticate(request).await }
         };
-        let response = self
-            .call_with_failover(Some(deadline), RetryPolicy::Idempotent, &authenticate)
-            .await;
-        let token = match response {
-            Ok(response) => Some(response.token.parse().map_err(|_| ClientError::Token)?),
-            Err(error) if error.to_string() == AUTH_NOT_ENABLED => None,
-            Err(error) => return Err(error),
+        let mut policy = self.policy(CallKind::Idempotent, deadline);
+        let token = match self.execute(&mut policy, deadline, authenticate).await {
+            Ok(response) => Some(response.into_inner().token),
+            Err((error, _)) if error.to_string() == AUTH_NOT_ENABLED => None,
+            Err((error, _)) => return Err(error),
         };
-        self.set_token(token);
+        let token = token.as_deref().map(str::parse).transpose();
+        self.pool.set_token(token.map_err(|_| ClientError::Token)?);
         Ok(())
     }
+}
 
-    pub(super) fn set_token(&self, token: Option<MetadataValue<Ascii>>) {
-        *self.token.write().unwrap_or_else(PoisonError::into_inner) = token;
-    }
-
-    pub(super) fn token(&self) -> Option<MetadataValue<Ascii>> {
-        let token = self.token.read().unwrap_or_else(PoisonError::into_inner);
-        token.clone()
-    }
-
-    /// Returns whether a call that failed with this error message may succeed after logging in.
-    pub(super) fn needs_login(&self, error: &str) -> bool {
-        // Compare only the end of the message. When the server cancels a watch, it prefixes the
-        // error message with the gRPC status code.
-        let is_token_error = |message: &&str| error.ends_with(*message);
-        self.config.user.is_some() && TOKEN_ERRORS.iter().any(is_token_error)
-    }
+/// Returns whether a call that failed with this error message may succeed after logging in.
+pub(super) fn is_token_error(message: &str) -> bool {
+    // When the server cancels a watch, it prefixes the message with the gRPC status code.
+    TOKEN_ERRORS.iter().any(|error| message.ends_with(error))
 }

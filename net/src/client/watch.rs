@@ -4,8 +4,8 @@
 //! `Watches` opens a new stream and re-creates each watcher at the first revision that the watcher
 //! has not fully received.
 //!
-//! Recovery is automatic only for a lost connection or a rejected auth token. Every other error,
-//! including "no leader", is returned to the caller. So is the cancellation of a watch.
+//! Recovery is automatic if the member fails or rejects the auth token. "No leader" is returned to
+//! the caller if no endpoint can serve the watch. So is the cancellation of a watch.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,9 +13,12 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
-use super::{Client, ClientError};
+use super::error::normalize_status;
+use super::login::is_token_error;
+use super::{Client, ClientError, MemberChannel};
 
 /// Delay between attempts to open a watch stream.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
@@ -36,6 +39,9 @@ pub struct Watches<'c> {
     stream: Option<Stream>,
     /// Whether the server rejected the auth token on the last stream.
     needs_login: bool,
+    waits_for_leader: bool,
+    /// The earliest time for the next attempt to open a stream.
+    reopen_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -66,11 +72,20 @@ impl Client {
             watchers: Vec::new(),
             stream: None,
             needs_login: false,
+            waits_for_leader: false,
+            reopen_at: None,
         }
     }
 }
 
 impl Watches<'_> {
+    /// Makes the watchers outlast a period without a leader, instead of returning an error.
+    #[must_use]
+    pub fn waiting_for_leader(mut self) -> Self {
+        self.waits_for_leader = true;
+        self
+    }
+
     /// Adds a watcher and returns its index, starting at zero.
     pub async fn add(&mut self, request: pb::WatchCreateRequest) -> usize {
         let index = self.watchers.len();
@@ -106,9 +121,7 @@ impl Watches<'_> {
             let Some(stream) = &mut self.stream else {
                 match self.open().await {
                     Ok(stream) => self.stream = Some(stream),
-                    Err(error) if is_recoverable(&error) => {
-                        tokio::time::sleep(RECONNECT_DELAY).await
-                    }
+                    Err(error) if self.retries_open_after(&error) => {}
                     Err(error) => return Err(error),
                 }
                 continue;
@@ -121,14 +134,15 @@ impl Watches<'_> {
                 }
                 Err(status) => {
                     self.reset_stream();
-                    let error = ClientError::from(status);
+                    let error = ClientError::from(normalize_status(status));
                     if is_recoverable(&error) {
                         continue;
                     }
                     return Err(error);
                 }
             };
-            if response.canceled && self.client.needs_login(&response.cancel_reason) {
+            let has_user = self.client.pool.config.user.is_some();
+            if response.canceled && has_user && is_token_error(&response.cancel_reason) {
                 self.needs_login = true;
                 self.reset_stream();
                 continue;
@@ -142,10 +156,19 @@ impl Watches<'_> {
     /// Opens a stream and sends a create request for each active watcher. This method is cancel
     /// safe, because it does not modify any watcher.
     async fn open(&mut self) -> Result<Stream, ClientError> {
+        if let Some(reopen_at) = self.reopen_at {
+            tokio::time::sleep_until(reopen_at).await;
+        }
+        self.reopen_at = Some(Instant::now() + RECONNECT_DELAY);
         if self.needs_login {
-            self.client.log_in().await?;
+            self.client.log_in_until(self.client.deadline()).await?;
             self.needs_login = false;
         }
+        let open = |channel| self.open_on(channel);
+        self.client.forward_idempotent(open).await
+    }
+
+    async fn open_on(&self, channel: MemberChannel) -> Result<Stream, Status> {
         let capacity = self.watchers.len() + QUEUED_REQUESTS_MAX;
         let (requests, receiver) = mpsc::channel(capacity);
         let mut creating = VecDeque::new();
@@ -161,12 +184,16 @@ impl Watches<'_> {
                 .expect("the channel has capacity for every watcher");
             creating.push_back(index);
         }
-        let responses = self.client.watch(receiver).await?;
+        let responses = self.client.open_watch(channel, receiver).await?;
         Ok(Stream {
             requests,
             responses,
             creating,
         })
+    }
+
+    fn retries_open_after(&self, error: &ClientError) -> bool {
+        is_recoverable(error) && (self.waits_for_leader || error.to_string() != NO_LEADER)
     }
 
     fn reset_stream(&mut self) {
@@ -245,19 +272,7 @@ fn resume_revision(response: &pb::WatchResponse) -> i64 {
 
 /// Returns whether reconnecting may fix the error.
 fn is_recoverable(error: &ClientError) -> bool {
-    match error {
-        ClientError::Connect(_) => true,
-        ClientError::Status(status) => is_lost_connection(status),
-        _ => false,
-    }
-}
-
-fn is_lost_connection(status: &Status) -> bool {
-    let is_lost = matches!(
-        status.code(),
-        Code::Unavailable | Code::Internal | Code::Unknown
-    );
-    is_lost && status.message() != NO_LEADER
+    error.is_transient() || matches!(error.code(), Code::Internal | Code::Unknown)
 }
 
 #[cfg(test)]

@@ -1,0 +1,196 @@
+//! Executes a call as its [`CallPolicy`] directs. Every RPC of the client goes through this loop.
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep};
+use tonic::{Request, Response, Status};
+
+use super::error::abandoned_status;
+use super::policy::{CallKind, CallPolicy, Fault, Persistence, Step};
+use super::{Client, ClientError, MemberChannel, monitor, with_deadline};
+
+/// How far an attempt got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Connecting,
+    Probing,
+    Sent,
+}
+
+impl Client {
+    /// Makes an idempotent RPC on behalf of another client, and tries each endpoint at most once.
+    /// The caller supplies the credentials and the timeout.
+    pub async fn forward_idempotent<T, F>(
+        &self,
+        send: impl FnMut(MemberChannel) -> F,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let endpoints = self.endpoints().len();
+        let mut policy =
+            CallPolicy::new(CallKind::Idempotent, Persistence::EachEndpoint, endpoints);
+        let result = self.execute(&mut policy, None, send).await;
+        result.map_err(|(error, _)| error)
+    }
+
+    /// Makes an RPC that cannot be repeated, on a healthy member if there is one. The caller
+    /// supplies the credentials and the timeout.
+    pub async fn forward_once<T, F>(
+        &self,
+        send: impl FnOnce(MemberChannel) -> F,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let endpoints = self.endpoints().len();
+        let mut policy = CallPolicy::new(CallKind::SingleUse, Persistence::EachEndpoint, endpoints);
+        let mut send = Some(send);
+        let send = |channel| send.take().expect("the policy never resends this call")(channel);
+        let result = self.execute(&mut policy, None, send).await;
+        result.map_err(|(error, _)| error)
+    }
+
+    /// Makes a call with the configured credentials and timeout.
+    pub(super) async fn call<M: Clone, T, F>(
+        &self,
+        kind: CallKind,
+        message: M,
+        send: impl Fn(MemberChannel, Request<M>) -> F,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let send = |channel| send(channel, self.pool.request(message.clone()));
+        let response = self.call_until(kind, self.deadline(), send).await;
+        response.map(Response::into_inner)
+    }
+
+    /// Makes a call, and logs in when necessary. `send` must attach the latest token.
+    pub(super) async fn call_until<T, F>(
+        &self,
+        kind: CallKind,
+        deadline: Option<Instant>,
+        send: impl Fn(MemberChannel) -> F,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let mut policy = self.policy(kind, deadline);
+        loop {
+            match self.execute(&mut policy, deadline, &send).await {
+                Err((_, Step::LogInAndRetry)) if self.pool.config.user.is_some() => {}
+                result => return result.map_err(|(error, _)| error),
+            }
+            Box::pin(self.log_in_until(deadline)).await?;
+        }
+    }
+
+    pub(super) fn policy(&self, kind: CallKind, deadline: Option<Instant>) -> CallPolicy {
+        let persistence = deadline.map_or(self.without_deadline, |_| Persistence::UntilDeadline);
+        CallPolicy::new(kind, persistence, self.endpoints().len())
+    }
+
+    /// Makes attempts until one succeeds, or until the next step is to log in or to fail.
+    pub(super) async fn execute<T, F>(
+        &self,
+        policy: &mut CallPolicy,
+        deadline: Option<Instant>,
+        mut send: impl FnMut(MemberChannel) -> F,
+    ) -> Result<T, (ClientError, Step)>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        if self.endpoints().len() > 1 {
+            let spawn = || drop(tokio::spawn(monitor::run(Arc::downgrade(&self.pool))));
+            self.monitor.call_once(spawn);
+        }
+        let mut last_error = None;
+        loop {
+            let (index, mut stage) = (self.pool.current(), Stage::Connecting);
+            let attempt = Box::pin(self.attempt(index, policy, &mut stage, &mut send));
+            let error = match with_deadline(deadline, attempt).await {
+                Some(Ok(response)) => return Ok(response),
+                Some(Err(error)) => error,
+                None => {
+                    self.pool.avoid(index);
+                    // An earlier attempt's error could imply that the call was not executed.
+                    let error = last_error.filter(|_| stage == Stage::Connecting);
+                    return Err((error.unwrap_or(ClientError::Deadline), Step::Fail));
+                }
+            };
+            let fault = error.fault();
+            if fault.blames_endpoint() {
+                self.pool.avoid(index);
+            }
+            let step = policy.on_failure(index, fault, stage == Stage::Sent);
+            // A voter's error explains an outage better than a learner's rejection does.
+            let error = last_error
+                .filter(|_| fault == Fault::Learner)
+                .unwrap_or(error);
+            let delay = match step {
+                Step::RetryAfter(delay) => delay,
+                step => return Err((error, step)),
+            };
+            if deadline.is_some_and(|deadline| Instant::now() + delay >= deadline) {
+                return Err((error, Step::Fail));
+            }
+            last_error = Some(error);
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+        }
+    }
+
+    async fn attempt<T, F>(
+        &self,
+        index: usize,
+        policy: &CallPolicy,
+        stage: &mut Stage,
+        send: &mut impl FnMut(MemberChannel) -> F,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let (pool, endpoint) = (&self.pool, &self.endpoints()[index]);
+        let slot = &pool.slots[index];
+        let mut abandoned = pin!(slot.abandoned());
+        let prepare = async {
+            let connection = pool.connection(index).await?;
+            if policy.needs_probe(slot.since_healthy()) {
+                *stage = Stage::Probing;
+                Box::pin(pool.probe(index)).await?;
+            }
+            Ok::<_, ClientError>(connection)
+        };
+        let connection = tokio::select! {
+            biased;
+            () = &mut abandoned => return Err(abandoned_status(endpoint).into()),
+            connection = prepare => connection?,
+        };
+        *stage = Stage::Sent;
+        let response = send(MemberChannel {
+            channel: connection.channel.clone(),
+            pool: Arc::clone(pool),
+            index,
+        });
+        let give_up = async {
+            abandoned.await;
+            match policy.grace() {
+                Some(grace) => sleep(grace).await,
+                None => pending().await,
+            }
+        };
+        let response = tokio::select! {
+            biased;
+            response = response => response,
+            () = give_up => Err(abandoned_status(endpoint)),
+        };
+        if response.is_ok() && policy.success_proves_health() {
+            slot.mark_healthy();
+        }
+        response.map_err(|status| pool.call_error(index, &connection, status))
+    }
+}

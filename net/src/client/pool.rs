@@ -1,0 +1,163 @@
+//! The state that a client shares with its streams and its health monitor: one connection per
+//! endpoint, the current endpoint and the auth token.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_proto::etcdserverpb as pb;
+use tokio::sync::futures::OwnedNotified;
+use tokio::sync::{Notify, OnceCell};
+use tokio::time::Instant;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::{Request, Status};
+
+use super::endpoint::Connection;
+use super::error::normalize_status;
+use super::{ClientError, Config, policy, require_leader};
+use crate::grpc::etcdserverpb::cluster_client::ClusterClient;
+
+#[derive(Debug)]
+pub(super) struct Pool {
+    pub(super) config: Config,
+    pub(super) slots: Vec<Slot>,
+    token: Mutex<Option<MetadataValue<Ascii>>>,
+    /// The index of the endpoint that new calls go to.
+    current: AtomicUsize,
+}
+
+/// The state of one endpoint.
+#[derive(Debug, Default)]
+pub(super) struct Slot {
+    /// Discarding replaces the cell, so it never waits for a dial in progress.
+    connection: Mutex<Arc<OnceCell<Connection>>>,
+    healthy_at: Mutex<Option<Instant>>,
+    /// Every open call and stream holds a reference.
+    abandoned: Arc<Notify>,
+    was_used: AtomicBool,
+    /// The size of all response bodies so far, except those of probes.
+    pub(super) received_bytes: AtomicU64,
+}
+
+impl Pool {
+    pub(super) fn new(config: Config, token: Option<MetadataValue<Ascii>>) -> Self {
+        Self {
+            slots: config.endpoints.iter().map(|_| Slot::default()).collect(),
+            config,
+            token: Mutex::new(token),
+            current: AtomicUsize::new(0),
+        }
+    }
+
+    pub(super) fn current(&self) -> usize {
+        self.current.load(Relaxed)
+    }
+
+    /// Switches to the next endpoint if `index` is the current one.
+    pub(super) fn move_past(&self, index: usize) {
+        let next = |current| Some(policy::next_endpoint(current, index, self.slots.len()));
+        let _ = self.current.fetch_update(Relaxed, Relaxed, next);
+    }
+
+    /// Sends new calls elsewhere. Open calls and streams keep their connection.
+    pub(super) fn avoid(&self, index: usize) {
+        self.slots[index].discard_connection();
+        self.move_past(index);
+    }
+
+    /// Sends new calls to `replacement`, and interrupts the open calls and streams of `index`.
+    pub(super) fn abandon(&self, index: usize, replacement: usize) {
+        self.current.store(replacement, Relaxed);
+        self.slots[index].discard_connection();
+        self.slots[index].abandoned.notify_waiters();
+    }
+
+    /// Returns the cached connection to an endpoint, connecting if there is none.
+    pub(super) async fn connection(&self, index: usize) -> Result<Connection, ClientError> {
+        let cell = Arc::clone(&lock(&self.slots[index].connection));
+        let (config, endpoint) = (&self.config, &self.config.endpoints[index]);
+        // Boxed, because the handshake's state would otherwise be part of every call's future.
+        let connect =
+            || Box::pin(endpoint.connect(config.dial_timeout, config.keep_alive, &config.security));
+        let connection = cell.get_or_try_init(connect).await;
+        connection.cloned().map_err(ClientError::Connect)
+    }
+
+    /// Checks that an endpoint can serve requests that need a quorum. An error that any member
+    /// would return, such as a rejected token, counts as success.
+    pub(super) async fn probe(&self, index: usize) -> Result<(), ClientError> {
+        let connection = self.connection(index).await?;
+        let request = self.request(pb::MemberListRequest { linearizable: true });
+        let mut stub = ClusterClient::new(connection.channel.clone());
+        if let Err(status) = stub.member_list(require_leader(request)).await {
+            let error = self.call_error(index, &connection, status);
+            if error.fault().blames_endpoint() {
+                return Err(error);
+            }
+        }
+        self.slots[index].mark_healthy();
+        Ok(())
+    }
+
+    /// Converts the status of a failed call on `connection`.
+    pub(super) fn call_error(
+        &self,
+        index: usize,
+        connection: &Connection,
+        status: Status,
+    ) -> ClientError {
+        let Some(error) = self.config.endpoints[index].connect_error(connection, &status) else {
+            return normalize_status(status).into();
+        };
+        self.slots[index].discard_connection();
+        ClientError::Connect(error)
+    }
+
+    /// Builds a request that carries the auth token.
+    pub(super) fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(token) = self.token() {
+            request.metadata_mut().insert("token", token);
+        }
+        request
+    }
+
+    pub(super) fn token(&self) -> Option<MetadataValue<Ascii>> {
+        lock(&self.token).clone()
+    }
+
+    pub(super) fn set_token(&self, token: Option<MetadataValue<Ascii>>) {
+        *lock(&self.token) = token;
+    }
+}
+
+impl Slot {
+    /// Completes when the endpoint is abandoned. The endpoint is monitored while the future exists.
+    pub(super) fn abandoned(&self) -> OwnedNotified {
+        self.was_used.store(true, Relaxed);
+        Arc::clone(&self.abandoned).notified_owned()
+    }
+
+    /// Returns whether a call or stream has been open since this method was last called.
+    pub(super) fn take_usage(&self) -> bool {
+        self.was_used.swap(false, Relaxed) || Arc::strong_count(&self.abandoned) > 1
+    }
+
+    pub(super) fn mark_healthy(&self) {
+        *lock(&self.healthy_at) = Some(Instant::now());
+    }
+
+    pub(super) fn since_healthy(&self) -> Option<Duration> {
+        lock(&self.healthy_at).map(|at| at.elapsed())
+    }
+
+    pub(super) fn discard_connection(&self) {
+        *lock(&self.connection) = Arc::default();
+        *lock(&self.healthy_at) = None;
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
