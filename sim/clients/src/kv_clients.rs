@@ -67,15 +67,18 @@ pub async fn run_kv_client(
 /// that the black-box linearizability checker can verify: reads are linearizable, transactions
 /// compare a `mod_revision`, and nothing is compacted.
 ///
-/// The client cycles through `urls`, one URL per request, until `stop` is set or the workload is
-/// stopped. `think` is the approximate mean delay between requests.
+/// `number` selects the URL that the client starts on, so that a group of clients covers all of
+/// `urls`. After that, only the client library changes endpoints. The client runs until `stop` is
+/// set or the workload is stopped. `think` is the approximate mean delay between requests.
 pub async fn run_black_box_client(
     recorder: Arc<HistoryRecorder>,
     number: u64,
-    urls: Vec<String>,
+    mut urls: Vec<String>,
     think: Duration,
     stop: Arc<AtomicBool>,
 ) {
+    let first = number as usize % urls.len();
+    urls.rotate_left(first);
     let mut caller = KvClient {
         recorder: &recorder,
         number,
@@ -94,7 +97,6 @@ pub async fn run_black_box_client(
             11 => Request::Delete(caller.sample_delete()),
             _ => Request::Range(caller.sample_keys()),
         };
-        caller.client.rotate_endpoint();
         caller.call(request).await;
     }
 }
