@@ -1,25 +1,23 @@
 //! The `elect` command: campaigns in an election and holds leadership until SIGINT or SIGTERM, or
 //! observes the election's leaders.
 
-use std::error::Error as _;
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::time::Duration;
 
+use bytes::Bytes;
 use clap::Args;
-use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::mvccpb::KeyValue;
-use tonic::Code;
+use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::mvccpb::{Event, KeyValue};
 
-use super::lease_session::{self, ShutdownSignal, argument_bytes};
-use crate::failure::Failure;
+use super::lease_session::{Ownership, ShutdownSignal, argument_bytes};
+use super::queue;
+use crate::failure::{Failure, print_stderr};
 use crate::globals::{CallTimeout, Context, Session};
 use crate::output::Output;
 
 /// TTL in seconds of the candidate's lease. Leadership is lost when the lease expires.
 const TTL: i64 = 60;
-/// Delay between attempts to reconnect to a server.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Arguments of `elect`.
 #[derive(Debug, Args)]
@@ -49,22 +47,18 @@ impl Elect {
 async fn campaign(context: &Context, name: &OsStr, proposal: &OsStr) -> Result<(), Failure> {
     let mut shutdown = ShutdownSignal::new()?;
     let session = context.open(CallTimeout::Unlimited).await?;
-    let lease = lease_session::grant(&session, TTL).await?;
-    let mut lease_lost = std::pin::pin!(lease_session::keep_alive(&session, lease));
-    let (name, proposal) = (argument_bytes(name), argument_bytes(proposal));
-    let elected = tokio::select! {
-        elected = session.client.campaign(name, lease, proposal) => elected?,
-        () = shutdown.recv() => return Err(Failure::general("context canceled")),
-        () = &mut lease_lost => return Err(Failure::general("elect: session expired")),
-    };
-    let leader = elected.leader.unwrap_or_default();
-    lease_session::print_key(&session, leader.key.clone(), "elect: session expired").await?;
+    let expired = || Failure::general("elect: session expired");
+    let proposal = argument_bytes(proposal);
+    let acquire = Ownership::acquire(&session.client, name, proposal, TTL, &mut shutdown);
+    let mut leadership = acquire.await?.ok_or_else(expired)?;
+    session.printer.print(Output::Range(&leadership.acquired))?;
     tokio::select! {
-        () = shutdown.recv() => {}
-        () = lease_lost => return Err(Failure::general("elect: session expired")),
+        () = shutdown.recv() => leadership.release().await,
+        reason = leadership.hold() => {
+            print_stderr(format_args!("lost the leadership of {name:?}: {reason}"));
+            Err(expired())
+        }
     }
-    session.client.resign(leader).await?;
-    Ok(())
 }
 
 async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
@@ -76,66 +70,42 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
     }
 }
 
-/// Prints each new leader of the election. Reconnects if the connection is lost, and does not print
-/// the current leader again after reconnecting.
+/// Prints each new leader of the election, and each value that a leader proclaims.
 async fn observe_forever(session: &Session, name: &OsStr) -> Result<(), Failure> {
-    let mut last_printed = KeyValue::default();
-    loop {
-        let last_error = match session.client.observe(argument_bytes(name)).await {
-            Ok(mut leaders) => loop {
-                match leaders.message().await {
-                    Ok(Some(leader)) => {
-                        let kv = leader.kv.unwrap_or_default();
-                        if kv.mod_revision > last_printed.mod_revision {
-                            last_printed = kv.clone();
-                            let response = pb::RangeResponse {
-                                header: leader.header,
-                                kvs: vec![kv],
-                                ..pb::RangeResponse::default()
-                            };
-                            session.printer.print(Output::Range(&response))?;
-                        }
-                    }
-                    Ok(None) => return Err(Failure::general("elect: observer lost")),
-                    Err(stream_error) => break stream_error.into(),
-                }
-            },
-            Err(error) => error,
+    let mut last_printed = None;
+    let mut print_leader = |header, candidates: &BTreeMap<Bytes, KeyValue>| {
+        let leader = candidates.values().min_by_key(|kv| kv.create_revision);
+        let Some(leader) = leader.filter(|leader| Some(*leader) != last_printed.as_ref()) else {
+            return Ok(());
         };
-        if !is_connection_lost(&last_error) {
-            return Err(last_error.into());
+        last_printed = Some(leader.clone());
+        session.printer.print(Output::Range(&pb::RangeResponse {
+            header,
+            kvs: vec![leader.clone()],
+            ..pb::RangeResponse::default()
+        }))
+    };
+    let range = queue::all_keys(name);
+    loop {
+        let listed = session.client.range(range.clone()).await?;
+        let by_key = listed.kvs.into_iter().map(|kv| (kv.key.clone(), kv));
+        let mut candidates: BTreeMap<_, _> = by_key.collect();
+        print_leader(listed.header, &candidates)?;
+        let revision = listed.header.map_or(0, |header| header.revision);
+        let mut watches = queue::watch_after(&session.client, range.clone(), revision).await;
+        while let Some(response) = queue::next_change(&mut watches).await? {
+            // One revision can delete several candidates, none of which leads in between.
+            let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
+            for events in response.events.chunk_by(|a, b| revision(a) == revision(b)) {
+                for event in events {
+                    let kv = event.kv.clone().unwrap_or_default();
+                    match event.r#type() {
+                        EventType::Put => candidates.insert(kv.key.clone(), kv),
+                        EventType::Delete => candidates.remove(&kv.key),
+                    };
+                }
+                print_leader(response.header, &candidates)?;
+            }
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
-}
-
-/// Returns whether the error is a connection failure rather than a rejection by the server.
-///
-/// Both can have the gRPC code `Unknown`, because the election service uses that code for every
-/// rejection. However, only a transport error has an underlying cause (`Error::source`).
-fn is_connection_lost(error: &ClientError) -> bool {
-    match error {
-        ClientError::Status(status) => {
-            status.code() == Code::Unavailable || status.source().is_some()
-        }
-        other => matches!(other, ClientError::Connect(_)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tonic::Status;
-
-    use super::*;
-
-    #[test]
-    fn only_connection_errors_are_retried() {
-        let refused = Status::unknown("etcdserver: permission denied");
-        assert!(!is_connection_lost(&refused.into()));
-        assert!(is_connection_lost(&Status::unavailable("down").into()));
-        let stream_error = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
-        assert!(is_connection_lost(
-            &Status::from_error(stream_error.into()).into()
-        ));
     }
 }

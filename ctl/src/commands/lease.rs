@@ -6,18 +6,13 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use quorate_etcd_cli::go::number::parse_int;
-use quorate_net::client::{Client, ClientError};
+use quorate_net::client::ClientError;
 use quorate_proto::etcdserverpb as pb;
-use tokio::time::{Instant, sleep, timeout_at};
-use tonic::{Code, Streaming};
 
 use super::HiddenArgs;
-use crate::failure::{Exit, Failure, describe_error};
+use crate::failure::{Exit, Failure, describe_error, log_line};
 use crate::globals::{CallTimeout, Context, Session};
 use crate::output::{Format, Output};
-
-/// Delay between attempts to reconnect to a server.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Lease {
@@ -133,10 +128,20 @@ async fn keep_alive(context: &Context, args: &[OsString], once: bool) -> Result<
     if once {
         return keep_alive_once(&session, id).await;
     }
-    renew_until_expired(&session, id, |response| {
-        session.printer.print(Output::KeepAlive(response))
-    })
-    .await?;
+    let first_timeout = session.dial_timeout + Duration::from_secs(1);
+    let mut keeper = session.client.lease_keeper(id, first_timeout);
+    loop {
+        match keeper.renew().await {
+            Ok(Some(response)) => session.printer.print(Output::KeepAlive(&response))?,
+            Ok(None) => break,
+            // etcdctl reports this case as an expiry too.
+            Err(error) => {
+                let message = "failed to renew the lease in time";
+                log_line("warn", message, "error", &error.to_string());
+                break;
+            }
+        }
+    }
     if session.printer.format == Format::Simple {
         let message = format!("lease {id:016x} expired or revoked.\n");
         crate::output::write(message)?;
@@ -144,85 +149,12 @@ async fn keep_alive(context: &Context, args: &[OsString], once: bool) -> Result<
     Ok(())
 }
 
-/// Both directions of a `LeaseKeepAlive` stream.
-struct KeepAliveStream {
-    requests: tokio::sync::mpsc::Sender<pb::LeaseKeepAliveRequest>,
-    responses: Streaming<pb::LeaseKeepAliveResponse>,
-}
-
-impl KeepAliveStream {
-    /// Opens a stream and sends the first keep-alive request for the lease `id`.
-    async fn open(client: &Client, id: i64) -> Result<Self, ClientError> {
-        let (requests, receiver) = tokio::sync::mpsc::channel(1);
-        let request = pb::LeaseKeepAliveRequest { id };
-        requests
-            .try_send(request)
-            .expect("a new channel has capacity for one request");
-        let responses = client.lease_keep_alive(receiver).await?;
-        Ok(Self {
-            requests,
-            responses,
-        })
-    }
-
-    async fn next_response(&mut self) -> Result<pb::LeaseKeepAliveResponse, ClientError> {
-        let closed = || tonic::Status::unavailable("the server closed the keep-alive stream");
-        Ok(self.responses.message().await?.ok_or_else(closed)?)
-    }
-}
-
-/// Renews the lease once, retrying for as long as the error is `Unavailable` or `Internal`.
 async fn keep_alive_once(session: &Session, id: i64) -> Result<(), Failure> {
-    loop {
-        let result = match KeepAliveStream::open(&session.client, id).await {
-            Ok(mut stream) => stream.next_response().await,
-            Err(error) => Err(error),
-        };
-        match result {
-            Ok(response) if response.ttl <= 0 => {
-                let message = "etcdserver: requested lease not found";
-                return Err(Failure::new(Exit::Connection, message));
-            }
-            Ok(response) => return session.printer.print(Output::KeepAlive(&response)),
-            Err(error) if matches!(error.code(), Code::Unavailable | Code::Internal) => {
-                sleep(RETRY_PAUSE).await;
-            }
-            Err(error) => return Err(connection_failure(error)),
-        }
+    let result = session.client.lease_renew(id).await;
+    let response = result.map_err(connection_failure)?;
+    if response.ttl <= 0 {
+        let message = "etcdserver: requested lease not found";
+        return Err(Failure::new(Exit::Connection, message));
     }
-}
-
-/// Renews the lease at intervals of one third of its TTL, and passes each response to `on_renewal`.
-/// Returns when the server reports that the lease no longer exists. Also returns if no renewal has
-/// succeeded for a whole TTL, because the lease must then have expired.
-pub(super) async fn renew_until_expired(
-    session: &Session,
-    id: i64,
-    on_renewal: impl Fn(&pb::LeaseKeepAliveResponse) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let mut deadline = Instant::now() + session.dial_timeout + Duration::from_secs(1);
-    loop {
-        if let Ok(Ok(mut stream)) =
-            timeout_at(deadline, KeepAliveStream::open(&session.client, id)).await
-        {
-            while let Ok(Ok(response)) = timeout_at(deadline, stream.next_response()).await {
-                let Ok(ttl_secs @ 1..) = u64::try_from(response.ttl) else {
-                    return Ok(());
-                };
-                on_renewal(&response)?;
-                let ttl = Duration::from_secs(ttl_secs);
-                deadline = Instant::now() + ttl;
-                sleep(ttl / 3).await;
-                let request = pb::LeaseKeepAliveRequest { id };
-                if stream.requests.send(request).await.is_err() {
-                    break;
-                }
-            }
-        }
-        if Instant::now() + RETRY_PAUSE >= deadline {
-            tokio::time::sleep_until(deadline).await;
-            return Ok(());
-        }
-        sleep(RETRY_PAUSE).await;
-    }
+    session.printer.print(Output::KeepAlive(&response))
 }

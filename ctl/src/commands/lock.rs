@@ -3,12 +3,15 @@
 
 use std::ffi::OsString;
 
+use bytes::Bytes;
 use clap::Args;
 
-use super::lease_session::{self, ShutdownSignal};
+use super::lease_session::{Ownership, ShutdownSignal};
+use super::process_tree;
 use super::watch::describe_exit;
-use crate::failure::Failure;
+use crate::failure::{Failure, print_stderr};
 use crate::globals::{CallTimeout, Context, parse_int_flag};
+use crate::output::Output;
 
 /// Arguments of `lock`.
 #[derive(Debug, Args)]
@@ -22,7 +25,8 @@ pub(crate) struct Lock {
 
 impl Lock {
     /// Acquires the lock and holds it while the given command runs. If no command is given, holds
-    /// the lock until a signal arrives. Then releases the lock.
+    /// the lock until a signal arrives. Then releases the lock. If the lock is lost, stops the
+    /// command and fails.
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Some((name, exec)) = self.args.split_first() else {
             let message = "lock takes a lock name argument and an optional command to execute";
@@ -30,46 +34,44 @@ impl Lock {
         };
         let mut shutdown = ShutdownSignal::new()?;
         let session = context.open(CallTimeout::Unlimited).await?;
-        let lease = lease_session::grant(&session, self.ttl).await?;
-        let mut lease_lost = std::pin::pin!(lease_session::keep_alive(&session, lease));
-        let lock = tokio::select! {
-            lock = session.client.lock(lease_session::argument_bytes(name), lease) => lock?,
-            () = shutdown.recv() => return Err(Failure::general("context canceled")),
-            () = &mut lease_lost => return Err(Failure::general("session expired")),
+        let acquire =
+            Ownership::acquire(&session.client, name, Bytes::new(), self.ttl, &mut shutdown);
+        let mut lock = acquire.await?.ok_or_else(session_expired)?;
+        let report_loss = |reason| print_stderr(format_args!("lost the lock {name:?}: {reason}"));
+        let Some((program, arguments)) = exec.split_first() else {
+            session.printer.print(Output::Range(&lock.acquired))?;
+            tokio::select! {
+                () = shutdown.recv() => return lock.release().await,
+                reason = lock.hold() => report_loss(reason),
+            }
+            return Err(session_expired());
         };
-        let unlock = async || {
-            session.client.unlock(lock.key.clone()).await?;
-            Ok(())
-        };
-        if let Some((program, arguments)) = exec.split_first() {
-            let revision = lock.header.map_or(0, |header| header.revision);
-            let mut command = tokio::process::Command::new(program);
-            command
-                .args(arguments)
-                .env("ETCD_LOCK_KEY", String::from_utf8_lossy(&lock.key).as_ref())
-                .env("ETCD_LOCK_REV", revision.to_string());
-            let mut running = std::pin::pin!(command.status());
-            // If the lease expires and the lock is lost, let the child process run to completion.
-            // The child can detect the loss by reading the key named in `ETCD_LOCK_KEY`.
-            let exit_status = tokio::select! {
-                exit_status = &mut running => exit_status,
-                () = &mut lease_lost => running.await,
-            };
-            let unlocked = unlock().await;
-            return match describe_exit(program, &exit_status) {
-                Some(message) => {
-                    let code = exit_status
-                        .ok()
-                        .map_or(1, |status| status.code().unwrap_or(255));
-                    Err(Failure::from_child_exit(code, &message))
+        let revision = lock.acquired.header.map_or(0, |header| header.revision);
+        let child = tokio::process::Command::new(program)
+            .args(arguments)
+            .env("ETCD_LOCK_KEY", &*String::from_utf8_lossy(lock.key.bytes()))
+            .env("ETCD_LOCK_REV", revision.to_string())
+            .spawn();
+        let exit_status = match child {
+            Ok(mut child) => tokio::select! {
+                exit_status = child.wait() => exit_status,
+                reason = lock.hold() => {
+                    report_loss(reason);
+                    process_tree::terminate(child).await;
+                    return Err(session_expired());
                 }
-                None => unlocked,
-            };
-        }
-        lease_session::print_key(&session, lock.key.clone(), "lock lost on init").await?;
-        tokio::select! {
-            () = shutdown.recv() => unlock().await,
-            () = lease_lost => Err(Failure::general("session expired")),
-        }
+            },
+            Err(error) => Err(error),
+        };
+        let released = lock.release().await;
+        let Some(message) = describe_exit(program, &exit_status) else {
+            return released;
+        };
+        let code = exit_status.map_or(1, |status| status.code().unwrap_or(255));
+        Err(Failure::from_child_exit(code, &message))
     }
+}
+
+fn session_expired() -> Failure {
+    Failure::general("session expired")
 }

@@ -100,7 +100,7 @@ impl MakeMirror {
         };
         let mut mirror = Mirror {
             source: source.client,
-            destination,
+            destination: destination.holding_writes(),
             prefix,
             dest_prefix,
             max_txn_ops: self.max_txn_ops.max(1),
@@ -159,7 +159,7 @@ impl Mirror {
         let source = self
             .source
             .with_endpoints(self.source.endpoints().to_vec())?;
-        let mut watches = source.watches();
+        let mut watches = source.watches().waiting_for_leader();
         watches
             .add(pb::WatchCreateRequest {
                 key: key.into(),
@@ -219,6 +219,8 @@ impl Mirror {
             success: operations,
             ..pb::TxnRequest::default()
         };
+        // A write with an unknown outcome ends the mirror. If it were repeated, the first copy
+        // could still arrive later and overwrite a newer value.
         self.destination.txn(txn).await?;
         Ok(())
     }

@@ -76,7 +76,7 @@ async fn stream_changes(client: &Client, prefix: &[u8], sender: &BodySender) -> 
     if sender.send_line(&first_line).await.is_err() {
         return Ok(());
     }
-    let mut watches = client.watches();
+    let mut watches = client.watches().waiting_for_leader();
     let request = pb::WatchCreateRequest {
         key: range_start(prefix).into(),
         range_end: prefix_end(prefix).into(),

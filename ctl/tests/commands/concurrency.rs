@@ -1,38 +1,96 @@
 //! Tests of `lock`, `elect` and `make-mirror`. Messages and exit codes match etcdctl 3.7.1.
 
 use expect_test::expect;
+use quorate_testkit::{Member, Signal, assert_contains, requests, wait_until};
 
-use super::{run_at, run_with, server};
+use super::{background, run_at, server};
 
-#[test]
-fn lock_is_released_after_the_child_exits() {
-    let show = r#"echo "$ETCD_LOCK_KEY $ETCD_LOCK_REV"; exit 3"#;
-    let (text, requests) = run_with(&["lock", "l", "--", "sh", "-c", show], b"", &[]);
+/// Waits until the lock or election `l` has `length` keys.
+pub(crate) async fn wait_for_queue(member: &Member, length: i64) {
+    let has_length = async || member.range(requests::range("l/", "l0")).await.count == length;
+    wait_until("the queue has the expected length", has_length).await;
+}
+
+#[tokio::test]
+async fn lock_is_released_after_the_child_exits() {
+    let member = Member::single().started();
+    let show = r#"echo "${ETCD_LOCK_KEY%/*} $ETCD_LOCK_REV"; exit 3"#;
+    let lock = ["lock", "--ttl=600", "l", "--", "sh", "-c", show];
     expect![[r#"
-        l/13b0a20747dbb337 12
+        l 2
         2> Error: exit status 3
         exit 3
     "#]]
-    .assert_eq(&text);
-    let requests = requests.iter().filter(|request| request.contains("ock"));
-    expect![[r#"
-        LockRequest { name: b"l", lease: 1418812034775757623 }
-        UnlockRequest { key: b"l/13b0a20747dbb337" }"#]]
-    .assert_eq(&requests.cloned().collect::<Vec<_>>().join("\n"));
+    .assert_eq(&run_at(&member.client_url, &lock, b"", &[]));
+    wait_for_queue(&member, 0).await;
+}
+
+#[tokio::test]
+async fn lost_lock_stops_the_command_and_its_descendants() {
+    let member = Member::single().started();
+    let script = "(trap '' TERM; echo running; sleep 100) & echo pid $!; wait";
+    let holder = background(&member.client_url, &["lock", "l", "--", "sh", "-c", script]);
+    holder.wait_for_log("running");
+    holder.wait_for_log("pid ");
+    member
+        .kv()
+        .delete_range(requests::delete("l/", "l0"))
+        .await
+        .unwrap();
+    let (status, log) = holder.wait_exit();
+    assert_eq!(status.code(), Some(1));
+    assert_contains(&log, "lost the lock \"l\": its key was deleted");
+    let pid = log
+        .lines()
+        .find_map(|line| line.strip_prefix("pid "))
+        .unwrap();
+    let has_exited = async || std::fs::read_link(format!("/proc/{pid}/exe")).is_err();
+    wait_until("the subshell has exited", has_exited).await;
 }
 
 #[test]
-fn elect_listen_prints_leaders_until_the_stream_ends() {
-    let (text, _) = run_with(&["elect", "-l", "office"], b"", &[]);
-    expect![[r#"
-        a
-        first
-        a
-        second
-        2> Error: elect: observer lost
-        exit 1
-    "#]]
-    .assert_eq(&text);
+fn lock_fails_once_its_lease_may_have_expired() {
+    let mut member = Member::single().started();
+    let lock = [
+        "lock",
+        "--ttl=5",
+        "l",
+        "--",
+        "sh",
+        "-c",
+        "echo running; sleep 100",
+    ];
+    let holder = background(&member.client_url, &lock);
+    holder.wait_for_log("running");
+    member.signal(Signal::STOP);
+    let (status, log) = holder.wait_exit();
+    assert_eq!(status.code(), Some(1));
+    assert_contains(&log, "its lease could not be renewed in time");
+}
+
+#[tokio::test]
+async fn candidates_lead_in_order_and_a_deleted_one_never_leads() {
+    let member = Member::single().started();
+    let url = &member.client_url;
+    let observer = background(url, &["elect", "-l", "l"]);
+    let first = background(url, &["elect", "l", "first"]);
+    first.wait_for_log("first");
+    observer.wait_for_log("first");
+    let second = background(url, &["elect", "l", "second"]);
+    wait_for_queue(&member, 2).await;
+    let third = background(url, &["elect", "l", "third"]);
+    wait_for_queue(&member, 3).await;
+    let queue = member.range(requests::range("l/", "l0")).await.kvs;
+    let key = &queue.iter().find(|kv| kv.value == "second").unwrap().key;
+    let delete = requests::delete(str::from_utf8(key).unwrap(), "");
+    member.kv().delete_range(delete).await.unwrap();
+    assert_eq!(third.log().text(), "");
+
+    first.terminate();
+    third.wait_for_log("third");
+    observer.wait_for_log("third");
+    assert!(!observer.log().contains("second"));
+    assert_eq!(second.wait_exit().1, "Error: elect: session expired\n");
 }
 
 #[test]

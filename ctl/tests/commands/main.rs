@@ -3,12 +3,13 @@
 //! The expected outputs were captured from etcdctl 3.7.1. In some lease and watch tests, the mock
 //! responds with different values than etcd did during the capture, so the expected output has
 //! etcdctl's format with the mock's values. A comment marks any output that is specific to
-//! quoratectl.
+//! quoratectl. The tests of locks, elections and failover use real members.
 
 mod auth;
 mod check;
 mod completion;
 mod concurrency;
+mod failover;
 mod members;
 mod security;
 mod server;
@@ -20,7 +21,7 @@ use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
 use expect_test::{Expect, expect};
-use quorate_testkit::assert_contains;
+use quorate_testkit::{Process, assert_contains};
 
 /// Runs quoratectl against a new mock server, with the given stdin and environment variables.
 /// Returns a transcript of its stdout, stderr and exit code, and the requests that the server
@@ -39,16 +40,24 @@ fn run_at(endpoint: &str, arguments: &[&str], input: &[u8], variables: &[(&str, 
     wait_for_transcript(child)
 }
 
-fn spawn_ctl(endpoint: &str, arguments: &[&str], variables: &[(&str, &str)]) -> Child {
+/// Starts a long-running quoratectl, which is killed on drop.
+fn background(endpoint: &str, arguments: &[&str]) -> Process {
+    Process::spawn(&mut ctl_command(endpoint, arguments))
+}
+
+fn ctl_command(endpoint: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quoratectl"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCDCTL_") {
             command.env_remove(name);
         }
     }
+    command.args(["--endpoints", endpoint]).args(arguments);
     command
-        .args(["--endpoints", endpoint])
-        .args(arguments)
+}
+
+fn spawn_ctl(endpoint: &str, arguments: &[&str], variables: &[(&str, &str)]) -> Child {
+    ctl_command(endpoint, arguments)
         .envs(variables.iter().copied())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -3,7 +3,6 @@
 
 mod auth;
 mod cluster;
-mod concurrency;
 mod maintenance;
 
 use std::net::SocketAddr;
@@ -16,8 +15,6 @@ use quorate_net::grpc::etcdserverpb::kv_server::{Kv, KvServer};
 use quorate_net::grpc::etcdserverpb::lease_server::{Lease, LeaseServer};
 use quorate_net::grpc::etcdserverpb::maintenance_server::MaintenanceServer;
 use quorate_net::grpc::etcdserverpb::watch_server::{Watch, WatchServer};
-use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
-use quorate_net::grpc::v3lockpb::lock_server::LockServer;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
@@ -73,8 +70,6 @@ pub(crate) fn start() -> (SocketAddr, RequestLog) {
             .add_service(KvServer::new(mock.clone()))
             .add_service(LeaseServer::new(mock.clone()))
             .add_service(ClusterServer::new(mock.clone()))
-            .add_service(ElectionServer::new(mock.clone()))
-            .add_service(LockServer::new(mock.clone()))
             .add_service(MaintenanceServer::new(mock.clone()))
             .add_service(WatchServer::new(mock.clone()))
             .serve_with_incoming(maintenance::grpc_connections(listener, mock))
