@@ -9,8 +9,8 @@
 use std::time::Duration;
 
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
+use quorate_net::rt::dial;
 use quorate_net::srv::{SrvResolver, service_name};
-use tokio::net::TcpStream;
 use tracing::{info, warn};
 
 /// The `--endpoints` flag, shared by the gateway and the gRPC proxy. `--discovery-srv` is not
@@ -85,7 +85,7 @@ async fn validate_endpoints(domain: &str, endpoints: Vec<String>) -> Vec<String>
             continue;
         };
         let timed_out = std::io::ErrorKind::TimedOut.into();
-        let dialed = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await;
+        let dialed = tokio::time::timeout(DIAL_TIMEOUT, dial(address)).await;
         match dialed.unwrap_or(Err(timed_out)) {
             Ok(_) => usable.push(endpoint.clone()),
             Err(error) => errors.push(format!("{endpoint:?} failed to dial ({error})")),

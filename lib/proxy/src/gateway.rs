@@ -6,6 +6,7 @@
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use quorate_daemon::log::{self, LogLevel};
 use quorate_daemon::notify;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::go::duration;
-use quorate_net::rt::{ConnectionLimit, Stream, enable_tcp_keepalive};
+use quorate_net::rt::{ConnectionLimit, Stream, dial, enable_tcp_keepalive};
 use tokio::net::TcpStream;
 use tracing::{info, warn};
 
@@ -50,6 +51,8 @@ pub(super) const FLAGS: &[Flag] = &[
 const DEFAULT_PORT: u16 = 2379;
 /// The retry delay that is used when `--retry-delay` is zero.
 const RETRY_DELAY_DEFAULT: Duration = Duration::from_secs(300);
+/// The timeout for connecting to an endpoint. The kernel alone would wait for two minutes.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A member endpoint to which the gateway can forward connections.
 #[derive(Debug)]
@@ -184,7 +187,7 @@ impl BackendPool {
     /// if no connection can be made.
     async fn connect(&self) -> Option<TcpStream> {
         while let Some(backend) = self.pick() {
-            match TcpStream::connect(&backend.address).await {
+            match self.dial(backend).await {
                 Ok(stream) => {
                     let keepalive = enable_tcp_keepalive(&(&stream).into());
                     return keepalive.is_ok().then_some(stream);
@@ -197,6 +200,22 @@ impl BackendPool {
             }
         }
         None
+    }
+
+    /// Connects to `backend`. Only times out while another endpoint is active, because deactivating
+    /// the last endpoint for being slow would reject all clients until the next retry.
+    async fn dial(&self, backend: &Backend) -> io::Result<TcpStream> {
+        let is_alternative =
+            |other: &Backend| other.is_active() && other.address != backend.address;
+        let mut dialing = pin!(dial(&backend.address));
+        loop {
+            if let Ok(dialed) = tokio::time::timeout(DIAL_TIMEOUT, &mut dialing).await {
+                return dialed;
+            }
+            if self.all.iter().any(is_alternative) {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
     }
 
     /// Returns the next active endpoint in round-robin order.
@@ -230,7 +249,7 @@ impl BackendPool {
     async fn retry(self: Arc<Self>, index: usize) {
         let backend = &self.all[index];
         let interval = duration::format(self.retry_delay);
-        match TcpStream::connect(&backend.address).await {
+        match dial(&backend.address).await {
             Ok(_) => {
                 backend.is_inactive.store(false, Ordering::Relaxed);
                 info!(address = backend.address, "activated");
@@ -290,5 +309,28 @@ mod tests {
         assert!(validate_addresses("127.0.0.1:23790", &own).is_ok());
         assert!(validate_addresses("127.0.0.1:23790", &[]).is_err());
         assert!(validate_addresses("nothing", &own).is_err());
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test(start_paused = true)]
+    async fn silent_endpoint_times_out_unless_it_is_the_last() {
+        // A listener with a full accept queue drops connection attempts.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(0).unwrap().into_std().unwrap();
+        let silent = listener.local_addr().unwrap().to_string();
+        let _queued = std::net::TcpStream::connect(&silent).unwrap();
+        let listener = tokio::io::unix::AsyncFd::new(listener).unwrap();
+        let _is_full = listener.readable().await.unwrap();
+        let pool = BackendPool {
+            all: [silent, "other".to_owned()].map(Backend::new).into(),
+            next_index: Mutex::new(0),
+            retry_delay: RETRY_DELAY_DEFAULT,
+        };
+        let attempt = || tokio::time::timeout(3 * DIAL_TIMEOUT, pool.dial(&pool.all[0]));
+        let error = attempt().await.unwrap().unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        pool.all[1].is_inactive.store(true, Ordering::Relaxed);
+        assert!(attempt().await.is_err(), "the last endpoint timed out");
     }
 }

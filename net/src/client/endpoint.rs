@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 
 use super::security::{Security, TlsPolicy, TlsRejection};
 use super::target::{self, Target};
-use crate::rt::{BoxedStream, Executor, Stream, TcpStream};
+use crate::rt::{BoxedStream, Executor, Stream, dial};
 
 /// Lower bound on the keepalive ping interval, as in Go's gRPC client. etcd treats frequent pings
 /// as abuse and closes the connection, which would fail a call that is waiting for a lock.
@@ -214,12 +214,7 @@ impl Target {
     async fn open(&self) -> io::Result<Stream> {
         match self {
             Self::Tcp(address) => {
-                // The resolver accepts an IPv6 zone such as `fe80::1%eth0` only without brackets.
-                let address = match address.contains('%') {
-                    true => address.replace(['[', ']'], ""),
-                    false => address.clone(),
-                };
-                let stream = TcpStream::connect(address.as_str()).await?;
+                let stream = dial(address).await?;
                 stream.set_nodelay(true)?;
                 Ok(stream.into())
             }

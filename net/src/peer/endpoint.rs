@@ -7,8 +7,6 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::net::IpAddr;
-#[cfg(not(madsim))]
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -25,15 +23,13 @@ use hyper_util::rt::TokioIo;
 use quorate_core::member::url::Url;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-#[cfg(not(madsim))]
-use tokio::net::TcpSocket;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::config::TransportConfig;
 use super::limits::{
     HANDSHAKE_TIMEOUT, IO_TIMEOUT, PIPELINE_WORKERS, PROBE_INTERVAL, RENEWALS_MAX,
 };
-use crate::rt::{BoxedStream, Executor, Stream, TcpStream, Timer};
+use crate::rt::{BoxedStream, Executor, Stream, Timer, dial_from};
 
 /// A validated peer URL.
 #[derive(Clone, PartialEq, Eq)]
@@ -210,40 +206,7 @@ async fn dial(uri: &Uri, local: Option<IpAddr>) -> io::Result<Stream> {
     if let Some(path) = socket_path(scheme, authority) {
         return dial_unix(&path).await;
     }
-    let port = authority
-        .port_u16()
-        .ok_or_else(|| io::Error::other("the peer URL has no port"))?;
-    let remote = (host(authority), port);
-    match local {
-        Some(local) => dial_from(local, remote).await,
-        None => Ok(TcpStream::connect(remote).await?.into()),
-    }
-}
-
-/// Connects from the source address `local`, trying only remote addresses of the same IP family.
-#[cfg(not(madsim))]
-async fn dial_from(local: IpAddr, remote: (&str, u16)) -> io::Result<Stream> {
-    let mut last_error = io::Error::other("no suitable address found");
-    for remote in tokio::net::lookup_host(remote).await? {
-        if remote.is_ipv4() != local.is_ipv4() {
-            continue;
-        }
-        let socket = match local {
-            IpAddr::V4(_) => TcpSocket::new_v4()?,
-            IpAddr::V6(_) => TcpSocket::new_v6()?,
-        };
-        socket.bind(SocketAddr::new(local, 0))?;
-        match socket.connect(remote).await {
-            Ok(stream) => return Ok(stream.into()),
-            Err(error) => last_error = error,
-        }
-    }
-    Err(last_error)
-}
-
-#[cfg(madsim)]
-async fn dial_from(_: IpAddr, _: (&str, u16)) -> io::Result<Stream> {
-    Err(io::ErrorKind::Unsupported.into())
+    Ok(dial_from(local, authority.as_str()).await?.into())
 }
 
 fn host(authority: &Authority) -> &str {
@@ -402,7 +365,7 @@ impl ConnectionInfo for Connection {
 #[cfg(test)]
 mod tests {
     use tokio::io::AsyncWriteExt;
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
     use tokio::time::Instant;
 
     use super::*;

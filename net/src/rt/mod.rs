@@ -9,6 +9,8 @@
 
 mod connection_limit;
 #[cfg(not(madsim))]
+mod dial;
+#[cfg(not(madsim))]
 mod keepalive;
 #[cfg(not(madsim))]
 mod listen;
@@ -18,11 +20,17 @@ mod socket;
 
 pub use self::connection_limit::{ConnectionLimit, ConnectionPermit};
 #[cfg(not(madsim))]
+pub use self::dial::dial;
+#[cfg(not(madsim))]
+pub(crate) use self::dial::dial_from;
+#[cfg(not(madsim))]
 pub use self::keepalive::enable_tcp_keepalive;
 #[cfg(not(madsim))]
 pub use self::listen::{ListenOptions, listen};
 #[cfg(madsim)]
-pub use self::simulated::{Executor, JoinSet, TcpListener, TcpStream, Timer, timeout_at};
+pub(crate) use self::simulated::dial_from;
+#[cfg(madsim)]
+pub use self::simulated::{Executor, JoinSet, TcpListener, TcpStream, Timer, dial, timeout_at};
 pub(crate) use self::socket::BoxedStream;
 #[cfg(not(madsim))]
 pub use self::socket::SocketFile;

@@ -3,19 +3,24 @@
 
 use std::time::Duration;
 
-use http::HeaderMap;
+use http::{HeaderMap, Uri};
+use hyper_util::rt::TokioIo;
 use opentelemetry::propagation::{Extractor, TextMapPropagator as _};
 use opentelemetry::trace::{
     Span as _, SpanBuilder, SpanKind, Status, TraceContextExt as _, Tracer as _,
     TracerProvider as _,
 };
 use opentelemetry::{Context, KeyValue};
-use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
+use opentelemetry_otlp::{
+    OTEL_EXPORTER_OTLP_TIMEOUT, OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT,
+    OTEL_EXPORTER_OTLP_TRACES_TIMEOUT, SpanExporter, WithTonicConfig as _,
+};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, Span};
 use tokio::sync::oneshot;
 use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
 
 use super::TraceContext;
 use crate::config::Tracing;
@@ -55,7 +60,7 @@ impl CallTracer {
             let _runtime_guard = runtime.enter();
             SpanExporter::builder()
                 .with_tonic()
-                .with_endpoint(format!("http://{}", config.address))
+                .with_channel(channel(&config.address).map_err(|error| failed(&error))?)
                 .build()
                 .map_err(|error| failed(&error))?
         };
@@ -174,6 +179,26 @@ impl Drop for CallSpan {
         }
         self.span.end();
     }
+}
+
+/// Returns a lazy connection to the collector.
+fn channel(address: &str) -> Result<Channel, tonic::transport::Error> {
+    // The exporter does not apply its timeout variables to a custom channel.
+    let timeout = [
+        OTEL_EXPORTER_OTLP_TRACES_TIMEOUT,
+        OTEL_EXPORTER_OTLP_TIMEOUT,
+    ]
+    .iter()
+    .find_map(|name| std::env::var(name).ok()?.parse().ok())
+    .map_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, Duration::from_millis);
+    let connector = tower::service_fn(|uri: Uri| async move {
+        let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80));
+        let stream = quorate_net::rt::dial(&format!("{host}:{port}")).await?;
+        stream.set_nodelay(true).map(|()| TokioIo::new(stream))
+    });
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
+    let endpoint = endpoint.timeout(timeout).connect_timeout(timeout);
+    Ok(endpoint.connect_with_connector_lazy(connector))
 }
 
 /// Returns whether `code` indicates a server failure. Client errors do not mark a span as failed.

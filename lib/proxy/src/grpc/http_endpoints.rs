@@ -10,9 +10,9 @@ use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use quorate_daemon::http_endpoints::profiles;
 use quorate_net::http_get;
+use quorate_net::rt::dial;
 use quorate_net::tls::ClientTls;
 use quorate_proto::etcdserverpb as pb;
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -134,7 +134,7 @@ impl HttpEndpoints {
         let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
         let address = rest.trim_end_matches('/');
         let _permit = self.fetches.acquire().await?;
-        let stream = TcpStream::connect(address).await?;
+        let stream = dial(address).await?;
         let upstream_response = match &self.tls {
             Some(tls) if scheme != "http" => {
                 let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

@@ -8,6 +8,8 @@ mod net;
 mod tasks;
 
 use std::future::Future;
+use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -16,6 +18,19 @@ pub use self::net::{
     End, Events, Observed, TcpListener, TcpStream, give_up_silent, links, observe, reset, silence,
 };
 pub use self::tasks::JoinSet;
+
+/// Connects to `host:port`. A simulated host has only one address.
+pub async fn dial(address: &str) -> io::Result<TcpStream> {
+    TcpStream::connect(address).await
+}
+
+/// Like [`dial`], but fails if `local` is set, because madsim cannot choose a source address.
+pub(crate) async fn dial_from(local: Option<IpAddr>, address: &str) -> io::Result<TcpStream> {
+    match local {
+        Some(_) => Err(io::ErrorKind::Unsupported.into()),
+        None => dial(address).await,
+    }
+}
 
 /// Error returned by [`timeout_at`] when the deadline passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,6 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quorate_net::tls::ClientTls;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use url::{Position, Url};
 
@@ -117,7 +116,7 @@ impl HttpClient {
     async fn connect(&self, url: &Url) -> Result<Box<dyn Stream>, Failure> {
         let server = host_and_port(url);
         let connecting = async {
-            let stream = TcpStream::connect(&server).await?;
+            let stream = quorate_net::rt::dial(&server).await?;
             // Requests are written whole, so Nagle's algorithm is not needed.
             stream.set_nodelay(true)?;
             Ok(stream)
