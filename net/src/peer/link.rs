@@ -9,13 +9,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::MemberId;
 use quorate_proto::raftpb::{Message, MessageType};
+use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
 use super::codec::Stream;
 use super::duplicate::DuplicateDetector;
-use super::limits::PIPELINE_WORKERS;
+use super::limits::{FORWARDED_MAX, PIPELINE_WORKERS, RENEWALS_MAX};
 use super::picker::EndpointPicker;
 use super::pipeline::{self, Pipeline};
 use super::send_queue::{OfferResult, SendQueue};
@@ -33,6 +34,11 @@ pub(super) struct Link {
     msgapp: Arc<SendQueue>,
     message: Arc<SendQueue>,
     pub(super) pipeline: Arc<Pipeline>,
+    /// Limits the concurrent lease renewals that are forwarded to this peer. Each peer has its own
+    /// permits, so that an unresponsive former leader cannot delay calls to its successor.
+    pub(super) renewal_permits: Arc<Semaphore>,
+    /// Limits the other forwarded requests separately, so that they cannot delay lease renewals.
+    pub(super) request_permits: Arc<Semaphore>,
     /// Detects that two different processes are connecting with this peer's member ID.
     duplicates: Mutex<DuplicateDetector>,
     _tasks: AbortOnDrop,
@@ -48,7 +54,7 @@ pub(super) struct Remote {
 
 /// Aborts its tasks when dropped.
 #[derive(Debug)]
-struct AbortOnDrop(Vec<AbortHandle>);
+pub(super) struct AbortOnDrop(pub(super) Vec<AbortHandle>);
 
 /// The queue that a message was added to. The queue determines which task must be woken to send the
 /// message. `Stream` is the send queue of a stream, and `Pipeline` is the queue of messages to be
@@ -89,6 +95,8 @@ impl Link {
             msgapp: Arc::new(SendQueue::new(Stream::MsgApp)),
             message: Arc::new(SendQueue::new(Stream::Message)),
             pipeline,
+            renewal_permits: Arc::new(Semaphore::new(RENEWALS_MAX)),
+            request_permits: Arc::new(Semaphore::new(FORWARDED_MAX)),
             duplicates: Mutex::default(),
             _tasks: AbortOnDrop(tasks),
         }

@@ -45,9 +45,13 @@ impl EndpointPicker {
         }
     }
 
-    /// Returns all of the peer's endpoints.
+    /// Returns all of the peer's endpoints, starting with the current one, so that a caller that
+    /// tries them in order does not wait for an endpoint that is known to be unreachable.
     pub(crate) fn all(&self) -> Vec<Endpoint> {
-        self.lock().endpoints.clone()
+        let state = self.lock();
+        let mut endpoints = state.endpoints.clone();
+        endpoints.rotate_left(state.current);
+        endpoints
     }
 
     fn lock(&self) -> MutexGuard<'_, PickerState> {

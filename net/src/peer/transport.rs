@@ -22,7 +22,7 @@ use quorate_core::{LeaseId, MemberId};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::Message;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 use tracing::{info, warn};
 
 use super::client::{CallError, PeerClient};
@@ -31,8 +31,8 @@ use super::config::TransportConfig;
 use super::endpoint::{Endpoint, HttpClient, http_client};
 use super::identity::Identity;
 use super::json::Versions;
-use super::limits::{FORWARDED_MAX, IO_TIMEOUT, REMOTES_MAX, RENEWALS_MAX};
-use super::link::{Link, Remote, Route};
+use super::limits::REMOTES_MAX;
+use super::link::{AbortOnDrop, Link, Remote, Route};
 use super::send_queue::SendQueueBody;
 use super::snapshot::{self, SnapshotClient};
 use super::status::PeerStatus;
@@ -70,11 +70,6 @@ pub struct Transport {
     shared: Arc<Shared>,
     peers: Mutex<Peers>,
     snapshots: SnapshotClient,
-    /// Permits that limit concurrent lease renewals forwarded to the leader.
-    renewals: Semaphore,
-    /// Permits that limit the other requests forwarded to the leader: lease TTL queries and learner
-    /// promotions. They have their own limit so that they cannot delay lease renewals.
-    forwarded: Semaphore,
 }
 
 /// State shared by all tasks of the transport.
@@ -123,8 +118,6 @@ impl Transport {
             shared: Arc::new(shared),
             peers: Mutex::default(),
             snapshots,
-            renewals: Semaphore::new(RENEWALS_MAX),
-            forwarded: Semaphore::new(FORWARDED_MAX),
         }
     }
 
@@ -290,25 +283,21 @@ impl Transport {
         learner: MemberId,
         token: Option<HeaderValue>,
     ) -> Result<Vec<pb::Member>, CallError> {
-        let _permit = self.forwarding_permit().await?;
-        self.call_with_failover(leader, |client, endpoint| {
+        let call = move |client: PeerClient, endpoint| {
             let token = token.clone();
             async move { client.promote(&endpoint, learner, token).await }
-        })
-        .await
+        };
+        self.forward(leader, |link| &link.request_permits, call)
+            .await
     }
 
     /// Forwards a lease renewal to the leader and returns the TTL in seconds.
     pub async fn lease_renew(&self, leader: MemberId, id: LeaseId) -> Result<i64, CallError> {
-        let _permit = self
-            .renewals
-            .acquire()
-            .await
-            .expect("the semaphore is never closed");
-        self.call_with_failover(leader, |client, endpoint| async move {
+        let call = move |client: PeerClient, endpoint| async move {
             client.lease_renew(&endpoint, id).await
-        })
-        .await
+        };
+        self.forward(leader, |link| &link.renewal_permits, call)
+            .await
     }
 
     /// Queries the leader for the remaining TTL of a lease, and for its attached keys if `keys` is
@@ -319,40 +308,46 @@ impl Transport {
         id: LeaseId,
         keys: bool,
     ) -> Result<pb::LeaseTimeToLiveResponse, CallError> {
-        let _permit = self.forwarding_permit().await?;
-        self.call_with_failover(leader, |client, endpoint| async move {
+        let call = move |client: PeerClient, endpoint| async move {
             client.lease_time_to_live(&endpoint, id, keys).await
-        })
-        .await
+        };
+        self.forward(leader, |link| &link.request_permits, call)
+            .await
     }
 
-    /// Acquires a permit to forward a request to the leader. The permits limit how many requests
-    /// are forwarded concurrently. The wait for a permit has a timeout, so that a request does not
-    /// stay queued for an unresponsive leader and can be retried with the next leader.
-    async fn forwarding_permit(&self) -> Result<SemaphorePermit<'_>, CallError> {
-        let permit = tokio::time::timeout(IO_TIMEOUT, self.forwarded.acquire()).await;
-        Ok(permit
-            .map_err(|_| CallError::timed_out())?
-            .expect("the semaphore is never closed"))
-    }
-
-    /// Runs `call` against each of the member's endpoints in turn, until one is reachable.
-    async fn call_with_failover<T, F>(
+    /// Waits for one of the link's `permits`, then runs `call` against each of the member's
+    /// endpoints in turn, until one is reachable. Dropping the future cancels the call.
+    async fn forward<T, F>(
         &self,
         member: MemberId,
-        call: impl Fn(PeerClient, Endpoint) -> F,
+        permits: fn(&Link) -> &Arc<Semaphore>,
+        call: impl Fn(PeerClient, Endpoint) -> F + Send + 'static,
     ) -> Result<T, CallError>
     where
-        F: Future<Output = Result<T, CallError>>,
+        T: Send + 'static,
+        F: Future<Output = Result<T, CallError>> + Send + 'static,
     {
-        let mut result = Err(CallError::UnknownMember);
-        for endpoint in self.endpoints(member) {
-            result = call(self.client().clone(), endpoint).await;
-            if !matches!(result, Err(CallError::Unreachable(_))) {
-                return result;
+        let (permits, picker) = match self.lock().members.get(&member) {
+            Some(link) => (Arc::clone(permits(link)), Arc::clone(&link.picker)),
+            None => return Err(CallError::UnknownMember),
+        };
+        let shared = Arc::clone(&self.shared);
+        // The call needs its own task. The caller is not polled while its client reads no
+        // responses, and would keep the permit from all other clients for that long.
+        let task = tokio::spawn(async move {
+            let _permit = permits.acquire().await;
+            let mut result = Err(CallError::UnknownMember);
+            for endpoint in picker.all() {
+                let attempt = call(shared.client.clone(), endpoint);
+                result = attempt.await;
+                if !matches!(result, Err(CallError::Unreachable(_))) {
+                    break;
+                }
             }
-        }
-        result
+            result
+        });
+        let _abort = AbortOnDrop(vec![task.abort_handle()]);
+        task.await.map_err(CallError::unreachable)?
     }
 
     /// Returns the endpoints of a peer, or an empty list if the peer is unknown.

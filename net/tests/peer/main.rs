@@ -2,6 +2,7 @@
 
 mod etcd;
 mod fixed_node;
+mod forwarding;
 mod links;
 mod member;
 mod port;

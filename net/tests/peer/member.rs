@@ -22,7 +22,7 @@ use super::fixed_node::FixedNode;
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
 
 /// Timeout for every wait. Only a stuck test reaches it.
-const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Member {
     pub(crate) id: MemberId,
