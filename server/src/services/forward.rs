@@ -1,5 +1,7 @@
 //! Forwards leader-only requests (lease renewal, lease TTL and learner promotion) to the leader's
 //! peer port, or handles them locally if this member is the leader.
+//!
+//! A request never waits for a former leader: it moves to the new leader as soon as one is known.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +12,12 @@ use quorate_core::error::RequestError;
 use quorate_core::types::{LeaseId, MemberId};
 use quorate_net::peer::{CallError, Transport};
 use quorate_proto::etcdserverpb as pb;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
 use super::{cluster, mismatch_error};
 use crate::event_loop::EventLoop;
+use crate::state::ServerState;
 
 /// The delay between attempts while there is no leader or the leader is unreachable, as in etcd.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -125,8 +128,7 @@ where
     let state = event_loop.state();
     let deadline = Instant::now() + state.limits.request_timeout;
     loop {
-        let leader = state.leader();
-        match (leader, event_loop.peers()) {
+        match (state.leader(), event_loop.peers()) {
             (Some(leader), _) if leader == state.member => match local().await {
                 // These errors are transient, so retry. Either leadership has just changed, or this
                 // member is overloaded, for example by a burst of lease renewals.
@@ -137,23 +139,28 @@ where
                 ) => {}
                 result => return result,
             },
-            (Some(leader), Some(peers)) => match remote(Arc::clone(peers), leader).await {
-                Ok(response) => return Ok(response),
-                Err(error) => {
-                    if let Some(permanent) = permanent_error(&error) {
-                        return Err(permanent);
+            (Some(leader), Some(peers)) => {
+                let result = tokio::select! {
+                    biased;
+                    result = remote(Arc::clone(peers), leader) => Some(result),
+                    () = leader_replaced(state, leader) => None,
+                    () = sleep_until(deadline) => None,
+                };
+                match result {
+                    Some(Ok(response)) => return Ok(response),
+                    Some(Err(error)) => {
+                        if let Some(permanent) = permanent_error(&error) {
+                            return Err(permanent);
+                        }
+                        debug!(leader = leader.0, %error, "cannot forward the request to the leader");
                     }
-                    debug!(
-                        leader = leader.0,
-                        error = %error,
-                        "cannot forward the request to the leader"
-                    )
+                    None => {}
                 }
-            },
+            }
             _ => {}
         }
         if Instant::now() >= deadline {
-            return Err(if leader.is_none() {
+            return Err(if state.leader().is_none() {
                 RequestError::NoLeader
             } else {
                 RequestError::Timeout
@@ -161,6 +168,14 @@ where
         }
         sleep(RETRY_DELAY).await;
     }
+}
+
+/// Completes once a member other than `leader` is known to lead. Until then, `leader` may still
+/// respond.
+async fn leader_replaced(state: &ServerState, leader: MemberId) {
+    let is_replaced = |current: &Option<MemberId>| current.is_some_and(|current| current != leader);
+    // The wait cannot fail, because `state` owns the sender.
+    let _ = state.watch_leader().wait_for(is_replaced).await;
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Tests of a three-member cluster: replication and the failure of one member.
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_testkit::{Cluster, wait_until};
+use quorate_testkit::{Cluster, Signal, wait_until};
 
 #[tokio::test]
 async fn a_write_to_any_member_is_read_from_every_member() {
@@ -34,6 +34,32 @@ async fn leases_are_served_by_followers_too() {
         .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 9, keys: false })
         .await;
     assert_eq!(time_to_live.unwrap().into_inner().granted_ttl, 60);
+}
+
+#[tokio::test]
+async fn forwarded_requests_move_from_a_frozen_leader_to_its_successor() {
+    let mut members = Cluster::temporary(3).started();
+    members[0].grant_lease(9).await;
+    let leader = members.leader().await;
+    members[leader].signal(Signal::STOP);
+    let follower = &members[(leader + 1) % 3];
+    let renew = async {
+        let renewal = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 9 }]);
+        let responses = follower.lease().lease_keep_alive(renewal).await?;
+        responses.into_inner().message().await
+    };
+    let (mut lease, mut membership) = (follower.lease(), follower.membership());
+    let (renewed, time_to_live, promoted) = tokio::join!(
+        renew,
+        lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 9, keys: false }),
+        membership.member_promote(pb::MemberPromoteRequest { id: 1 }),
+    );
+    assert_eq!(renewed.unwrap().unwrap().ttl, 600);
+    assert_eq!(time_to_live.unwrap().into_inner().granted_ttl, 600);
+    assert_eq!(
+        promoted.unwrap_err().message(),
+        "etcdserver: member not found"
+    );
 }
 
 #[tokio::test]
