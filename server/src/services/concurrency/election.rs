@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status, async_trait};
 
 use super::{
     InternalWatch, QueueKeyGuard, delete, end_of, enqueue, if_created_at, operation, prefix_of,
-    queue_head, session_lease, to_unknown_status, wait_for_older,
+    queue_head, session_lease, to_unknown_status, wait_until_first,
 };
 use crate::services::caller::Caller;
 use crate::services::leader_watch::{ResponseStream, until_leaderless};
@@ -106,19 +106,21 @@ async fn campaign(
     let lease = session_lease(caller, request.lease).await?;
     let prefix = prefix_of(&request.name);
     let entry = enqueue(caller, &prefix, lease, request.value).await?;
-    let guard = QueueKeyGuard::new(caller, entry.key.clone(), entry.claim_revision).await?;
+    if !entry.is_first {
+        let guard = QueueKeyGuard::new(caller, entry.key.clone(), entry.claim_revision).await?;
+        let waited = wait_until_first(caller, &prefix, &entry).await;
+        // Keep the candidate's key even if the wait failed, so that the candidate can retry without
+        // losing its position in the election queue. `guard` deletes the key only if this call is
+        // canceled.
+        guard.keep();
+        waited?.ok_or_else(|| Status::unknown("election: session is expired"))?;
+    }
     let leader = epb::LeaderKey {
         name: request.name,
         key: entry.key,
         rev: entry.create_revision,
         lease,
     };
-    let waited = wait_for_older(caller, &prefix, entry.create_revision).await;
-    // Keep the candidate's key even if the wait failed, so that the candidate can retry without
-    // losing its position in the election queue. `guard` deletes the key only if this call is
-    // canceled.
-    guard.keep();
-    waited?;
     Ok(epb::CampaignResponse {
         header: entry.header,
         leader: Some(leader),

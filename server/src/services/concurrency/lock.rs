@@ -6,7 +6,7 @@ use quorate_proto::{etcdserverpb as pb, v3lockpb};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::{
-    QueueKeyGuard, enqueue, prefix_of, session_lease, single_key, to_unknown_status, wait_for_older,
+    QueueKeyGuard, enqueue, prefix_of, session_lease, to_unknown_status, wait_until_first,
 };
 use crate::services::caller::Caller;
 use crate::services::{Api, kv};
@@ -51,15 +51,13 @@ async fn lock(
         });
     }
     let guard = QueueKeyGuard::new(caller, entry.key.clone(), entry.claim_revision).await?;
-    wait_for_older(caller, &prefix, entry.create_revision).await?;
-    // Verify that the key still exists, because its lease may have expired during the wait.
-    let found = kv::range_as(caller, single_key(&entry.key)).await?;
+    let header = wait_until_first(caller, &prefix, &entry).await?;
     guard.keep();
-    if found.kvs.is_empty() {
+    if header.is_none() {
         return Err(Status::unknown("mutex: session is expired"));
     }
     Ok(v3lockpb::LockResponse {
-        header: found.header,
+        header,
         key: entry.key,
     })
 }

@@ -224,8 +224,21 @@ async fn was_first(caller: &Caller, prefix: &Bytes, created: i64) -> bool {
     })
 }
 
-/// Waits until this caller is first in the queue, that is, until all keys under `prefix` that were
-/// created before revision `created` have been deleted.
+/// Waits until `entry` is first in the queue, and returns the header of the read that proves it.
+/// Returns `None` if the entry has left the queue, for example because its lease expired.
+async fn wait_until_first(
+    caller: &Caller,
+    prefix: &Bytes,
+    entry: &QueueEntry,
+) -> Result<Option<pb::ResponseHeader>, Status> {
+    wait_for_older(caller, prefix, entry.create_revision).await?;
+    let found = kv::range_as(caller, single_key(&entry.key)).await?;
+    // A key that was deleted and created again belongs to a later call, at the end of the queue.
+    let created = found.kvs.first().map(|kv| kv.create_revision);
+    Ok((created == Some(entry.create_revision)).then(|| found.header.unwrap_or_default()))
+}
+
+/// Waits until all keys under `prefix` that were created before revision `created` are deleted.
 async fn wait_for_older(caller: &Caller, prefix: &Bytes, created: i64) -> Result<(), Status> {
     loop {
         let predecessor_request = pb::RangeRequest {
