@@ -16,8 +16,9 @@ use serde::{Deserialize, Serialize};
 use super::IssueError;
 use super::keys::Keys;
 
-/// The maximum token length. Longer tokens are rejected without being parsed.
-const TOKEN_BYTES_MAX: usize = 16 << 10;
+/// The maximum token length. Longer tokens are rejected without being parsed. The limit leaves
+/// space for the longest user name and for an external issuer's own claims.
+const TOKEN_BYTES_MAX: usize = 128 << 10;
 
 /// Signs and verifies tokens.
 #[derive(Debug)]
@@ -184,5 +185,13 @@ mod tests {
         let jwt = jwt(b"secret");
         let expired = jwt.sign_until(&alice(), unix_time()).unwrap();
         assert_eq!(jwt.verify(&expired), None);
+    }
+
+    #[test]
+    fn token_with_the_longest_user_name_is_accepted() {
+        let user = "a".repeat(32 << 10);
+        let identity = Identity { user, revision: 9 };
+        let token = jwt(b"secret").sign(&identity).unwrap();
+        assert_eq!(jwt(b"secret").verify(&token), Some(identity));
     }
 }
