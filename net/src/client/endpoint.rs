@@ -116,6 +116,8 @@ impl Endpoint {
         let endpoint = Channel::from_shared(format!("http://{authority}"))
             .map_err(|error| malformed(&error))?
             .origin(origin.map_err(|error: InvalidUri| malformed(&error))?)
+            // Only the streams' own windows apply, so unread streams cannot stall other calls.
+            .initial_connection_window_size(i32::MAX as u32)
             .executor(Executor::new());
         let endpoint = match keep_alive {
             Some((interval, ping_timeout)) if !interval.is_zero() => endpoint
