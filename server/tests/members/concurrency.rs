@@ -8,6 +8,8 @@ use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
+use crate::grpc_proxy::proxy;
+
 fn locks(member: &Member) -> LockClient<Channel> {
     LockClient::new(member.channel())
 }
@@ -151,6 +153,31 @@ async fn lock_errors_match_etcd() {
     assert_ne!(member.range(requests::get(key)).await.kvs[0].lease, 0);
 }
 
+#[tokio::test]
+async fn lock_stays_inside_the_namespace_of_a_proxy() {
+    let mut member = member_with_leases().await;
+    let proxy = proxy(&member, &["--namespace", "p/"]);
+    let mut client = LockClient::new(proxy.channel());
+    let key = client.lock(lock(10)).await.unwrap().into_inner().key;
+    assert_eq!(key, "L/a");
+    assert!(member.has_key("p/L/a").await);
+    member.put("L/a", "outside").await;
+    client
+        .unlock(v3lockpb::UnlockRequest { key })
+        .await
+        .unwrap();
+    assert!(!member.has_key("p/L/a").await && member.has_key("L/a").await);
+    let nameless = client.unlock(v3lockpb::UnlockRequest::default()).await;
+    assert_eq!(error_message(nameless), "etcdserver: key is not provided");
+
+    // A waiter that loses its member gets an error that clients retry.
+    client.lock(lock(10)).await.unwrap();
+    let waiter = tokio::spawn(async move { client.lock(lock(11)).await });
+    wait_for_key(&member, "p/L/b", true).await;
+    member.kill();
+    assert_eq!(waiter.await.unwrap().unwrap_err().code(), Code::Unavailable);
+}
+
 fn campaign(lease: i64, value: &'static str) -> epb::CampaignRequest {
     epb::CampaignRequest {
         name: "E".into(),
@@ -166,30 +193,43 @@ fn election() -> epb::LeaderRequest {
 #[tokio::test]
 async fn election_has_one_observable_leader() {
     let member = member_with_leases().await;
-    let mut client = ElectionClient::new(member.channel());
+    check_election(&member, member.channel(), "").await;
+}
+
+#[tokio::test]
+async fn election_stays_inside_the_namespace_of_a_proxy() {
+    let member = member_with_leases().await;
+    let proxy = proxy(&member, &["--namespace", "p/"]);
+    check_election(&member, proxy.channel(), "p/").await;
+}
+
+/// Runs an election over `channel`, which stores its keys on `member` under `namespace`.
+async fn check_election(member: &Member, channel: Channel, namespace: &str) {
+    let mut client = ElectionClient::new(channel);
     assert_eq!(
         error_message(client.leader(election()).await),
         "election: no leader"
     );
-    let observed = ElectionClient::new(member.channel())
-        .observe(election())
-        .await;
+    let observed = client.observe(election()).await;
     let mut observed = observed.unwrap().into_inner();
 
     let won = client.campaign(campaign(10, "one")).await;
     let leader = won.unwrap().into_inner().leader;
     let leader = leader.unwrap();
     assert_eq!((&*leader.key, leader.lease), (&b"E/a"[..], 10));
+    assert_eq!(leader.name, "E");
     let next_value = async |observed: &mut tonic::Streaming<epb::LeaderResponse>| {
         let next = tokio::time::timeout(TIMEOUT, observed.message());
         let response = next.await.unwrap().unwrap();
-        response.and_then(|response| response.kv).unwrap().value
+        let kv = response.and_then(|response| response.kv).unwrap();
+        assert!(kv.key.starts_with(b"E/"), "{kv:?}");
+        kv.value
     };
     assert_eq!(next_value(&mut observed).await, "one");
 
-    let mut other = ElectionClient::new(member.channel());
+    let mut other = client.clone();
     let candidate = tokio::spawn(async move { other.campaign(campaign(11, "two")).await });
-    wait_for_key(&member, "E/b", true).await;
+    wait_for_key(member, &format!("{namespace}E/b"), true).await;
     let proclaim = epb::ProclaimRequest {
         leader: Some(leader.clone()),
         value: "one, still".into(),
@@ -212,7 +252,8 @@ async fn election_has_one_observable_leader() {
     assert_eq!(won.into_inner().leader.map(|leader| leader.lease), Some(11));
     assert_eq!(next_value(&mut observed).await, "two");
     let now = client.leader(election()).await.unwrap();
-    assert_eq!(now.into_inner().kv.map(|kv| kv.value), Some("two".into()));
+    let now = now.into_inner().kv.unwrap();
+    assert_eq!((now.key, now.value), ("E/b".into(), "two".into()));
 
     let proclaim = epb::ProclaimRequest {
         leader: Some(leader),
@@ -227,4 +268,35 @@ async fn election_has_one_observable_leader() {
         error_message(client.proclaim(no_leader).await),
         "\"leader\" field must be provided"
     );
+}
+
+#[tokio::test]
+async fn candidate_without_a_lease_does_not_win() {
+    let member = member_with_leases().await;
+    let mut client = ElectionClient::new(member.channel());
+    client.campaign(campaign(10, "one")).await.unwrap();
+    let expired = tokio::spawn(async move { client.campaign(campaign(11, "two")).await });
+    wait_for_key(&member, "E/b", true).await;
+    for id in [11, 10] {
+        let revoke = pb::LeaseRevokeRequest { id };
+        member.lease().lease_revoke(revoke).await.unwrap();
+    }
+    let message = error_message(expired.await.unwrap());
+    assert_eq!(message, "election: session is expired");
+}
+
+#[tokio::test]
+async fn waiter_whose_key_was_recreated_does_not_get_the_lock() {
+    let member = member_with_leases().await;
+    locks(&member).lock(lock(10)).await.unwrap();
+    let removed = spawn_lock_waiter(&member, 11).await;
+    let next = spawn_lock_waiter(&member, 12).await;
+    unlock(&member, "L/b").await.unwrap();
+    let last = spawn_lock_waiter(&member, 11).await;
+    unlock(&member, "L/a").await.unwrap();
+    next.await.unwrap().unwrap();
+    let message = error_message(removed.await.unwrap());
+    assert_eq!(message, "mutex: session is expired");
+    unlock(&member, "L/c").await.unwrap();
+    last.await.unwrap().unwrap();
 }

@@ -21,7 +21,7 @@ use crate::client_security::{assert_rejects_plaintext, tls_member};
 use crate::metrics::Metrics;
 use crate::proxy::Proxy;
 
-fn proxy(member: &Member, flags: &[&str]) -> Proxy {
+pub(crate) fn proxy(member: &Member, flags: &[&str]) -> Proxy {
     let endpoint = member.client_address();
     let mut all = vec!["--endpoints", &endpoint];
     all.extend_from_slice(flags);
@@ -90,7 +90,7 @@ fn proxy_metric(proxy: &Proxy, name: &str) -> f64 {
 
 /// Waits until the member's metrics report `count` watchers. The member updates that metric only
 /// periodically.
-async fn wait_for_watchers(member: &Member, count: f64) {
+pub(crate) async fn wait_for_watchers(member: &Member, count: f64) {
     let watchers = || Metrics::of(member).value("etcd_debugging_mvcc_watcher_total");
     let description = format!("the member has {count} watchers");
     wait_until(&description, async || watchers() == count).await;
@@ -242,8 +242,8 @@ async fn watch_resumes_after_a_member_restart() {
     assert_eq!(watcher.event().await, ("k".to_owned(), before));
     // Start a watcher at a past revision on `quiet`, a key that has no events. Until its first
     // event, the proxy treats such a watcher as still catching up, and serves it from a dedicated
-    // upstream stream. That stream must resume after the member restarts, just like the shared
-    // stream.
+    // upstream watch. That watch must resume after the member restarts, just like the shared
+    // watch.
     write(proxy.channel(), "other", "1").await;
     let mut late = Watcher::new(proxy.channel(), "quiet", before).await;
     member.kill();

@@ -18,8 +18,9 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::cache::Cache;
-use super::hub::{Hub, SubscribeError, Topic};
+use super::hub::{Hub, Topic};
 use super::metrics::Metrics;
+use super::multiplexer::SubscribeError;
 use super::upstream::{Caller, Upstream};
 
 /// The timeout for the health check's read.

@@ -1,11 +1,11 @@
-//! Watch coalescing. Clients share one upstream stream to a member if they watch the same key range
-//! and are authenticated as the same user. Such a shared stream is called a broadcast.
+//! Watch coalescing. Clients share one upstream watch on a member if they watch the same key range
+//! and are authenticated as the same user. Such a shared watch is called a broadcast.
 //!
 //! A broadcast carries only new events, as they happen. A watcher that needs older events gets a
-//! dedicated upstream stream, and joins the broadcast once it has caught up.
+//! dedicated upstream watch, and joins the broadcast once it has caught up.
 //!
 //! A broadcast never blocks. If a watcher's queue is full, the broadcast drops that watcher, which
-//! then catches up on a dedicated stream. If the broadcast's upstream stream breaks, the broadcast
+//! then catches up on a dedicated watch. If the broadcast's upstream watch breaks, the broadcast
 //! resumes after the last revision that it published. A broadcast closes when it has no watchers.
 
 use std::collections::HashMap;
@@ -13,26 +13,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::{Notify, mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::metrics::Metrics;
+use super::multiplexer::{Multiplexer, SubscribeError, UpstreamWatch};
 use super::upstream::{Caller, Upstream};
 
-/// The maximum number of updates queued for one watcher, if that watcher shares an upstream stream
-/// with others. A watcher that falls further behind must open its own upstream stream to catch up.
+/// The maximum number of updates queued for one watcher, if that watcher shares an upstream watch
+/// with others. A watcher that falls further behind must open its own upstream watch to catch up.
 const WATCHER_QUEUE_MAX: usize = 256;
-/// The delay before reopening a broken upstream stream.
+/// The delay before reopening a broken upstream watch.
 pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// etcd's error message for a member that has no leader.
 const NO_LEADER: &str = "etcdserver: no leader";
 
-/// Identifies a shared watch stream from the proxy to a member. Watchers share a stream if they
-/// have the same key range and the same credentials.
+/// Identifies a broadcast. Watchers share one if they have the same key range and credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Topic {
     pub(super) caller: Caller,
@@ -40,7 +37,7 @@ pub(super) struct Topic {
     pub(super) range_end: Bytes,
 }
 
-/// A message from an upstream watch stream, as delivered to a watcher.
+/// A message from an upstream watch, as delivered to a watcher.
 #[derive(Clone, Debug)]
 pub(super) enum WatchUpdate {
     Events(Arc<pb::WatchResponse>),
@@ -48,29 +45,21 @@ pub(super) enum WatchUpdate {
     Progress(pb::ResponseHeader),
     /// The member canceled the watch.
     Canceled(Arc<pb::WatchResponse>),
-    /// The upstream stream failed with this status.
+    /// The upstream watch failed with this status.
     Failed(Status),
 }
 
-/// The reason why an upstream watch could not be created or continued.
-#[derive(Clone, Debug)]
-pub(super) enum SubscribeError {
-    /// The member rejected or canceled the watch with this response.
-    Rejected(Box<pb::WatchResponse>),
-    /// The upstream stream failed without a watch response.
-    Failed(Status),
-}
-
-/// The registry of shared upstream watch streams, one for each combination of key range and client
+/// The registry of shared upstream watches, one for each combination of key range and client
 /// credentials. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Hub {
     upstream: Upstream,
+    multiplexer: Multiplexer,
     metrics: Arc<Metrics>,
     broadcasts: Arc<Mutex<HashMap<Topic, Arc<Broadcast>>>>,
 }
 
-/// One upstream watch stream, whose events are fanned out to its subscribers.
+/// One upstream watch, whose events are fanned out to its subscribers.
 #[derive(Debug)]
 struct Broadcast {
     state: Mutex<State>,
@@ -88,19 +77,19 @@ struct State {
     /// The revision up to which all events have been published to the subscribers.
     revision: i64,
     subscribers: Vec<mpsc::Sender<WatchUpdate>>,
-    /// The number of watchers that hold a [`BroadcastGuard`] for this shared stream. Such a watcher
+    /// The number of watchers that hold a [`BroadcastGuard`] for this shared watch. Such a watcher
     /// is subscribed, about to subscribe, or still catching up on older events.
     interest_count: usize,
-    /// Whether this shared stream has closed and been removed from [`Hub::broadcasts`].
+    /// Whether this shared watch has closed and been removed from [`Hub::broadcasts`].
     is_closed: bool,
 }
 
-/// One watcher's source of updates: either an upstream stream shared with other watchers, or a
-/// dedicated stream on which it catches up.
+/// One watcher's source of updates: either an upstream watch shared with other watchers, or a
+/// dedicated watch on which it catches up.
 #[derive(Debug)]
 pub(super) struct Subscription {
     /// The header for the response that tells the client that its watch was created. It holds the
-    /// revision that the upstream stream had reached when the subscription began.
+    /// revision that the upstream watch had reached when the subscription began.
     pub(super) header: pb::ResponseHeader,
     source: Source,
 }
@@ -112,23 +101,20 @@ enum Source {
         _interest: BroadcastGuard,
     },
     Dedicated {
-        responses: Box<Streaming<pb::WatchResponse>>,
-        /// The request half of the stream, held to keep the stream open.
-        _requests: mpsc::Sender<pb::WatchRequest>,
-        /// Keeps the shared upstream stream for this key range open while the watcher uses its own
-        /// dedicated stream. Once the watcher has caught up, it can switch to the shared stream.
+        watch: UpstreamWatch,
+        /// Keeps the shared upstream watch for this key range open while the watcher uses its own
+        /// dedicated watch. Once the watcher has caught up, it can switch to the shared watch.
         _interest: BroadcastGuard,
     },
 }
 
-/// A counted reference to a [`Broadcast`], which is an upstream watch stream that several watchers
-/// share. A guard keeps the stream open even if the stream has no watchers.
+/// A counted reference that keeps a [`Broadcast`] open even if it has no subscribers.
 #[derive(Debug)]
 struct BroadcastGuard(Arc<Broadcast>);
 
 impl BroadcastGuard {
-    /// Creates a guard that keeps the shared upstream watch stream `broadcast` open. The caller
-    /// must hold the lock on [`Hub::broadcasts`], so that the stream cannot close during this call.
+    /// Creates a guard that keeps the shared upstream watch `broadcast` open. The caller
+    /// must hold the lock on [`Hub::broadcasts`], so that the watch cannot close during this call.
     fn new(broadcast: &Arc<Broadcast>) -> Self {
         broadcast.lock().interest_count += 1;
         Self(Arc::clone(broadcast))
@@ -152,7 +138,7 @@ impl Subscription {
     pub(super) async fn next(&mut self) -> Option<WatchUpdate> {
         match &mut self.source {
             Source::Shared { updates, .. } => updates.recv().await,
-            Source::Dedicated { responses, .. } => match responses.message().await {
+            Source::Dedicated { watch, .. } => match watch.next().await {
                 Ok(Some(response)) => Some(to_update(response)),
                 Ok(None) => None,
                 Err(status) if is_retryable(&status) => {
@@ -168,6 +154,7 @@ impl Subscription {
 impl Hub {
     pub(super) fn new(upstream: Upstream, metrics: Arc<Metrics>) -> Self {
         Self {
+            multiplexer: Multiplexer::new(upstream.clone()),
             upstream,
             metrics,
             broadcasts: Arc::default(),
@@ -200,9 +187,9 @@ impl Hub {
         }
     }
 
-    /// Moves a watcher to the shared upstream watch stream for `topic`, which is a key range.
+    /// Moves a watcher to the shared upstream watch for `topic`, which is a key range.
     /// `next` is the first revision that the watcher still needs. Returns `None` if no shared
-    /// stream is open, or if the shared stream has already delivered revision `next` to its other
+    /// watch is open, or if the shared watch has already delivered revision `next` to its other
     /// watchers.
     pub(super) fn rejoin(&self, topic: &Topic, next: i64) -> Option<Subscription> {
         let interest = self.lock().get(topic).map(BroadcastGuard::new)?;
@@ -217,7 +204,7 @@ impl Hub {
     /// Checks that the client has permission to read the key range in `topic`, by sending a
     /// count-only range request with the client's credentials. Returns the response header.
     ///
-    /// The proxy needs this check because a watcher can join an existing shared watch stream. No
+    /// The proxy needs this check because a watcher can join an existing shared watch. No
     /// member sees that watcher, so no member can authorize it.
     pub(super) async fn authorize(&self, topic: &Topic) -> Result<pb::ResponseHeader, Status> {
         let range = pb::RangeRequest {
@@ -260,65 +247,36 @@ impl Hub {
         next: i64,
         interest: BroadcastGuard,
     ) -> Result<Subscription, SubscribeError> {
-        let (requests, mut responses) = self
-            .open_stream(topic, next)
-            .await
-            .map_err(SubscribeError::Failed)?;
-        match responses.message().await {
-            Ok(Some(first)) if first.created && !first.canceled => Ok(Subscription {
-                header: first.header.unwrap_or_default(),
-                source: Source::Dedicated {
-                    responses: Box::new(responses),
-                    _requests: requests,
-                    _interest: interest,
-                },
-            }),
-            Ok(Some(response)) => Err(SubscribeError::Rejected(Box::new(response))),
-            Ok(None) => Err(SubscribeError::Failed(Status::unavailable(
-                "the upstream watch stream was closed",
-            ))),
-            Err(status) => Err(SubscribeError::Failed(status)),
-        }
+        let watch = self.open_watch(topic, next).await?;
+        Ok(Subscription {
+            header: watch.header,
+            source: Source::Dedicated {
+                watch,
+                _interest: interest,
+            },
+        })
     }
 
-    /// Opens a watch stream to a member, with a single watch. `topic` gives the key range to watch
-    /// and the client's credentials.
-    async fn open_stream(
+    /// Creates a watch on a member, for the key range and with the credentials in `topic`.
+    async fn open_watch(
         &self,
         topic: &Topic,
         start_revision: i64,
-    ) -> Result<(mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>), Status> {
+    ) -> Result<UpstreamWatch, SubscribeError> {
         let create = pb::WatchCreateRequest {
             key: topic.key.clone(),
             range_end: topic.range_end.clone(),
             start_revision,
-            // Always request progress notifications and previous values, because the stream may be
+            // Always request progress notifications and previous values, because the watch may be
             // shared. Each watcher filters out what its client did not request.
             progress_notify: true,
             prev_kv: true,
             ..pb::WatchCreateRequest::default()
         };
-        let opened = self.upstream.call(true, |channel| {
-            let (requests, body) = mpsc::channel(1);
-            let create = pb::WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(create.clone())),
-            };
-            requests
-                .try_send(create)
-                .expect("a new channel has capacity for one request");
-            let request = topic.caller.request(ReceiverStream::new(body));
-            let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
-            async move {
-                let responses = client.watch(request).await?;
-                Ok(responses.map(|responses| (requests, responses)))
-            }
-        });
-        Ok(opened.await?.into_inner())
+        self.multiplexer.watch(&topic.caller, create).await
     }
 
-    /// Returns a guard that keeps the upstream watch stream for `topic` open. Opens the stream
-    /// first if it does not exist. A topic is a key range together with a client's credentials, and
-    /// watchers with the same topic share this stream.
+    /// Returns a guard that keeps the broadcast for `topic` open, starting it if necessary.
     fn acquire_interest(&self, topic: &Topic) -> BroadcastGuard {
         let mut broadcasts = self.lock();
         if let Some(broadcast) = broadcasts.get(topic) {
@@ -334,10 +292,8 @@ impl Hub {
         BroadcastGuard::new(&broadcast)
     }
 
-    /// Runs one watch stream from the proxy to the cluster. Several of the proxy's watchers share
-    /// this stream. Returns when no watcher needs the stream, when the watch is canceled, or when
-    /// the stream fails. The exception is a transient failure after the watch has been established:
-    /// the method then reconnects.
+    /// Runs a broadcast until no watcher needs it, or its upstream watch is canceled or fails. An
+    /// established watch is resumed after a transient failure.
     async fn run(self, topic: Topic, broadcast: Arc<Broadcast>) {
         loop {
             let is_new = broadcast.opened.borrow().is_none();
@@ -346,13 +302,15 @@ impl Hub {
             } else {
                 broadcast.lock().revision + 1
             };
-            let last_update = match self.open_stream(&topic, next).await {
-                Ok((requests, responses)) => {
-                    let update = self.relay(&topic, &broadcast, responses).await;
-                    drop(requests);
-                    update
+            let last_update = match self.open_watch(&topic, next).await {
+                Ok(watch) => {
+                    broadcast.on_created(watch.header);
+                    self.relay(&topic, &broadcast, watch).await
                 }
-                Err(status) => Some(WatchUpdate::Failed(status)),
+                Err(SubscribeError::Rejected(response)) => {
+                    Some(WatchUpdate::Canceled(response.into()))
+                }
+                Err(SubscribeError::Failed(status)) => Some(WatchUpdate::Failed(status)),
             };
             let last_update = match last_update {
                 None => return,
@@ -375,19 +333,19 @@ impl Hub {
     }
 
     /// Publishes upstream responses to the subscribers. Returns the cancellation or failure that
-    /// ended the stream, or `None` if the stream was closed because no watcher needs it.
+    /// ended the watch, or `None` if the watch was closed because no watcher needs it.
     async fn relay(
         &self,
         topic: &Topic,
         broadcast: &Arc<Broadcast>,
-        mut responses: Streaming<pb::WatchResponse>,
+        mut watch: UpstreamWatch,
     ) -> Option<WatchUpdate> {
         loop {
             let response = tokio::select! {
-                message = responses.message() => match message {
+                message = watch.next() => match message {
                     Ok(Some(response)) => response,
                     Ok(None) => {
-                        let reason = "the upstream watch stream was closed";
+                        let reason = "the proxy fell behind the upstream watch";
                         return Some(WatchUpdate::Failed(Status::unavailable(reason)));
                     }
                     Err(status) => return Some(WatchUpdate::Failed(status)),
@@ -402,17 +360,6 @@ impl Hub {
             let header = response.header.unwrap_or_default();
             if response.canceled {
                 return Some(WatchUpdate::Canceled(Arc::new(response)));
-            }
-            if response.created {
-                let is_new = broadcast.opened.borrow().is_none();
-                let mut state = broadcast.lock();
-                state.header = header;
-                if is_new {
-                    state.revision = header.revision;
-                }
-                drop(state);
-                broadcast.opened.send_replace(Some(Ok(())));
-                continue;
             }
             let last = response.events.last().and_then(|event| event.kv.as_ref());
             let reached = last.map_or(header.revision, |kv| kv.mod_revision);
@@ -436,8 +383,8 @@ impl Hub {
         }
     }
 
-    /// Applies `change` to the subscribers of a shared upstream watch stream. Also updates the
-    /// `watchers_coalesced` metric, which counts each stream's subscribers except the first.
+    /// Applies `change` to the subscribers of a shared upstream watch. Also updates the
+    /// `watchers_coalesced` metric, which counts each watch's subscribers except the first.
     fn update_subscribers(
         &self,
         state: &mut State,
@@ -472,7 +419,7 @@ impl Hub {
         true
     }
 
-    /// Closes an upstream watch stream that the proxy's watchers share. Sends `update` to each of
+    /// Closes an upstream watch that the proxy's watchers share. Sends `update` to each of
     /// those watchers as its final message.
     fn close(&self, topic: &Topic, broadcast: &Arc<Broadcast>, update: WatchUpdate) {
         let mut broadcasts = self.lock();
@@ -504,6 +451,18 @@ impl Hub {
 }
 
 impl Broadcast {
+    /// Records that the member has confirmed the watch. A resumed watch keeps its revision.
+    fn on_created(&self, header: pb::ResponseHeader) {
+        let is_new = self.opened.borrow().is_none();
+        let mut state = self.lock();
+        state.header = header;
+        if is_new {
+            state.revision = header.revision;
+        }
+        drop(state);
+        self.opened.send_replace(Some(Ok(())));
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

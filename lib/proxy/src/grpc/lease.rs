@@ -106,6 +106,7 @@ async fn run_stream(upstream: Upstream, caller: Caller, mut queue: mpsc::Receive
     // first request, so opening an empty stream would hang.
     let _ = requests.try_send(pb::LeaseKeepAliveRequest { id: first.id });
     waiting.entry(first.id).or_default().push(first.reply);
+    let upstream = upstream.reserve_stream();
     let body = Mutex::new(Some(body));
     let opened = upstream.call(false, |channel| {
         let body = body.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -1,11 +1,12 @@
 //! `quorate grpc-proxy start`: a layer 7 proxy for the etcd API, with read caching and watch
 //! coalescing.
 //!
-//! The proxy implements three services itself, and forwards most other RPCs to a member unchanged:
+//! The proxy implements these services itself, and forwards most other RPCs to a member unchanged:
 //!
 //! - The KV service caches range responses.
-//! - The Watch service lets watchers of the same key range share one stream to a member.
+//! - The Watch service lets watchers of the same key range share one watch on a member.
 //! - The Lease service coalesces keep-alives for the same lease.
+//! - The Lock and Election services keep their keys inside the namespace.
 //!
 //! This module builds the services from the flags and starts the listeners. The proxy holds no data
 //! that the members do not also have.
@@ -13,6 +14,7 @@
 mod cache;
 mod cluster;
 mod command_line;
+mod concurrency;
 mod http_endpoints;
 mod hub;
 mod kv;
@@ -20,7 +22,9 @@ mod lease;
 mod logging;
 mod metrics;
 mod monotonic_reads;
+mod multiplexer;
 mod namespace;
+mod pool;
 mod router;
 mod upstream;
 mod watch;
@@ -37,6 +41,8 @@ use quorate_net::client::{Client, Config, Endpoint, Security};
 use quorate_net::grpc::etcdserverpb::kv_server::KvServer;
 use quorate_net::grpc::etcdserverpb::lease_server::LeaseServer;
 use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
+use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
+use quorate_net::grpc::v3lockpb::lock_server::LockServer;
 use quorate_net::rt::ConnectionLimit;
 use quorate_net::tls::{ClientTls, PeerCertificate, ServerTls, TlsInfo, TlsVersion, self_signed};
 use rustls_pki_types::CertificateDer;
@@ -48,6 +54,7 @@ use tracing::{info, warn};
 use self::cache::Cache;
 use self::cluster::ProxyRegistry;
 pub(super) use self::command_line::FLAGS;
+use self::concurrency::ConcurrencyProxy;
 use self::http_endpoints::HttpEndpoints;
 use self::hub::Hub;
 use self::kv::KvProxy;
@@ -67,9 +74,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// A timeout long enough never to expire, used when the keepalive timeout is disabled.
 const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
-/// The maximum number of concurrent HTTP/2 streams per connection. A higher
-/// `--max-concurrent-streams` is reduced to this value, which is also the default limit of a
-/// Quorate server.
+/// The maximum number of concurrent HTTP/2 streams per connection if `--max-concurrent-streams` is
+/// left at its default. A Quorate server has the same limit.
 const STREAMS_MAX: u32 = 16_384;
 
 /// Runs the gRPC proxy until the process is terminated.
@@ -185,6 +191,10 @@ fn build_services(
         hub: hub.clone(),
         namespace: namespace.clone(),
     };
+    let concurrency = ConcurrencyProxy {
+        upstream: upstream.clone(),
+        namespace: namespace.clone(),
+    };
     let lease = LeaseProxy {
         upstream: upstream.clone(),
         namespace,
@@ -200,6 +210,14 @@ fn build_services(
             .accept_compressed(Gzip)
             .send_compressed(Gzip),
         lease: LeaseServer::new(lease)
+            .max_decoding_message_size(REQUEST_BYTES_MAX)
+            .accept_compressed(Gzip)
+            .send_compressed(Gzip),
+        lock: LockServer::new(concurrency.clone())
+            .max_decoding_message_size(REQUEST_BYTES_MAX)
+            .accept_compressed(Gzip)
+            .send_compressed(Gzip),
+        election: ElectionServer::new(concurrency)
             .max_decoding_message_size(REQUEST_BYTES_MAX)
             .accept_compressed(Gzip)
             .send_compressed(Gzip),
@@ -229,9 +247,10 @@ fn build_services(
             next_member: AtomicUsize::new(0),
             fetches: Semaphore::new(http_endpoints::FETCHES_MAX),
         },
-        streams_max: u32::try_from(values.uint("max-concurrent-streams"))
-            .unwrap_or(STREAMS_MAX)
-            .min(STREAMS_MAX),
+        streams_max: match u32::try_from(values.uint("max-concurrent-streams")) {
+            Ok(u32::MAX) | Err(_) => STREAMS_MAX,
+            Ok(limit) => limit,
+        },
         keepalive_interval: Some(values.duration("grpc-keepalive-interval"))
             .filter(|interval| !interval.is_zero()),
         keepalive_timeout: match values.duration("grpc-keepalive-timeout") {

@@ -37,7 +37,7 @@ impl Namespace {
         self.prefix.is_empty()
     }
 
-    fn prefix_key(&self, key: &mut Bytes) {
+    pub(super) fn prefix_key(&self, key: &mut Bytes) {
         let mut prefixed = BytesMut::with_capacity(self.prefix.len() + key.len());
         prefixed.extend_from_slice(&self.prefix);
         prefixed.extend_from_slice(key);

@@ -17,6 +17,8 @@ use quorate_net::grpc::etcdserverpb::kv_server::KvServer;
 use quorate_net::grpc::etcdserverpb::lease_server::LeaseServer;
 use quorate_net::grpc::etcdserverpb::watch_server::WatchServer;
 use quorate_net::grpc::messages::FRAME_HEADER_BYTES;
+use quorate_net::grpc::v3electionpb::election_server::ElectionServer;
+use quorate_net::grpc::v3lockpb::lock_server::LockServer;
 use quorate_net::half_close::HalfClose;
 use quorate_net::http2::{self, HeaderBudget};
 use quorate_net::rt::{ConnectionLimit, Listener, Stream};
@@ -29,6 +31,7 @@ use tower::Service as _;
 use tracing::debug;
 
 use super::cluster::ProxyRegistry;
+use super::concurrency::ConcurrencyProxy;
 use super::http_endpoints::HttpEndpoints;
 use super::kv::KvProxy;
 use super::lease::LeaseProxy;
@@ -43,6 +46,8 @@ pub(super) struct ProxyServices {
     pub(super) kv: KvServer<KvProxy>,
     pub(super) watch: WatchServer<WatchProxy>,
     pub(super) lease: LeaseServer<LeaseProxy>,
+    pub(super) lock: LockServer<ConcurrencyProxy>,
+    pub(super) election: ElectionServer<ConcurrencyProxy>,
     pub(super) members: ProxyRegistry,
     pub(super) upstream: Upstream,
     pub(super) monotonic: Option<Arc<MonotonicReads>>,
@@ -175,17 +180,15 @@ impl ProxyServices {
             Some(("etcdserverpb.KV", _)) => self.kv.clone().call(request).await,
             Some(("etcdserverpb.Watch", _)) => self.watch.clone().call(request).await,
             Some(("etcdserverpb.Lease", _)) => self.lease.clone().call(request).await,
+            Some(("v3lockpb.Lock", _)) => self.lock.clone().call(request).await,
+            Some(("v3electionpb.Election", _)) => self.election.clone().call(request).await,
             Some(("etcdserverpb.Cluster", "MemberList")) => match self.members.list().await {
                 Some(Ok(list)) => return member_list_response(&list.into_inner()),
                 Some(Err(status)) => return status.into_http(),
                 None => return self.upstream.forward(request).await,
             },
             Some((
-                "etcdserverpb.Cluster"
-                | "etcdserverpb.Maintenance"
-                | "etcdserverpb.Auth"
-                | "v3lockpb.Lock"
-                | "v3electionpb.Election",
+                "etcdserverpb.Cluster" | "etcdserverpb.Maintenance" | "etcdserverpb.Auth",
                 _,
             )) => return self.upstream.forward(request).await,
             unknown => {

@@ -3,6 +3,7 @@
 //!
 //! As in the client library, a request that may have changed state is never retried.
 
+use std::error::Error as _;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -11,6 +12,8 @@ use quorate_net::client::{Client, ClientError, Endpoint};
 use quorate_net::grpc::etcdserverpb::cluster_client::ClusterClient;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::lease_client::LeaseClient;
+use quorate_net::grpc::v3electionpb::election_client::ElectionClient;
+use quorate_net::grpc::v3lockpb::lock_client::LockClient;
 use quorate_proto::etcdserverpb as pb;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
@@ -18,6 +21,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use tower::{Service as _, ServiceExt as _};
 use tracing::{info, warn};
+
+use super::pool::{ConnectionPool, PooledConnection};
 
 /// The gRPC metadata keys that the proxy forwards from clients to members. These are the keys that
 /// a member reads.
@@ -34,6 +39,9 @@ pub(super) type Reply<T> = Result<Response<T>, Status>;
 pub(super) struct Upstream {
     /// The proxy's own etcd client, which is replaced when the members' endpoints change.
     client: Arc<RwLock<Arc<Client>>>,
+    pool: Arc<ConnectionPool>,
+    /// The connection for this handle's calls, if it came from [`Self::reserve_stream`].
+    reserved: Option<Arc<PooledConnection>>,
     /// The size limit for a message sent to a member, in bytes.
     send_bytes_max: usize,
     /// The size limit for a message received from a member, in bytes.
@@ -72,6 +80,8 @@ impl Upstream {
     pub(super) fn new(client: Client, send_bytes_max: usize, receive_bytes_max: usize) -> Self {
         Self {
             client: Arc::new(RwLock::new(Arc::new(client))),
+            pool: Arc::default(),
+            reserved: None,
             send_bytes_max,
             receive_bytes_max,
         }
@@ -84,6 +94,36 @@ impl Upstream {
     /// Returns the current member endpoints.
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {
         self.client().endpoints().to_vec()
+    }
+
+    /// Returns the endpoint that calls currently go to, connecting if necessary.
+    pub(super) async fn current_member(&self) -> Result<Endpoint, Status> {
+        let client = self.client();
+        let (endpoint_index, _) = client.channel().await.map_err(unavailable)?;
+        Ok(client.endpoints()[endpoint_index].clone())
+    }
+
+    /// Returns a handle for one call that can stay open indefinitely. Keep it until the call ends.
+    pub(super) fn reserve_stream(&self) -> Self {
+        Self {
+            reserved: Some(self.pool.reserve()),
+            ..self.clone()
+        }
+    }
+
+    /// Returns this handle's connection to an endpoint, or `None` if it uses the main connection.
+    async fn extra_channel(
+        &self,
+        client: &Client,
+        endpoint_index: usize,
+    ) -> Result<Option<Channel>, ClientError> {
+        let member = &client.endpoints()[endpoint_index];
+        if let Some(reserved) = &self.reserved
+            && let Some(extra) = reserved.extra_client(client, member)?
+        {
+            return Ok(Some(extra.channel().await?.1));
+        }
+        Ok(None)
     }
 
     /// Switches to the next member for subsequent calls.
@@ -132,6 +172,33 @@ impl Upstream {
             .max_encoding_message_size(self.send_bytes_max)
     }
 
+    pub(super) fn lock(&self, channel: Channel) -> LockClient<Channel> {
+        LockClient::new(channel)
+            .max_decoding_message_size(self.receive_bytes_max)
+            .max_encoding_message_size(self.send_bytes_max)
+    }
+
+    pub(super) fn election(&self, channel: Channel) -> ElectionClient<Channel> {
+        ElectionClient::new(channel)
+            .max_decoding_message_size(self.receive_bytes_max)
+            .max_encoding_message_size(self.send_bytes_max)
+    }
+
+    /// Like [`Self::call`], but also passes `send` a copy of a client's request and credentials.
+    pub(super) async fn relay<M: Clone, T, F>(
+        &self,
+        read_only: bool,
+        request: Request<M>,
+        send: impl Fn(Channel, Request<M>) -> F,
+    ) -> Reply<T>
+    where
+        F: Future<Output = Reply<T>>,
+    {
+        let caller = Caller::from_metadata(request.metadata());
+        let send = |channel| send(channel, caller.request(request.get_ref().clone()));
+        self.call(read_only, send).await
+    }
+
     /// Reads a range on behalf of `caller`, with failover.
     pub(super) async fn range(
         &self,
@@ -156,7 +223,11 @@ impl Upstream {
         loop {
             let (endpoint_index, channel) = client.channel().await.map_err(unavailable)?;
             attempts -= 1;
-            match send(channel).await {
+            let result = match self.extra_channel(&client, endpoint_index).await {
+                Ok(extra) => send(extra.unwrap_or(channel)).await,
+                Err(error) => Err(unavailable(error)),
+            };
+            match result.map_err(normalize) {
                 Err(status) if status.code() == Code::Unavailable => {
                     client.discard_connection(endpoint_index).await;
                     if !read_only || attempts == 0 {
@@ -214,6 +285,16 @@ fn serving_endpoints(members: &[pb::Member]) -> Vec<Endpoint> {
 /// Converts a failure to connect to the members into a gRPC status.
 fn unavailable(error: ClientError) -> Status {
     Status::new(error.code(), error.to_string())
+}
+
+/// Reports a broken connection as `Unavailable`. A status that a member sent has no source.
+fn normalize(status: Status) -> Status {
+    match status.code() {
+        Code::Unknown | Code::Cancelled if status.source().is_some() => {
+            Status::unavailable(status.message())
+        }
+        _ => status,
+    }
 }
 
 #[cfg(test)]

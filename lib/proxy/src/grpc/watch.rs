@@ -1,7 +1,7 @@
 //! The proxy's Watch service, which serves many watchers on each client's gRPC stream.
 //!
 //! This module assigns watch IDs, and applies event filters and the `--namespace` prefix. The
-//! events come from [`Hub`], which manages the proxy's own watch streams to the cluster's members.
+//! events come from [`Hub`], which manages the proxy's own watches on the cluster's members.
 
 use std::collections::HashMap;
 
@@ -17,9 +17,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::warn;
 
-use super::hub::{
-    Hub, RECONNECT_DELAY, SubscribeError, Subscription, Topic, WatchUpdate, is_retryable,
-};
+use super::hub::{Hub, RECONNECT_DELAY, Subscription, Topic, WatchUpdate, is_retryable};
+use super::multiplexer::SubscribeError;
 use super::namespace::Namespace;
 use super::upstream::Caller;
 
@@ -161,7 +160,7 @@ impl ClientStream {
         if create_request.watch_id == 0 {
             self.next_id = id + 1;
         }
-        // The proxy shares one upstream watch stream among clients. That stream can lag behind a
+        // The proxy shares one upstream watch among clients. That watch can lag behind a
         // revision that this client has already seen. Raise the header's revision to at least the
         // member's current revision. A watch without a start revision begins after the header's
         // revision, so it then does not report old events as new.
