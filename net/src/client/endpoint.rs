@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 
 use super::security::{Security, TlsPolicy, TlsRejection};
 use super::target::{self, Target};
-use crate::rt::{BoxedStream, Executor, Stream, TcpStream};
+use crate::rt::{BoxedStream, Executor, Stream, dial};
 
 /// Lower bound on the keepalive ping interval, as in Go's gRPC client. etcd treats frequent pings
 /// as abuse and closes the connection, which would fail a call that is waiting for a lock.
@@ -116,6 +116,8 @@ impl Endpoint {
         let endpoint = Channel::from_shared(format!("http://{authority}"))
             .map_err(|error| malformed(&error))?
             .origin(origin.map_err(|error: InvalidUri| malformed(&error))?)
+            // Only the streams' own windows apply, so unread streams cannot stall other calls.
+            .initial_connection_window_size(i32::MAX as u32)
             .executor(Executor::new());
         let endpoint = match keep_alive {
             Some((interval, ping_timeout)) if !interval.is_zero() => endpoint
@@ -224,12 +226,7 @@ impl Target {
     async fn open(&self) -> io::Result<Stream> {
         match self {
             Self::Tcp(address) => {
-                // The resolver accepts an IPv6 zone such as `fe80::1%eth0` only without brackets.
-                let address = match address.contains('%') {
-                    true => address.replace(['[', ']'], ""),
-                    false => address.clone(),
-                };
-                let stream = TcpStream::connect(address.as_str()).await?;
+                let stream = dial(address).await?;
                 stream.set_nodelay(true)?;
                 Ok(stream.into())
             }
