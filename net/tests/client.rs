@@ -216,7 +216,7 @@ async fn call_times_out_with_connect_error_when_no_server_is_up() {
 }
 
 #[tokio::test]
-async fn sent_call_times_out_with_deadline_error() {
+async fn call_to_a_silent_server_times_out_with_deadline_error() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = silent.local_addr().unwrap();
     tokio::spawn(async move {
@@ -234,6 +234,9 @@ async fn sent_call_times_out_with_deadline_error() {
     .unwrap();
     let put = client.put(pb::PutRequest::default()).await;
     let error = put.unwrap_err();
+    assert!(matches!(error, ClientError::Deadline), "{error:?}");
+    // A read is sent without a probe.
+    let error = client.range(pb::RangeRequest::default()).await.unwrap_err();
     assert!(matches!(error, ClientError::Deadline), "{error:?}");
 }
 

@@ -15,6 +15,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::{Channel, Error};
 
+use super::Endpoint;
 use super::error::abandoned_status;
 use super::pool::Pool;
 
@@ -25,6 +26,19 @@ pub struct MemberChannel {
     pub(super) channel: Channel,
     pub(super) pool: Arc<Pool>,
     pub(super) index: usize,
+}
+
+impl MemberChannel {
+    /// Returns the member's endpoint.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.pool.config.endpoints[self.index]
+    }
+
+    /// Sends requests over `channel`, which must be another connection to the same member.
+    #[must_use]
+    pub fn with_connection(self, channel: Channel) -> Self {
+        Self { channel, ..self }
+    }
 }
 
 impl tower::Service<Request<Body>> for MemberChannel {

@@ -123,7 +123,7 @@ impl Client {
             };
             let fault = error.fault();
             if fault.blames_endpoint() {
-                self.pool.avoid(index);
+                self.pool.avoid_after(index, &error);
             }
             let step = policy.on_failure(index, fault, stage == Stage::Sent);
             // A voter's error explains an outage better than a learner's rejection does.

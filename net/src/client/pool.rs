@@ -66,6 +66,17 @@ impl Pool {
         self.move_past(index);
     }
 
+    /// Like [`Self::avoid`], but keeps a connection over which the member itself reported `error`,
+    /// so that an election causes no burst of handshakes. A lone endpoint is always dialed again,
+    /// because it may be a load balancer.
+    pub(super) fn avoid_after(&self, index: usize, error: &ClientError) {
+        if self.slots.len() == 1 || !error.to_string().starts_with("etcdserver: ") {
+            return self.avoid(index);
+        }
+        *lock(&self.slots[index].healthy_at) = None;
+        self.move_past(index);
+    }
+
     /// Sends new calls to `replacement`, and interrupts the open calls and streams of `index`.
     pub(super) fn abandon(&self, index: usize, replacement: usize) {
         self.current.store(replacement, Relaxed);
