@@ -10,8 +10,8 @@ use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_testkit::requests::{enable_auth, open_watch, put, range, with_token};
 use quorate_testkit::{
-    CertificateAuthority, Member, TIMEOUT, assert_contains, free_port, http, requests, tls_channel,
-    wait_until,
+    CertificateAuthority, Cluster, Member, Signal, TIMEOUT, assert_contains, free_port, http,
+    requests, tls_channel, wait_until,
 };
 use tonic::Code;
 use tonic::transport::Channel;
@@ -296,6 +296,20 @@ async fn requests_fail_over_to_a_live_member() {
     let health = http::get(&proxy.address, "/health");
     assert_eq!(health.status, 503, "{health:?}");
     assert_contains(&health.text, r#"{"health":"false","reason":"GET ERROR:"#);
+}
+
+#[tokio::test]
+async fn watches_and_requests_leave_a_frozen_member() {
+    let mut cluster = Cluster::temporary(3).started();
+    let leader = cluster.leader().await;
+    cluster.swap(leader, 2);
+    let endpoints = cluster.client_urls().join(",");
+    let proxy = Proxy::start("grpc-proxy", &["--endpoints", &endpoints]);
+    let mut watcher = Watcher::new(proxy.channel(), "k", 0).await;
+    cluster[0].signal(Signal::STOP);
+    cluster[2].put("k", "v").await;
+    assert_eq!(watcher.next().await.events.len(), 1);
+    write(proxy.channel(), "k", "w").await;
 }
 
 #[tokio::test]

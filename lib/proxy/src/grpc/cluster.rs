@@ -11,14 +11,11 @@ use std::time::Duration;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 use tonic::{Response, Status};
 use tracing::{info, warn};
 
 /// The delay between attempts to register this proxy.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The number of times that the registration lease is renewed per TTL.
-const RENEWALS_PER_TTL: u32 = 3;
 
 /// Registers this proxy under a key prefix in the cluster. Also lists the registered proxies, which
 /// the proxy returns as members in `MemberList` responses.
@@ -105,7 +102,7 @@ impl ProxyRegistry {
     }
 
     /// Registers this proxy by writing its address to a key that is attached to a new lease. Then
-    /// renews the lease until the lease expires or the keep-alive stream fails.
+    /// renews the lease until it is lost.
     async fn register_once(&self, ttl: i64) -> Result<(), ClientError> {
         let grant = pb::LeaseGrantRequest { ttl, id: 0 };
         let lease = self.client.lease_grant(grant).await?;
@@ -129,23 +126,10 @@ impl ProxyRegistry {
             "lease-ttl" = ttl,
             "registered session with lease"
         );
-        let (requests, request_rx) = mpsc::channel(1);
-        let interval = Duration::from_secs(lease.ttl.unsigned_abs()) / RENEWALS_PER_TTL;
-        let renew = pb::LeaseKeepAliveRequest { id: lease.id };
-        // Queue a renewal before opening the stream. A member sends its response headers only after
-        // the first request, so opening an empty stream would hang.
-        let _ = requests.send(renew).await;
-        let mut responses = self.client.lease_keep_alive(request_rx).await?;
-        loop {
-            match responses.message().await {
-                Ok(Some(response)) if response.ttl > 0 => tokio::time::sleep(interval).await,
-                Ok(_) => return Ok(()),
-                Err(status) => return Err(ClientError::from(status)),
-            }
-            if requests.send(renew).await.is_err() {
-                return Ok(());
-            }
-        }
+        let granted_ttl = Duration::from_secs(lease.ttl.unsigned_abs());
+        let mut keeper = self.client.lease_keeper(lease.id, granted_ttl);
+        while keeper.renew().await?.is_some() {}
+        Ok(())
     }
 }
 

@@ -1,14 +1,13 @@
 //! The proxy's connection to the cluster: uses one member at a time, fails over to the next, and
 //! forwards RPCs.
 //!
-//! As in the client library, a request that may have changed state is never retried.
+//! The client library chooses the member. A request that may have changed state is never retried.
 
-use std::error::Error as _;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, Request as HttpRequest, Response as HttpResponse, Uri};
-use quorate_net::client::{Client, ClientError, Endpoint};
+use quorate_net::client::{Client, ClientError, Endpoint, MemberChannel};
 use quorate_net::grpc::etcdserverpb::cluster_client::ClusterClient;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::lease_client::LeaseClient;
@@ -17,9 +16,8 @@ use quorate_net::grpc::v3lockpb::lock_client::LockClient;
 use quorate_proto::etcdserverpb as pb;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
-use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
-use tower::{Service as _, ServiceExt as _};
+use tonic::{Request, Response, Status};
+use tower::ServiceExt as _;
 use tracing::{info, warn};
 
 use super::pool::{ConnectionPool, PooledConnection};
@@ -99,7 +97,7 @@ impl Upstream {
     /// Returns the endpoint that calls currently go to, connecting if necessary.
     pub(super) async fn current_member(&self) -> Result<Endpoint, Status> {
         let client = self.client();
-        let (endpoint_index, _) = client.channel().await.map_err(unavailable)?;
+        let (endpoint_index, _) = client.channel().await.map_err(to_status)?;
         Ok(client.endpoints()[endpoint_index].clone())
     }
 
@@ -111,19 +109,18 @@ impl Upstream {
         }
     }
 
-    /// Returns this handle's connection to an endpoint, or `None` if it uses the main connection.
-    async fn extra_channel(
+    /// Moves `channel` to this handle's reserved connection, unless that is the main connection.
+    async fn reserved_channel(
         &self,
         client: &Client,
-        endpoint_index: usize,
-    ) -> Result<Option<Channel>, ClientError> {
-        let member = &client.endpoints()[endpoint_index];
+        channel: MemberChannel,
+    ) -> Result<MemberChannel, ClientError> {
         if let Some(reserved) = &self.reserved
-            && let Some(extra) = reserved.extra_client(client, member)?
+            && let Some(extra) = reserved.extra_client(client, channel.endpoint())?
         {
-            return Ok(Some(extra.channel().await?.1));
+            return Ok(channel.with_connection(extra.channel().await?.1));
         }
-        Ok(None)
+        Ok(channel)
     }
 
     /// Switches to the next member for subsequent calls.
@@ -155,30 +152,30 @@ impl Upstream {
         }
         let urls: Vec<_> = endpoints.iter().map(ToString::to_string).collect();
         info!(endpoints = ?urls, "updated the endpoints from the member list");
-        let client = client.with_endpoints(endpoints).map_err(unavailable)?;
+        let client = client.with_endpoints(endpoints).map_err(to_status)?;
         *self.client.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(client);
         Ok(())
     }
 
-    pub(super) fn kv(&self, channel: Channel) -> KvClient<Channel> {
+    pub(super) fn kv(&self, channel: MemberChannel) -> KvClient<MemberChannel> {
         KvClient::new(channel)
             .max_decoding_message_size(self.receive_bytes_max)
             .max_encoding_message_size(self.send_bytes_max)
     }
 
-    pub(super) fn lease(&self, channel: Channel) -> LeaseClient<Channel> {
+    pub(super) fn lease(&self, channel: MemberChannel) -> LeaseClient<MemberChannel> {
         LeaseClient::new(channel)
             .max_decoding_message_size(self.receive_bytes_max)
             .max_encoding_message_size(self.send_bytes_max)
     }
 
-    pub(super) fn lock(&self, channel: Channel) -> LockClient<Channel> {
+    pub(super) fn lock(&self, channel: MemberChannel) -> LockClient<MemberChannel> {
         LockClient::new(channel)
             .max_decoding_message_size(self.receive_bytes_max)
             .max_encoding_message_size(self.send_bytes_max)
     }
 
-    pub(super) fn election(&self, channel: Channel) -> ElectionClient<Channel> {
+    pub(super) fn election(&self, channel: MemberChannel) -> ElectionClient<MemberChannel> {
         ElectionClient::new(channel)
             .max_decoding_message_size(self.receive_bytes_max)
             .max_encoding_message_size(self.send_bytes_max)
@@ -189,7 +186,7 @@ impl Upstream {
         &self,
         read_only: bool,
         request: Request<M>,
-        send: impl Fn(Channel, Request<M>) -> F,
+        send: impl Fn(MemberChannel, Request<M>) -> F,
     ) -> Reply<T>
     where
         F: Future<Output = Reply<T>>,
@@ -214,29 +211,25 @@ impl Upstream {
 
     /// Calls `send` with the connection to the current member. If that member is unavailable and
     /// the request is `read_only`, retries on the other members.
-    pub(super) async fn call<T, F>(&self, read_only: bool, send: impl Fn(Channel) -> F) -> Reply<T>
+    pub(super) async fn call<T, F>(
+        &self,
+        read_only: bool,
+        send: impl Fn(MemberChannel) -> F,
+    ) -> Reply<T>
     where
         F: Future<Output = Reply<T>>,
     {
-        let client = self.client();
-        let mut attempts = client.endpoints().len();
-        loop {
-            let (endpoint_index, channel) = client.channel().await.map_err(unavailable)?;
-            attempts -= 1;
-            let result = match self.extra_channel(&client, endpoint_index).await {
-                Ok(extra) => send(extra.unwrap_or(channel)).await,
-                Err(error) => Err(unavailable(error)),
-            };
-            match result.map_err(normalize) {
-                Err(status) if status.code() == Code::Unavailable => {
-                    client.discard_connection(endpoint_index).await;
-                    if !read_only || attempts == 0 {
-                        return Err(status);
-                    }
-                }
-                result => return result,
-            }
-        }
+        let (client, send) = (&self.client(), &send);
+        let send = |channel| async move {
+            let channel = self.reserved_channel(client, channel).await;
+            send(channel.map_err(to_status)?).await
+        };
+        let result = if read_only {
+            client.forward_idempotent(send).await
+        } else {
+            client.forward_once(send).await
+        };
+        result.map_err(to_status)
     }
 
     /// Forwards a unary or streaming RPC to a member without decoding it.
@@ -249,7 +242,6 @@ impl Upstream {
 
     async fn try_forward(&self, request: HttpRequest<Body>) -> Result<HttpResponse<Body>, Status> {
         let client = self.client();
-        let (endpoint_index, mut channel) = client.channel().await.map_err(unavailable)?;
         let (head, body) = request.into_parts();
         let mut call = HttpRequest::new(body);
         *call.method_mut() = head.method;
@@ -259,17 +251,11 @@ impl Upstream {
             Uri::try_from(path).map_err(|_| Status::internal("invalid request path"))?;
         *call.headers_mut() = head.headers;
         call.headers_mut().remove(http::header::HOST);
-        let result = match channel.ready().await {
-            Ok(channel) => channel.call(call).await,
-            Err(error) => Err(error),
+        let send = |channel: MemberChannel| async move {
+            let response = channel.oneshot(call).await;
+            response.map_err(|error| Status::unavailable(error.to_string()))
         };
-        match result {
-            Ok(response) => Ok(response),
-            Err(error) => {
-                client.discard_connection(endpoint_index).await;
-                Err(Status::unavailable(error.to_string()))
-            }
-        }
+        client.forward_once(send).await.map_err(to_status)
     }
 }
 
@@ -282,18 +268,10 @@ fn serving_endpoints(members: &[pb::Member]) -> Vec<Endpoint> {
     urls.filter_map(|url| url.parse().ok()).collect()
 }
 
-/// Converts a failure to connect to the members into a gRPC status.
-fn unavailable(error: ClientError) -> Status {
-    Status::new(error.code(), error.to_string())
-}
-
-/// Reports a broken connection as `Unavailable`. A status that a member sent has no source.
-fn normalize(status: Status) -> Status {
-    match status.code() {
-        Code::Unknown | Code::Cancelled if status.source().is_some() => {
-            Status::unavailable(status.message())
-        }
-        _ => status,
+fn to_status(error: ClientError) -> Status {
+    match error {
+        ClientError::Status(status) => *status,
+        other => Status::new(other.code(), other.to_string()),
     }
 }
 
