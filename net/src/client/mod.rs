@@ -107,8 +107,8 @@ impl Client {
         })
     }
 
-    /// Makes writes wait unsent while no endpoint is healthy, instead of timing out on a member with
-    /// an unknown outcome. Applies only to a client without a call timeout.
+    /// Makes writes wait unsent while no endpoint is healthy, instead of timing out on a member
+    /// with an unknown outcome. Applies only to a client without a call timeout.
     #[must_use]
     pub fn holding_writes(mut self) -> Self {
         self.without_deadline = Persistence::HoldingWrites;

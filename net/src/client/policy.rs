@@ -1,7 +1,7 @@
 //! The client's sans-IO policy for endpoint choice, retries and login.
 //!
-//! [`CallPolicy`] decides what follows a failed attempt of one call. [`HealthCheck`] decides when to
-//! leave an endpoint that keeps calls waiting. Neither reads a clock or uses the network.
+//! [`CallPolicy`] decides what follows a failed attempt of one call. [`HealthCheck`] decides when
+//! to leave an endpoint that keeps calls waiting. Neither reads a clock or uses the network.
 //!
 //! Both rely on probes. A probe is a small linearizable read, which a member cannot serve if it is
 //! frozen, stalled, cut off from its peers or a learner.
