@@ -10,8 +10,8 @@ use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_testkit::requests::{enable_auth, open_watch, put, range, with_token};
 use quorate_testkit::{
-    CertificateAuthority, Member, TIMEOUT, assert_contains, free_port, http, requests, tls_channel,
-    wait_until,
+    CertificateAuthority, Cluster, Member, Signal, TIMEOUT, assert_contains, free_port, http,
+    requests, tls_channel, wait_until,
 };
 use tonic::Code;
 use tonic::transport::Channel;
@@ -21,7 +21,7 @@ use crate::client_security::{assert_rejects_plaintext, tls_member};
 use crate::metrics::Metrics;
 use crate::proxy::Proxy;
 
-fn proxy(member: &Member, flags: &[&str]) -> Proxy {
+pub(crate) fn proxy(member: &Member, flags: &[&str]) -> Proxy {
     let endpoint = member.client_address();
     let mut all = vec!["--endpoints", &endpoint];
     all.extend_from_slice(flags);
@@ -90,7 +90,7 @@ fn proxy_metric(proxy: &Proxy, name: &str) -> f64 {
 
 /// Waits until the member's metrics report `count` watchers. The member updates that metric only
 /// periodically.
-async fn wait_for_watchers(member: &Member, count: f64) {
+pub(crate) async fn wait_for_watchers(member: &Member, count: f64) {
     let watchers = || Metrics::of(member).value("etcd_debugging_mvcc_watcher_total");
     let description = format!("the member has {count} watchers");
     wait_until(&description, async || watchers() == count).await;
@@ -242,8 +242,8 @@ async fn watch_resumes_after_a_member_restart() {
     assert_eq!(watcher.event().await, ("k".to_owned(), before));
     // Start a watcher at a past revision on `quiet`, a key that has no events. Until its first
     // event, the proxy treats such a watcher as still catching up, and serves it from a dedicated
-    // upstream stream. That stream must resume after the member restarts, just like the shared
-    // stream.
+    // upstream watch. That watch must resume after the member restarts, just like the shared
+    // watch.
     write(proxy.channel(), "other", "1").await;
     let mut late = Watcher::new(proxy.channel(), "quiet", before).await;
     member.kill();
@@ -296,6 +296,20 @@ async fn requests_fail_over_to_a_live_member() {
     let health = http::get(&proxy.address, "/health");
     assert_eq!(health.status, 503, "{health:?}");
     assert_contains(&health.text, r#"{"health":"false","reason":"GET ERROR:"#);
+}
+
+#[tokio::test]
+async fn watches_and_requests_leave_a_frozen_member() {
+    let mut cluster = Cluster::temporary(3).started();
+    let leader = cluster.leader().await;
+    cluster.swap(leader, 2);
+    let endpoints = cluster.client_urls().join(",");
+    let proxy = Proxy::start("grpc-proxy", &["--endpoints", &endpoints]);
+    let mut watcher = Watcher::new(proxy.channel(), "k", 0).await;
+    cluster[0].signal(Signal::STOP);
+    cluster[2].put("k", "v").await;
+    assert_eq!(watcher.next().await.events.len(), 1);
+    write(proxy.channel(), "k", "w").await;
 }
 
 #[tokio::test]

@@ -1,23 +1,26 @@
 //! The proxy's connection to the cluster: uses one member at a time, fails over to the next, and
 //! forwards RPCs.
 //!
-//! As in the client library, a request that may have changed state is never retried.
+//! The client library chooses the member. A request that may have changed state is never retried.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, Request as HttpRequest, Response as HttpResponse, Uri};
-use quorate_net::client::{Client, ClientError, Endpoint};
+use quorate_net::client::{Client, ClientError, Endpoint, MemberChannel};
 use quorate_net::grpc::etcdserverpb::cluster_client::ClusterClient;
 use quorate_net::grpc::etcdserverpb::kv_client::KvClient;
 use quorate_net::grpc::etcdserverpb::lease_client::LeaseClient;
+use quorate_net::grpc::v3electionpb::election_client::ElectionClient;
+use quorate_net::grpc::v3lockpb::lock_client::LockClient;
 use quorate_proto::etcdserverpb as pb;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
-use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
-use tower::{Service as _, ServiceExt as _};
+use tonic::{Request, Response, Status};
+use tower::ServiceExt as _;
 use tracing::{info, warn};
+
+use super::pool::{ConnectionPool, PooledConnection};
 
 /// The gRPC metadata keys that the proxy forwards from clients to members. These are the keys that
 /// a member reads.
@@ -34,6 +37,9 @@ pub(super) type Reply<T> = Result<Response<T>, Status>;
 pub(super) struct Upstream {
     /// The proxy's own etcd client, which is replaced when the members' endpoints change.
     client: Arc<RwLock<Arc<Client>>>,
+    pool: Arc<ConnectionPool>,
+    /// The connection for this handle's calls, if it came from [`Self::reserve_stream`].
+    reserved: Option<Arc<PooledConnection>>,
     /// The size limit for a message sent to a member, in bytes.
     send_bytes_max: usize,
     /// The size limit for a message received from a member, in bytes.
@@ -72,6 +78,8 @@ impl Upstream {
     pub(super) fn new(client: Client, send_bytes_max: usize, receive_bytes_max: usize) -> Self {
         Self {
             client: Arc::new(RwLock::new(Arc::new(client))),
+            pool: Arc::default(),
+            reserved: None,
             send_bytes_max,
             receive_bytes_max,
         }
@@ -84,6 +92,35 @@ impl Upstream {
     /// Returns the current member endpoints.
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {
         self.client().endpoints().to_vec()
+    }
+
+    /// Returns the endpoint that calls currently go to, connecting if necessary.
+    pub(super) async fn current_member(&self) -> Result<Endpoint, Status> {
+        let client = self.client();
+        let (endpoint_index, _) = client.channel().await.map_err(to_status)?;
+        Ok(client.endpoints()[endpoint_index].clone())
+    }
+
+    /// Returns a handle for one call that can stay open indefinitely. Keep it until the call ends.
+    pub(super) fn reserve_stream(&self) -> Self {
+        Self {
+            reserved: Some(self.pool.reserve()),
+            ..self.clone()
+        }
+    }
+
+    /// Moves `channel` to this handle's reserved connection, unless that is the main connection.
+    async fn reserved_channel(
+        &self,
+        client: &Client,
+        channel: MemberChannel,
+    ) -> Result<MemberChannel, ClientError> {
+        if let Some(reserved) = &self.reserved
+            && let Some(extra) = reserved.extra_client(client, channel.endpoint())?
+        {
+            return Ok(channel.with_connection(extra.channel().await?.1));
+        }
+        Ok(channel)
     }
 
     /// Switches to the next member for subsequent calls.
@@ -115,21 +152,48 @@ impl Upstream {
         }
         let urls: Vec<_> = endpoints.iter().map(ToString::to_string).collect();
         info!(endpoints = ?urls, "updated the endpoints from the member list");
-        let client = client.with_endpoints(endpoints).map_err(unavailable)?;
+        let client = client.with_endpoints(endpoints).map_err(to_status)?;
         *self.client.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(client);
         Ok(())
     }
 
-    pub(super) fn kv(&self, channel: Channel) -> KvClient<Channel> {
+    pub(super) fn kv(&self, channel: MemberChannel) -> KvClient<MemberChannel> {
         KvClient::new(channel)
             .max_decoding_message_size(self.receive_bytes_max)
             .max_encoding_message_size(self.send_bytes_max)
     }
 
-    pub(super) fn lease(&self, channel: Channel) -> LeaseClient<Channel> {
+    pub(super) fn lease(&self, channel: MemberChannel) -> LeaseClient<MemberChannel> {
         LeaseClient::new(channel)
             .max_decoding_message_size(self.receive_bytes_max)
             .max_encoding_message_size(self.send_bytes_max)
+    }
+
+    pub(super) fn lock(&self, channel: MemberChannel) -> LockClient<MemberChannel> {
+        LockClient::new(channel)
+            .max_decoding_message_size(self.receive_bytes_max)
+            .max_encoding_message_size(self.send_bytes_max)
+    }
+
+    pub(super) fn election(&self, channel: MemberChannel) -> ElectionClient<MemberChannel> {
+        ElectionClient::new(channel)
+            .max_decoding_message_size(self.receive_bytes_max)
+            .max_encoding_message_size(self.send_bytes_max)
+    }
+
+    /// Like [`Self::call`], but also passes `send` a copy of a client's request and credentials.
+    pub(super) async fn relay<M: Clone, T, F>(
+        &self,
+        read_only: bool,
+        request: Request<M>,
+        send: impl Fn(MemberChannel, Request<M>) -> F,
+    ) -> Reply<T>
+    where
+        F: Future<Output = Reply<T>>,
+    {
+        let caller = Caller::from_metadata(request.metadata());
+        let send = |channel| send(channel, caller.request(request.get_ref().clone()));
+        self.call(read_only, send).await
     }
 
     /// Reads a range on behalf of `caller`, with failover.
@@ -147,25 +211,25 @@ impl Upstream {
 
     /// Calls `send` with the connection to the current member. If that member is unavailable and
     /// the request is `read_only`, retries on the other members.
-    pub(super) async fn call<T, F>(&self, read_only: bool, send: impl Fn(Channel) -> F) -> Reply<T>
+    pub(super) async fn call<T, F>(
+        &self,
+        read_only: bool,
+        send: impl Fn(MemberChannel) -> F,
+    ) -> Reply<T>
     where
         F: Future<Output = Reply<T>>,
     {
-        let client = self.client();
-        let mut attempts = client.endpoints().len();
-        loop {
-            let (endpoint_index, channel) = client.channel().await.map_err(unavailable)?;
-            attempts -= 1;
-            match send(channel).await {
-                Err(status) if status.code() == Code::Unavailable => {
-                    client.discard_connection(endpoint_index).await;
-                    if !read_only || attempts == 0 {
-                        return Err(status);
-                    }
-                }
-                result => return result,
-            }
-        }
+        let (client, send) = (&self.client(), &send);
+        let send = |channel| async move {
+            let channel = self.reserved_channel(client, channel).await;
+            send(channel.map_err(to_status)?).await
+        };
+        let result = if read_only {
+            client.forward_idempotent(send).await
+        } else {
+            client.forward_once(send).await
+        };
+        result.map_err(to_status)
     }
 
     /// Forwards a unary or streaming RPC to a member without decoding it.
@@ -178,7 +242,6 @@ impl Upstream {
 
     async fn try_forward(&self, request: HttpRequest<Body>) -> Result<HttpResponse<Body>, Status> {
         let client = self.client();
-        let (endpoint_index, mut channel) = client.channel().await.map_err(unavailable)?;
         let (head, body) = request.into_parts();
         let mut call = HttpRequest::new(body);
         *call.method_mut() = head.method;
@@ -188,17 +251,11 @@ impl Upstream {
             Uri::try_from(path).map_err(|_| Status::internal("invalid request path"))?;
         *call.headers_mut() = head.headers;
         call.headers_mut().remove(http::header::HOST);
-        let result = match channel.ready().await {
-            Ok(channel) => channel.call(call).await,
-            Err(error) => Err(error),
+        let send = |channel: MemberChannel| async move {
+            let response = channel.oneshot(call).await;
+            response.map_err(|error| Status::unavailable(error.to_string()))
         };
-        match result {
-            Ok(response) => Ok(response),
-            Err(error) => {
-                client.discard_connection(endpoint_index).await;
-                Err(Status::unavailable(error.to_string()))
-            }
-        }
+        client.forward_once(send).await.map_err(to_status)
     }
 }
 
@@ -211,9 +268,11 @@ fn serving_endpoints(members: &[pb::Member]) -> Vec<Endpoint> {
     urls.filter_map(|url| url.parse().ok()).collect()
 }
 
-/// Converts a failure to connect to the members into a gRPC status.
-fn unavailable(error: ClientError) -> Status {
-    Status::new(error.code(), error.to_string())
+fn to_status(error: ClientError) -> Status {
+    match error {
+        ClientError::Status(status) => *status,
+        other => Status::new(other.code(), other.to_string()),
+    }
 }
 
 #[cfg(test)]
