@@ -152,7 +152,11 @@ where
                         if let Some(permanent) = permanent_error(&error) {
                             return Err(permanent);
                         }
-                        debug!(leader = leader.0, %error, "cannot forward the request to the leader");
+                        debug!(
+                            leader = leader.0,
+                            %error,
+                            "cannot forward the request to the leader"
+                        );
                     }
                     None => {}
                 }
