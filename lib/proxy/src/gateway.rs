@@ -320,8 +320,9 @@ mod tests {
         let listener = socket.listen(0).unwrap().into_std().unwrap();
         let silent = listener.local_addr().unwrap().to_string();
         let _queued = std::net::TcpStream::connect(&silent).unwrap();
-        let listener = tokio::io::unix::AsyncFd::new(listener).unwrap();
-        let _is_full = listener.readable().await.unwrap();
+        // Only a `TcpStream` can wait for the queue to fill without accepting from it.
+        let listener = TcpStream::from_std(std::os::fd::OwnedFd::from(listener).into()).unwrap();
+        listener.readable().await.unwrap();
         let pool = BackendPool {
             all: [silent, "other".to_owned()].map(Backend::new).into(),
             next_index: Mutex::new(0),

@@ -75,7 +75,7 @@ async fn unread_observers_do_not_block_other_calls() {
 
 #[tokio::test]
 async fn slow_watcher_blocks_no_other_and_misses_nothing() {
-    let member = Member::single().started();
+    let member = Member::single().with_args(&["--unsafe-no-fsync"]).started();
     let proxy = proxy(&member, &[]);
     let mut slow = open_watch(proxy.channel(), "k", 0).await;
     let mut fast = open_watch(proxy.channel(), "k", 0).await;
