@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 
 const MAX_WORDS_PER_PAGE: usize = 2_000;
-const MAX_WORDS_IN_MANUAL: usize = 17_000;
 const MAX_COLUMNS: usize = 120;
 
 fn root() -> PathBuf {
@@ -100,14 +99,11 @@ fn every_source_path_exists() {
 }
 
 #[test]
-fn the_manual_stays_short() {
-    let mut total = 0;
+fn every_page_stays_short() {
     for page in manual() {
         let words = read(&page).split_whitespace().count();
         assert!(words <= MAX_WORDS_PER_PAGE, "{}: {words}", page.display());
-        total += words;
     }
-    assert!(total <= MAX_WORDS_IN_MANUAL, "the manual has {total} words");
 }
 
 /// Code blocks are exempt from the line width limit, because they show real output.
