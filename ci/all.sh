@@ -1,80 +1,120 @@
 #!/usr/bin/env bash
-# The longer checks, each also runnable by itself. Needs Rust's toolchain only; what else is missing is installed here.
+# Runs the checks that follow `cargo test`, and ends with a table of their results.
 #
-# Checks of real processes wait at times, and simulations only compute, with results that no clock changes. So the simulations
-# run at the same time, on what the others leave of the processors. `lints`, `processes` or `simulations` runs one part alone.
+#   ci/all.sh list       lists the checks
+#   ci/all.sh gate       runs the checks that every change must pass
+#   ci/all.sh [full]     runs every check: nightly, and before a release
+#   ci/all.sh NAME...    runs checks or groups by name
+#
+# The gate's budget is 35 minutes on two cores from empty caches, including `cargo test`. Compiling
+# takes most of that, so a check that needs another build of the workspace goes in the full tier.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
+source ci/runner.sh
 
 target=${CARGO_TARGET_DIR:-target}
-# Members run as the tests were built: optimizing them takes longer than it saves.
-export QUORATE_BIN=$target/debug
 
-step() {
-    local TIMEFORMAT="== $1: %0R s, of processors %0U s + %0S s"
-    printf '\n== %s\n' "$1"
-    time "${@:2}"
+check gate lints       format              format
+check gate lints       shellcheck          ci/scripts.sh
+check gate lints       runner              ci/runner-test.sh
+check gate lints       clippy              clippy
+check gate lints       licenses            ci/deny.sh licenses
+check gate lints       advisories          ci/deny.sh advisories
+check gate processes   slow-tests          slow_tests
+check gate processes   ignored-tests       ignored_tests
+check gate processes   ipv6-tests          ipv6_tests
+check gate processes   differential        with_test_build OPERATIONS=10000 ci/against-etcd.sh differential
+check gate simulations simulation          short_simulation
+check gate processes   kill                with_test_build ci/kill.sh
+check gate processes   lifecycle           with_test_build ci/lifecycle.sh lifecycle
+check gate processes   repair              with_test_build ci/lifecycle.sh repair
+check gate processes   storage             with_test_build ci/storage.sh
+check gate processes   chart               with_test_build ci/chart.sh
+
+check full processes   threads             ci/threads.sh
+check full processes   console             ci/console.sh
+check full processes   html-report         ci/page.sh
+check full processes   real-scenarios      with_test_build ci/real.sh
+check full processes   chaos               with_test_build ci/chaos.sh rust
+check full processes   upgrade             with_test_build ci/upgrade.sh
+check full processes   backup              with_test_build ci/backup.sh
+check full processes   packages            packages
+check full processes   porcupine           with_test_build ci/porcupine.sh
+check full processes   kubernetes-storage  with_test_build ci/kubernetes.sh storage
+check full processes   rolling-migration   with_test_build ci/lifecycle.sh migration
+check full simulations injected-bugs       ci/museum.sh
+check full simulations long-simulation     with_release_simulator ci/simulate.sh
+check full simulations server-simulation   ci/shell.sh
+check full release     docs                with_release_simulator with_test_build ci/docs.sh
+check full release     long-differential   with_test_build ci/against-etcd.sh differential
+check full release     encodings           with_test_build ci/against-etcd.sh encodings
+check full release     benchmarks          ci/against-etcd.sh benchmarks
+check full release     in-place-migration  with_test_build ci/migration.sh
+check full release     data-exchange       with_test_build OPERATIONS=3000 ci/hand-over.sh
+check full release     kubernetes-objects  with_test_build ci/kubernetes.sh objects
+check full release     coverage            ci/coverage.sh
+check full release     semver              ci/semver.sh
+
+allow_skip "the advisory database is unreachable" "some CI machines reach only package registries"
+allow_skip "this host has no IPv6 loopback address" "containers often disable IPv6"
+allow_skip "systemd cannot boot here, so the units' sandbox is untested" "it needs nested containers"
+
+format() {
+    cargo fmt --version >/dev/null 2>&1 || rustup component add rustfmt
+    cargo fmt --all -- --check
 }
 
-lints() {
+clippy() {
+    cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
     local features=quorate-sim/museum,quorate-sim-threads/interleave
-    step "formatting" cargo fmt --all -- --check
-    step "lints of shell scripts" ci/scripts.sh
-    step "lints, and the purity fence of core" cargo clippy --workspace --all-targets --features "$features" -- -D warnings
-    step "lints of the slow suites" cargo clippy --workspace --test '*' --features "$features" -- -D warnings
-    step "lints of core and simulator without planted bugs" cargo clippy --workspace --bin quorate-sim --test museum -- -D warnings
-    step "licences, advisories, sources" ci/deny.sh
+    local lint=(cargo clippy --workspace --keep-going)
+    "${lint[@]}" --all-targets --features "$features" -- -D warnings
+    # --all-targets leaves out the slow suites.
+    "${lint[@]}" --test '*' --features "$features" -- -D warnings
+    # The core and the simulator without injected bugs.
+    "${lint[@]}" --bin quorate-sim --test museum -- -D warnings
 }
 
-processes() {
-    step "slow test suites" cargo test-slow
-    step "thread interleavings" ci/threads.sh
-    step "the console in a browser" ci/console.sh
-    step "the page of a simulated run in a browser" ci/page.sh
-    step "kill -9 of real processes" ci/kill.sh
-    step "the life of a cluster of real processes" ci/lifecycle.sh
-    step "scenarios on real processes" ci/real.sh
-    step "client programs under faults" ci/chaos.sh
-    step "upgrade from the last release, and rollback" ci/upgrade.sh
-    step "backups on S3 and on a full disk" ci/backup.sh
-    step "the Helm chart" ci/chart.sh
-    step "storage on ext4, tmpfs and overlayfs" ci/storage.sh
-    step "files of a release" ci/release.sh --binaries "$QUORATE_BIN"
-    step "their installation, use, replacement and removal" ci/packages.sh "$target/release-files"
-    step "histories for Porcupine" ci/porcupine.sh
-    step "Kubernetes' tests of its storage" ci/kubernetes.sh storage
+# Runs a command with the binaries that the tests build. `cargo build` would select other features
+# of the dependencies, and compile many of them again.
+with_test_build() {
+    debian_tool ip iproute2
+    debian_tool curl curl
+    cargo test --quiet --no-run
+    cargo test-slow --quiet --no-run
+    env QUORATE_BIN="$target/debug" "$@"
 }
 
-simulations() {
-    step "known bugs, planted" ci/museum.sh
-    SIM=$target/release/quorate-sim step "simulation" ci/simulate.sh
-    step "simulation of the shell" ci/shell.sh
+# Runs a command with the build of the simulator that ci/museum.sh uses.
+with_release_simulator() {
+    cargo build --release --quiet --package quorate-sim --features museum
+    SIM=$target/release/quorate-sim "$@"
 }
 
-docs() {
-    SIM=$target/release/quorate-sim step "commands in the README and the tutorials" ci/docs.sh
+slow_tests() {
+    with_test_build cargo test-slow --no-fail-fast "$@"
 }
 
-all() {
-    lints
-    log=$(mktemp)
-    # In a process group of its own, which ends with this script.
-    set -m
-    chrt --idle 0 ci/all.sh simulations >"$log" 2>&1 </dev/null &
-    set +m
-    simulating=$!
-    trap 'kill -- "-$simulating" 2>/dev/null || true; rm -f "$log"' EXIT
-    processes
-    tail --lines=+1 --follow --pid="$simulating" "$log"
-    wait "$simulating"
-    docs
-    printf '\n== all passed in %d s\n' "$SECONDS"
+# The slow suites mark a test as ignored if it needs etcd, network namespaces or IPv6.
+ignored_tests() {
+    require_network_namespaces
+    require_etcd
+    slow_tests -- --ignored --skip ipv6
 }
 
-case ${1:-all} in
-    all | lints | processes | simulations) "${1:-all}" ;;
-    *)
-        echo "usage: ci/all.sh [lints|processes|simulations]" >&2
-        exit 2
-        ;;
-esac
+ipv6_tests() {
+    grep -qs ' lo$' /proc/net/if_inet6 || skip "this host has no IPv6 loopback address"
+    slow_tests -- --ignored ipv6
+}
+
+short_simulation() {
+    with_test_build SIM="$target/debug/quorate-sim" SEEDS=400 SCENARIO_SEEDS=3 CRASH_POINT_STEP=7 ci/simulate.sh
+}
+
+packages() {
+    with_test_build ci/release.sh --binaries "$target/debug"
+    ci/packages.sh "$target/release-files"
+}
+
+main "$@"

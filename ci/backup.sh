@@ -60,18 +60,12 @@ echo "a full disk"
 if unshare --user --map-root-user --mount mount -t tmpfs tmpfs "$directory" 2>/dev/null; then
     unshare --user --map-root-user --mount "$0" --full-disk "$directory" $((port + 1)) $((port + 2))
 else
-    echo "skipped: no disk can be mounted here"
+    report_skip "the full-disk test cannot mount a file system here"
 fi
 
-if ! command -v go >/dev/null; then
-    echo "skipped: S3, whose server Go builds"
-    exit
-fi
+require_go
 if [ ! -x "$target/tools/versitygw" ]; then
-    GOBIN=$target/tools go_compile install github.com/versity/versitygw/cmd/versitygw@v1.8.0 || {
-        echo "skipped: S3, whose server cannot be had here"
-        exit
-    }
+    GOBIN=$target/tools go_compile install github.com/versity/versitygw/cmd/versitygw@v1.8.0
 fi
 mkdir -p "$directory/s3/backups"
 export AWS_ACCESS_KEY_ID=backup AWS_SECRET_ACCESS_KEY=of-a-test AWS_EC2_METADATA_DISABLED=true

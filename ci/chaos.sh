@@ -7,10 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source ci/tools.sh
 
-if ! command -v go >/dev/null; then
-    echo "skipped: there is no Go"
-    exit
-fi
+require_go
 missing=()
 command -v mvn >/dev/null || missing+=(maven default-jdk-headless)
 command -v npm >/dev/null || missing+=(nodejs npm)

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Measures the line coverage of core/ under simulation alone: SEEDS random seeds and one seed of each scenario. Lists the
-# lines that did not run, and fails if the coverage is below FLOOR percent. It needs a build of its own, so ci/all.sh does
-# not run it.
+# lines that did not run, and fails if the coverage is below FLOOR percent.
 set -euo pipefail
 
 # Cargo calls this script as its compiler wrapper. Instrumenting other crates would only slow the run down. The simulator

@@ -1,13 +1,24 @@
 #!/usr/bin/env bash
-# Licences, advisories and sources of all dependencies (deny.toml).
+# Checks the dependencies against deny.toml. Usage: ci/deny.sh [licenses | advisories]...
+# With DENY_ADVISORIES=must, an unreachable advisory database is a failure instead of a skip.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-
 source ci/tools.sh
-cargo_tool cargo-deny
-# The advisory database lives on a host that not every machine may reach; licences and sources need no network.
-cargo deny --all-features check bans licenses sources
-cargo deny --all-features check advisories || {
-    if [ "${DENY_ADVISORIES:-try}" = must ]; then exit 1; fi
-    echo "advisories could not be checked or do not hold: see above (DENY_ADVISORIES=must makes this fatal)"
+
+licenses() {
+    cargo-deny --all-features check bans licenses sources
 }
+
+advisories() {
+    # Fetching separately distinguishes a network failure from a vulnerable dependency.
+    if ! timeout 120 cargo-deny fetch db; then
+        [ "${DENY_ADVISORIES:-try}" != must ] || exit 1
+        report_skip "the advisory database is unreachable"
+        return
+    fi
+    cargo-deny --all-features check advisories
+}
+
+# The prebuilt package saves minutes of compilation.
+conda_tool cargo-deny cargo-deny || cargo_tool cargo-deny
+run_parts "licenses advisories" "$@"

@@ -101,6 +101,7 @@ if [ "${1:-}" = --inside ]; then
     exit
 fi
 
+source ci/tools.sh
 [ -n "${QUORATE_BIN:-}" ] || command cargo build --release --quiet --bin quorate --bin quoratectl
 [ -n "${SIM:-}" ] || command cargo build --release --quiet --package quorate-sim --features museum
 QUORATE_BIN=$(realpath "${QUORATE_BIN:-target/release}")
@@ -110,11 +111,8 @@ export QUORATE_BIN SIM
 # The PID namespace stops every member that a page has started.
 private=(unshare --pid --fork --kill-child --mount-proc)
 [ "$EUID" = 0 ] || private+=(--map-root-user)
-if ! "${private[@]}" --net true; then
-    echo "skipped: the pages need network namespaces, which are not permitted here"
-    exit
-fi
-command -v ip >/dev/null || { apt-get update -qq && apt-get install -y -qq iproute2 >/dev/null; }
+"${private[@]}" --net true || skip "the pages need network namespaces, which are not permitted here"
+debian_tool ip iproute2
 
 [ $# -gt 0 ] || set -- README.md docs/getting-started.md docs/simulation/tutorial.md
 work=$(mktemp -d)

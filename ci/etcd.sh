@@ -1,25 +1,29 @@
 #!/usr/bin/env bash
-# Prints where etcd of a version is, such as 3.6.17; builds it first from its Go modules unless that is done. Needs Go.
+# Prints the path of an etcd binary, which the first call builds from its Go modules. Needs Go.
+# Usage: ci/etcd.sh VERSION [etcdctl] [etcdutl]. The named tools are built into the same directory.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source ci/tools.sh
 
-version=${1:?a version of etcd}
-folder=$(realpath -m "${CARGO_TARGET_DIR:-target}/etcd/$version")
-if [ ! -x "$folder/etcd" ]; then
-    mkdir -p "$folder"
-    cd "$folder"
+version=${1:?usage: ci/etcd.sh VERSION [etcdctl] [etcdutl]}
+directory=$(realpath -m "${CARGO_TARGET_DIR:-target}/etcd/$version")
+mkdir -p "$directory"
+cd "$directory"
+for binary in etcd "${@:2}"; do
+    [ ! -x "$binary" ] || continue
+    module=go.etcd.io/etcd/$binary/v3
+    [ "$binary" != etcd ] || module=go.etcd.io/etcd/server/v3
     rm -f go.mod go.sum
-    # As a dependency: its own module has replacements, with which `go install` refuses it.
-    printf '//go:build tools\npackage tools\nimport _ "go.etcd.io/etcd/server/v3"\n' >tools.go
+    # `go install` rejects modules with replace directives, so this builds it as a dependency.
+    printf '//go:build tools\npackage tools\nimport _ "%s"\n' "$module" >tools.go
     {
-        go mod init etcd-of-some-version
-        go get "go.etcd.io/etcd/server/v3@v$version"
-        go_compile build -o etcd.new go.etcd.io/etcd/server/v3
+        go mod init etcd-of-some-version &&
+            go get "$module@v$version" &&
+            go_compile build -o "$binary.new" "$module"
     } >build.log 2>&1 || {
         tail -20 build.log >&2
         exit 1
     }
-    mv etcd.new etcd
-fi
-echo "$folder/etcd"
+    mv "$binary.new" "$binary"
+done
+echo "$directory/etcd"

@@ -4,15 +4,23 @@
 # history, leases, users, roles and members, before the stop and after the start. The way back to the last hop is by
 # backup files: saved from one server, restored with the other's tool, served by both.
 #
-#   ci/hand-over.sh ETCD_BIN_DIRECTORY [OPERATIONS [SEED]]
+#   ci/hand-over.sh [ETCD_BIN_DIRECTORY [OPERATIONS [SEED]]]
 #
-# Needs etcd, etcdctl and etcdutl 3.7 in that directory, and `cargo build --release`.
+# That directory holds etcd, etcdctl and etcdutl 3.7, which are otherwise built. QUORATE_BIN names a
+# directory of built binaries (default: target/release).
 set -euo pipefail
 
-etcd_bin=$(realpath "${1:?the directory of etcd, etcdctl and etcdutl}")
-operations=${2:-100000}
+etcd_bin=${1:+$(realpath "$1")}
+operations=${2:-${OPERATIONS:-100000}}
 seed=${3:-1}
 ours_bin=$(realpath "${QUORATE_BIN:-$(dirname "$0")/../target/release}")
+cd "$(dirname "$0")/.."
+source ci/tools.sh
+if [ -z "$etcd_bin" ]; then
+    require_go
+    etcd=$(ci/etcd.sh "$REFERENCE_ETCD" etcdctl etcdutl)
+    etcd_bin=${etcd%/*}
+fi
 work=$(mktemp -d)
 port=${HAND_OVER_PORT:-26400}
 processes=()

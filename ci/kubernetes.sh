@@ -7,10 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source ci/tools.sh
 
-if ! command -v go >/dev/null; then
-    echo "skipped: there is no Go"
-    exit
-fi
+require_go
 [ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate
 quorate=$(realpath "${QUORATE_BIN:-target/release}")/quorate
 work=$(mktemp -d)
@@ -31,16 +28,11 @@ results() {
         /^(ok|FAIL)[ \t]+k8s.io/ { for (test in result) print $2, test, result[test]; delete result }' "$1" | sort
 }
 
-unavailable() {
-    echo "skipped: the modules of Kubernetes cannot be had or built here"
-    exit
-}
-
 # The server is nearly idle in most tests, so both run at once.
 storage() {
     cd storage
     local module server failed
-    go mod download k8s.io/apiserver || unavailable
+    go mod download k8s.io/apiserver
     module=$(go list -m -f '{{.Dir}}' k8s.io/apiserver)
     for server in etcd quorate; do
         # Go replaces no files within its cache of modules.
@@ -50,7 +42,7 @@ storage() {
     cp server.go "$work/quorate/pkg/storage/etcd3/testserver/test_server.go"
     local packages=(./pkg/storage/etcd3/... ./pkg/storage/cacher/... ./pkg/storage/storagebackend/...)
     # Both at once would compile the same thousand packages twice.
-    (cd "$work/etcd" && go_compile test -vet=off -run '^$' "${packages[@]}" >/dev/null) || unavailable
+    (cd "$work/etcd" && go_compile test -vet=off -run '^$' "${packages[@]}" >/dev/null)
     lint
     for server in etcd quorate; do
         (cd "$work/$server" && STORAGE_SERVER=$quorate go test -vet=off -count=1 -v "${packages[@]}") >"$LOGS/storage-$server.log" 2>&1 &

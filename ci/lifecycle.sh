@@ -1,36 +1,45 @@
 #!/usr/bin/env bash
-# A cluster of real processes under load: it grows, its members are replaced, lose their disks, are restarted, stay away
-# until they need a snapshot, are cut off from each other, reach their quota and are removed; the history must be
-# linearizable. Members get network namespaces of their own where that is permitted; otherwise nothing is cut, and the
-# output says so. ETCD names etcd's binary: it goes through the same as the measure, and a cluster is moved from it to
-# Quorate and back. SEED sets the load. QUORATE_BIN names a directory of built binaries.
+# Tests clusters of real processes under load, whose histories must be linearizable. The arguments
+# select parts; by default, all of them run.
 #
-# A second cluster has its files damaged, and must repair itself.
+#   lifecycle   adds, replaces, restarts, partitions and removes members, and exhausts the quota
+#   repair      damages the files of a cluster, which must repair itself
+#   migration   moves etcd 3.5, 3.6 and 3.7 to Quorate and back, as `quoratectl check migration` plans
 #
-# Then clusters of etcd 3.5, 3.6 and 3.7 follow the plan that `quoratectl check migration` prints, there and back. These
-# etcds are built with Go; without it the output says that this is skipped.
+# If ETCD names etcd's binary, it runs the same lifecycle as a baseline, and is migrated too. SEED
+# selects the load. QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 
 [ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorate-bench --bin quoratectl
 bin=${QUORATE_BIN:-target/release}
-server=$bin/quorate
-"$bin/quorate-bench" lifecycle --server "$server" --seed "${SEED:-1}" ${ETCD:+--beside "$ETCD"}
-"$bin/quorate-bench" repair --server "$server" --seed "${SEED:-1}"
-if [ -n "${ETCD:-}" ]; then
-    "$bin/quorate-bench" migrate --server "$server" --etcd "$ETCD" --seed "${SEED:-1}"
-fi
-if ! command -v go >/dev/null; then
-    echo "skipped: plans for etcd 3.5, 3.6 and 3.7, which Go builds"
-    exit
-fi
-between=$(ci/etcd.sh 3.6.17) || {
-    echo "skipped: plans for etcd 3.5, 3.6 and 3.7, whose modules cannot be had here"
-    exit
+options=(--server "$bin/quorate" --seed "${SEED:-1}")
+
+lifecycle() {
+    # The default mode would leave out the partitions and still pass.
+    local network=namespaces
+    if ! has_network_namespaces; then
+        report_skip "partitions need network namespaces, which are not permitted here"
+        network=loopback
+    fi
+    "$bin/quorate-bench" lifecycle "${options[@]}" --network "$network" ${ETCD:+--beside "$ETCD"}
 }
-for version in 3.5.36 3.6.17 3.7.4; do
-    echo "etcd $version by the plan of quoratectl check migration"
-    etcd=$(ci/etcd.sh "$version")
-    "$bin/quorate-bench" migrate --server "$server" --etcd "$etcd" --plan "$bin/quoratectl" \
-        --program "etcd-3.6=$between" --seed "${SEED:-1}"
-done
+
+repair() {
+    "$bin/quorate-bench" repair "${options[@]}"
+}
+
+migration() {
+    [ -z "${ETCD:-}" ] || "$bin/quorate-bench" migrate "${options[@]}" --etcd "$ETCD"
+    require_go
+    between=$(ci/etcd.sh 3.6.17)
+    for version in 3.5.36 3.6.17 "$REFERENCE_ETCD"; do
+        echo "etcd $version by the plan of quoratectl check migration"
+        etcd=$(ci/etcd.sh "$version")
+        "$bin/quorate-bench" migrate "${options[@]}" --etcd "$etcd" --plan "$bin/quoratectl" \
+            --program "etcd-3.6=$between"
+    done
+}
+
+run_parts "lifecycle repair migration" "$@"

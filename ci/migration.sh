@@ -3,16 +3,20 @@
 # restores and --force-new-cluster. Quorate must run with exactly the members that etcd listed, and a
 # member of a larger cluster must not accept a write alone.
 #
-# ETCD_3_4 and ETCD_3_5 name directories with etcd and etcdctl (and etcdutl for 3.5); a version without one is
-# skipped. Only 3.5.1 to 3.5.19 lose promotions. QUORATE_BIN names a directory of built binaries. Ports from
-# PORT (24100) to PORT + 99 are used. FIXTURES names a directory that receives the files for
-# core/tests/data/migration. Arguments restrict the run to those histories.
+# ETCD_3_4 and ETCD_3_5 name directories with etcd and etcdctl (and etcdutl for 3.5). If neither is
+# set, both versions are installed. Only 3.5.1 to 3.5.19 lose promotions. QUORATE_BIN names a
+# directory of built binaries. Ports from PORT (24100) to PORT + 99 are used. FIXTURES names a
+# directory that receives the files for core/tests/data/migration. Arguments restrict the run to
+# those histories.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 
 if [ -z "${ETCD_3_4:-}${ETCD_3_5:-}" ]; then
-    echo "skipped: migration from etcd 3.4 and 3.5; set ETCD_3_4 or ETCD_3_5"
-    exit
+    ETCD_3_4=$(conda_package etcd=3.4.16) || skip "cannot install etcd 3.4; install micromamba or set ETCD_3_4"
+    require_go
+    etcd=$(ci/etcd.sh 3.5.16 etcdutl)
+    ETCD_3_5=${etcd%/*}
 fi
 [ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quoratectl --bin quorateutl
 bin=$(realpath "${QUORATE_BIN:-target/release}")
@@ -252,7 +256,7 @@ for version in 3.4 3.5; do
     variable=ETCD_${version/./_}
     etcd=${!variable:-}
     if [ -z "$etcd" ]; then
-        echo "skipped: etcd $version; set $variable"
+        report_skip "etcd $version is missing; set $variable"
         continue
     fi
     for history in "${histories[@]}"; do

@@ -10,10 +10,10 @@ set -euo pipefail
 
 if [ "${1:-}" != --inside ]; then
     cd "$(dirname "$0")/.."
+    source ci/tools.sh
     folder=$(realpath "${1:?the folder with the files of a release}")
     if [ "$(id -u)" != 0 ] || ! command -v dpkg >/dev/null; then
-        echo "not tried: packages are installed by root on Debian"
-        exit 0
+        skip "installing the packages needs root on Debian"
     fi
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
@@ -61,6 +61,7 @@ if [ "${1:-}" != --inside ]; then
         mount --bind "$2/release" /mnt/root/release
         cd /mnt/root && chroot . /release/packages.sh --inside
     ' bash "${SYSTEM:-/}" "$work"
+    [ -e "$work/release/result" ] || skip "systemd cannot boot here, so the units' sandbox is untested"
     exit
 fi
 
@@ -271,8 +272,6 @@ if $boots; then
     grep -qz '^AWS_REGION=from-the-file$' "/proc/$(systemctl show --property=MainPID --value quorate)/environ" ||
         fail "the service does not read /etc/default/quorate"
     stop_service quorate
-else
-    echo "not tested: the unit's sandbox, because systemd is not running"
 fi
 dpkg --remove quorate
 mkdir /var/lib/quorate/backups

@@ -1,14 +1,11 @@
 #!/usr/bin/env bash
-# Lets Porcupine judge a history: it must take it as it is, and refuse it once an answer is falsified. Needs Go; without it
-# the output says so. QUORATE_BIN names a directory of built binaries.
+# Lets Porcupine judge a history: it must take it as it is, and refuse it once an answer is falsified. Needs Go.
+# QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source ci/tools.sh
 
-if ! command -v go >/dev/null; then
-    echo "skipped: there is no Go"
-    exit
-fi
+require_go
 [ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate-sim
 sim=$(realpath "${QUORATE_BIN:-target/release}")/quorate-sim
 work=$(mktemp -d)

@@ -4,12 +4,10 @@
 # QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 
 [ -n "${QUORATE_BIN:-}" ] || cargo build --release --quiet --bin quorate --bin quorate-sim --bin quorate-sim-real
 bin=${QUORATE_BIN:-target/release}
-if ! unshare --net --mount true 2>/dev/null && ! unshare --map-root-user --net --mount true; then
-    echo "skipped: real members need network namespaces, which are not permitted here"
-    exit
-fi
+require_network_namespaces
 "$bin/quorate-sim" run --real leader-one-way-cut heavy-loss lock-across-leaders working-member-replaced \
     --cut 5s --jobs "$(nproc)" --binary "$bin/quorate" ${ETCD:+--binary "$ETCD"}

@@ -2,8 +2,7 @@
 # Lints all shell scripts, those of the Debian packages included.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 
-if ! command -v shellcheck >/dev/null; then
-    apt-get update -qq && apt-get install -y -qq shellcheck >/dev/null
-fi
+debian_tool shellcheck shellcheck
 git ls-files -z .ci/run '*.sh' '*.postinst' '*.postrm' | xargs -0 shellcheck -x

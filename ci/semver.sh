@@ -1,11 +1,14 @@
 #!/usr/bin/env bash
 # Checks with cargo-semver-checks that every public Rust item of a release still exists.
-# Usage: ci/semver.sh [REVISION]. It needs the Git history, and the tool takes minutes to install, so .ci/run skips it.
+# Usage: ci/semver.sh [REVISION...]. The default is every release, which needs the Git history.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-release=${1:-d44223a}
 source ci/tools.sh
+if [ $# = 0 ]; then
+    require_releases
+    set -- "${RELEASES[@]}"
+fi
 cargo_tool cargo-semver-checks
 
 CARGO_TARGET_DIR=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
@@ -28,14 +31,17 @@ document() (
     cp "$CARGO_TARGET_DIR"/doc/quorate_*.json .
 )
 
-git archive "$release" | document release
 git ls-files -z --cached --others --exclude-standard | tar --create --null --ignore-failed-read --files-from=- |
     document current
 
 status=0
-for baseline in "$work"/release/quorate_*.json; do
-    basename "$baseline" .json
-    cargo semver-checks --release-type minor \
-        --baseline-rustdoc "$baseline" --current-rustdoc "$work/current/${baseline##*/}" || status=1
+for release; do
+    rm -rf "$work/release"
+    git archive "$release" | document release
+    for baseline in "$work"/release/quorate_*.json; do
+        echo "$(basename "$baseline" .json) against $release"
+        cargo semver-checks --release-type minor \
+            --baseline-rustdoc "$baseline" --current-rustdoc "$work/current/${baseline##*/}" || status=1
+    done
 done
 exit "$status"

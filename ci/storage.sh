@@ -3,16 +3,14 @@
 # Run it after `cargo test-slow`, whose binaries it reuses. Mounts are made in a private namespace.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 
 binaries=${QUORATE_BIN:-${CARGO_TARGET_DIR:-target}/debug}
 
 if [ "${1:-}" != --inside ]; then
     private=(unshare --mount)
     "${private[@]}" true 2>/dev/null || private+=(--user --map-root-user)
-    if ! "${private[@]}" mount -t tmpfs tmpfs /tmp 2>/dev/null; then
-        echo "skipped: everything, because no file system can be mounted here"
-        exit
-    fi
+    "${private[@]}" mount -t tmpfs tmpfs /tmp 2>/dev/null || skip "no file system can be mounted here"
     built=$(cargo test --no-run --lib --test members --message-format=json)
     executable() { # source file
         grep -F "$1\"" <<<"$built" | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'
@@ -137,7 +135,7 @@ for kind in ext4 tmpfs overlayfs; do
     echo "the storage tests on $kind"
     mkdir "$scratch/$kind"
     if ! "mount_$kind" "$scratch/$kind" 2>"$scratch/log"; then
-        echo "skipped: $kind cannot be mounted here: $(head -1 "$scratch/log")"
+        report_skip "$kind cannot be mounted here: $(head -1 "$scratch/log")"
         continue
     fi
     TMPDIR=$scratch/$kind "$unit_tests" --quiet disk:: driver:: services::snapshot_writer::

@@ -1,5 +1,90 @@
 # shellcheck shell=bash
-# For scripts that build programs.
+# Shared by the scripts: released versions, skip reporting and tool installation.
+
+# The released commits, oldest first. Upgrades and the public API are checked against each.
+RELEASES=(
+    d44223abc297c97c10330005065ac43456d49e86
+    e6b4df523912799e15f83d2b4e05678d71807223
+)
+
+# The version of etcd that Quorate implements.
+REFERENCE_ETCD=3.7.4
+
+# Reports why part of a check cannot run. ci/all.sh decides whether that is a failure.
+report_skip() {
+    echo "skipped: $1"
+    echo "$1" >>"${SKIP_LOG:-/dev/null}"
+}
+
+# Reports why the rest of a check cannot run, and exits.
+skip() {
+    report_skip "$1"
+    exit 0
+}
+
+# run_parts "FUNCTION..." [FUNCTION...]: calls the selected functions, or all if none is selected.
+run_parts() {
+    local part parts=("${@:2}")
+    [ $# -gt 1 ] || read -ra parts <<<"$1"
+    for part in "${parts[@]}"; do
+        if [[ " $1 " != *" $part "* ]]; then
+            echo "usage: $0 [${1// / | }]..." >&2
+            exit 2
+        fi
+        "$part"
+    done
+}
+
+has_network_namespaces() {
+    unshare --net --mount true 2>/dev/null || unshare --map-root-user --net --mount true
+}
+
+require_network_namespaces() {
+    has_network_namespaces || skip "network namespaces are not permitted here"
+}
+
+require_releases() {
+    local commit
+    for commit in "${RELEASES[@]}"; do
+        git cat-file -e "$commit^{commit}" 2>/dev/null ||
+            skip "this checkout lacks the released commit ${commit:0:7}; fetch the full Git history"
+    done
+}
+
+# Debian's Go is too old to build etcd.
+require_go() {
+    conda_tool go go-nocgo || skip "cannot install Go; install Go or micromamba"
+}
+
+# Builds etcd and exports its path as ETCD, unless that is already set.
+require_etcd() {
+    [ -z "${ETCD:-}" ] || return 0
+    require_go
+    ETCD=$(ci/etcd.sh "$REFERENCE_ETCD")
+    export ETCD
+}
+
+# debian_tool COMMAND PACKAGE: installs the Debian package if the command is missing.
+debian_tool() {
+    command -v "$1" >/dev/null || { apt-get update -qq && apt-get install -y -qq "$2" >/dev/null; }
+}
+
+# Installs a package from conda-forge under the target directory, and prints its bin directory.
+conda_package() {
+    local prefix
+    prefix=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/tools/${1/=/-}")
+    if [ ! -d "$prefix/bin" ]; then
+        command -v micromamba >/dev/null || return 1
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$1" >&2 || return 1
+    fi
+    echo "$prefix/bin"
+}
+
+# conda_tool COMMAND PACKAGE: adds the conda-forge package to PATH if the command is missing.
+conda_tool() {
+    local directory
+    command -v "$1" >/dev/null || { directory=$(conda_package "$2") && PATH=$PATH:$directory; }
+}
 
 # Installs a tool of cargo's if it is missing. It runs for seconds, and optimizing it would take minutes.
 cargo_tool() {

@@ -1,0 +1,76 @@
+#!/usr/bin/env bash
+# Tests ci/runner.sh with fake checks, and tests that ci/all.sh leaves out no script.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+if [ "${1:-}" = --fake ]; then
+    source ci/tools.sh
+    source ci/runner.sh
+    check gate good passes true
+    check gate bad fails-midway eval 'false; true'
+    check gate good excused skip "no database"
+    check full bad skips bash -c 'source ci/tools.sh; skip "no helm"; false'
+    check full bad skips-two eval 'report_skip "no ext4"; report_skip "no database"'
+    check full bad skips-and-fails eval 'report_skip "no database"; exit 3'
+    allow_skip "no database" "it is remote"
+    main "${@:2}"
+    exit
+fi
+
+fail() {
+    printf 'FAILED: %s\n' "$1" >&2
+    exit 1
+}
+
+# expect STATUS PATTERN COMMAND...: the pattern must match the end of the output, in which a space
+# stands for any whitespace.
+expect() {
+    local output status=0
+    output=$("${@:3}" 2>&1) || status=$?
+    [[ $status == "$1" && $(tr -s ' \n' ' ' <<<"$output") =~ $2\ $ ]] ||
+        fail "${*:3}: expected status $1 and \"$2\", but got status $status and:"$'\n'"$output"
+}
+
+in_ci() { CI=true ci/runner-test.sh --fake "$@"; }
+locally() { CI='' ci/runner-test.sh --fake "$@"; }
+
+# Selection by name, group and tier.
+expect 0 '1 passed, 0 failed, 0 skipped' in_ci passes
+expect 0 '1 passed, 0 failed, 1 skipped' in_ci good passes
+expect 1 '1 passed, 4 failed, 1 skipped' in_ci full
+expect 1 '1 passed, 2 failed, 3 skipped' locally
+expect 2 '^no check, group or tier is named "typo".*' in_ci passes typo
+expect 0 'passes gate good true .* no database \(it is remote\)' in_ci list
+
+# A failure neither stops the run nor affects later checks.
+expect 1 'fails-midway FAILED .* excused skipped .* 1 passed, 1 failed, 1 skipped' in_ci gate
+expect 1 '1 passed, 1 failed, 0 skipped' in_ci skips passes
+
+# An allowed skip hides neither another skip nor a failure.
+expect 0 'no helm .* 0 passed, 0 failed, 1 skipped' locally skips
+expect 1 'cannot skip in CI: no helm .*' in_ci skips
+expect 1 'cannot skip in CI: no ext4; no database .*' in_ci skips-two
+expect 1 'exit status 3; no database .*' in_ci skips-and-fails
+
+# Only an unreachable database excuses the advisories. This fake cargo-deny fails one subcommand.
+fakes=$(mktemp -d)
+trap 'rm -rf "$fakes"' EXIT
+cat >"$fakes/cargo-deny" <<'END'
+#!/usr/bin/env bash
+[[ " $* " != *" $FAILING "* ]]
+END
+chmod +x "$fakes/cargo-deny"
+advisories() { CI=true PATH=$fakes:$PATH FAILING=$1 DENY_ADVISORIES=$2 ci/all.sh advisories; }
+expect 0 '1 passed, 0 failed, 0 skipped' advisories nothing try
+expect 1 '0 passed, 1 failed, 0 skipped' advisories check try
+expect 0 '0 passed, 0 failed, 1 skipped' advisories fetch try
+expect 1 '0 passed, 1 failed, 0 skipped' advisories fetch must
+
+for script in ci/*.sh; do
+    case $(basename "$script" .sh) in
+        # These scripts are libraries, or they build or report something.
+        all | browser | etcd | profile | released | runner | simulation | summary | tools | trained) ;;
+        *) grep -q "^[^#]*$script" ci/all.sh || fail "no check in ci/all.sh runs $script" ;;
+    esac
+done
+echo "the runner's tests passed"
