@@ -78,8 +78,12 @@ const IN_NAMESPACE_VARIABLE: &str = "QUORATE_TEST_INSIDE";
 /// 127.0.0.1:53.
 ///
 /// Otherwise, reruns the calling test in such a namespace and then returns `false`. The calling
-/// test should then return without doing anything. If the kernel does not permit namespaces, this
-/// function prints a notice and the test is skipped.
+/// test should then return without doing anything.
+///
+/// # Panics
+///
+/// Panics if the kernel does not permit namespaces, so mark the calling test as ignored.
+/// `ci/all.sh ignored-tests` runs the ignored tests of the slow suites.
 pub fn in_network_namespace() -> bool {
     if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
         return true;
@@ -94,8 +98,7 @@ pub fn in_network_namespace() -> bool {
     };
     let options = [&namespaces[..], &with_user_namespace];
     let Some(flags) = options.into_iter().find(is_permitted) else {
-        println!("skipped {test}: namespaces are not permitted");
-        return false;
+        panic!("{test} needs network namespaces: run as root or enable user namespaces");
     };
     let resolv_conf = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&resolv_conf, "nameserver 127.0.0.1\n").unwrap();
@@ -105,7 +108,7 @@ pub fn in_network_namespace() -> bool {
         .args(["sh", "-c", script])
         .arg(resolv_conf.path())
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", &test])
+        .args(["--include-ignored", "--exact", &test])
         .env(IN_NAMESPACE_VARIABLE, "1")
         .output()
         .unwrap();

@@ -12,6 +12,7 @@ fn run(line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs network namespaces: run ci/all.sh ignored-tests"]
 fn dns_lists_the_endpoints() {
     if !in_network_namespace() {
         return;

@@ -2,7 +2,7 @@
 //! requests.
 //!
 //! ```text
-//! ETCD=/usr/bin/etcd cargo test -p quorate-net --test peer etcd::
+//! ETCD=/usr/bin/etcd cargo test -p quorate-net --test peer etcd:: -- --ignored
 //! ```
 
 use std::net::SocketAddr;
@@ -38,7 +38,7 @@ struct Etcd {
 
 impl Etcd {
     async fn start(our_url: &str) -> Self {
-        let binary = std::env::var("ETCD").unwrap();
+        let binary = std::env::var("ETCD").expect("set ETCD to the path of an etcd 3.7 binary");
         let directory = tempfile::tempdir().unwrap();
         let peer_url = format!("http://{}", free_address().await);
         let client_url = format!("http://{}", free_address().await);
@@ -197,11 +197,8 @@ async fn join() -> (Etcd, Follower, MemberId) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd: run ci/all.sh ignored-tests"]
 async fn etcd_leader_replicates_over_both_streams() {
-    if std::env::var_os("ETCD").is_none() {
-        eprintln!("skipped: set ETCD to the path of an etcd 3.7 binary");
-        return;
-    }
     const PUTS: usize = 300;
     let (etcd, mut follower, etcd_id) = join().await;
     let transport = Arc::clone(&follower.member.transport);

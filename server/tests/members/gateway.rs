@@ -53,6 +53,7 @@ async fn unreachable_endpoint_is_deactivated_until_it_recovers() {
 }
 
 #[tokio::test]
+#[ignore = "needs network namespaces: run ci/all.sh ignored-tests"]
 async fn endpoints_are_discovered_through_dns_srv() {
     if !in_network_namespace() {
         return;

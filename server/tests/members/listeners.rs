@@ -52,11 +52,8 @@ fn wildcard_listeners_serve_half_closed_probes_of_both_families() {
 }
 
 #[test]
+#[ignore = "needs IPv6: run ci/all.sh ipv6-tests"]
 fn an_ipv4_wildcard_can_share_its_port_with_an_ipv6_address() {
-    if !has_ipv6() {
-        eprintln!("skipped: this host has no IPv6");
-        return;
-    }
     let port = free_port();
     let urls = format!("--listen-client-urls=http://0.0.0.0:{port},http://[::1]:{port}");
     let _member = Member::single().with_args(&[&urls]).started();

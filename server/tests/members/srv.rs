@@ -37,6 +37,7 @@ fn with_srv_discovery(member: Member) -> Member {
 }
 
 #[tokio::test]
+#[ignore = "needs network namespaces: run ci/all.sh ignored-tests"]
 async fn members_bootstrap_from_srv_records() {
     if !in_network_namespace() {
         return;
