@@ -1,10 +1,14 @@
-# Runs .ci/run, which must pass before a change is merged.
+# Runs the gate on every change, and the full tier nightly, for release tags and on request.
 name: ci
 
 on:
   push:
     branches: [main]
+    tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "47 1 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -12,28 +16,46 @@ permissions:
 jobs:
   all:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 360
     # The checks install Debian packages, and create mount and network namespaces.
     container:
       image: rust:1.95-bookworm
-      options: --privileged
+      options: --privileged --init
+    env:
+      DENY_ADVISORIES: must
+      IS_CHANGE: ${{ github.event_name == 'pull_request' || (github.event_name == 'push' && github.ref_type == 'branch') }}
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The upgrade and semver checks build the released commits.
+          fetch-depth: 0
       - uses: actions/setup-go@v5
         with:
           go-version: stable
           cache: false
+      # The checks install helm, cargo-deny and etcd 3.4 with micromamba.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: git config --global --add safe.directory "$PWD"
-      - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      - name: gate
+        if: env.IS_CHANGE == 'true'
+        timeout-minutes: 60
+        run: .ci/run
+      - name: full tier
+        if: env.IS_CHANGE != 'true'
+        run: .ci/run full
 
+  # This check is too slow for the gate, but a parallel job does not delay it.
   semver:
+    if: github.event_name == 'pull_request' || github.event_name == 'push'
     runs-on: ubuntu-latest
-    timeout-minutes: 30
+    timeout-minutes: 45
     container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
-      - run: ci/semver.sh
+      - run: ci/all.sh semver
