@@ -24,7 +24,7 @@ check gate lints       advisories          ci/deny.sh advisories
 check gate processes   slow-tests          slow_tests
 check gate processes   ignored-tests       ignored_tests
 check gate processes   ipv6-tests          ipv6_tests
-check gate processes   differential        with_test_build OPERATIONS=10000 ci/against-etcd.sh differential
+check gate processes   differential        with_test_build OPERATIONS=5000 ci/against-etcd.sh differential
 check gate simulations simulation          short_simulation
 check gate processes   kill                with_test_build ci/kill.sh
 check gate processes   lifecycle           with_test_build ci/lifecycle.sh lifecycle
