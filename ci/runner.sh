@@ -43,7 +43,8 @@ select_checks() {
 
 # Runs a check, and sets the caller's `result` and `detail`.
 run_check() {
-    local status message TIMEFORMAT="== $1: %0R s (CPU: %0U s user, %0S s system)"
+    local status message
+    TIMEFORMAT="== $1: %0R s (CPU: %0U s user, %0S s system)"
     printf '\n== %s\n' "$1"
     : >"$SKIP_LOG"
     # `|| status=$?` would disable errexit inside the check, so only its last command could fail.
