@@ -34,6 +34,8 @@ pub struct Authenticator {
     pub(crate) rules: AuthView,
     /// Hashes and verifies passwords.
     pub(crate) passwords: PasswordHasher,
+    /// `--require-auth`.
+    pub(crate) is_required: bool,
     kind: TokenKind,
     tokens: SimpleTokens,
     clock: Clock,
@@ -58,6 +60,7 @@ impl Authenticator {
         Ok(Self {
             rules,
             passwords: PasswordHasher::new(config.bcrypt_cost),
+            is_required: config.required_auth().is_some(),
             kind: TokenKind::parse(&config.auth_token)?,
             tokens: SimpleTokens::new(config.auth_token_ttl),
             clock,

@@ -16,7 +16,7 @@ pub(crate) enum Section {
     Features,
     /// Quorate-only flags for continuous backup.
     Backup,
-    /// Quorate-only flags for automatic membership changes, leadership transfers and repair.
+    /// Quorate-only flags for required auth, membership changes, leadership transfers and repair.
     Policies,
     Unsafe,
     Meta,
@@ -244,6 +244,8 @@ pub(crate) const FLAGS: &[Flag] = &[
     flag(Backup, "backup-image-interval", Duration, "24h0m0s", Works, "Interval between full snapshots. The Raft log between snapshots is backed up continuously."),
     flag(Backup, "backup-retention", Duration, "168h0m0s", Works, "How far back point-in-time restore must reach; older backups are deleted (0 to keep everything)."),
 
+    flag(Policies, "require-auth", Bool, "false", Works, "Serve no data while authentication is disabled, and reject requests to disable it."),
+    flag(Policies, "initial-root-password", Text, "", Works, "If authentication is disabled at startup, enable it with this root password. Implies --require-auth. Not accepted on the command line: set QUORATE_INITIAL_ROOT_PASSWORD."),
     flag(Policies, "promote-learners-after", Duration, "0s", Works, "Promote a learner to voter once it has been in sync with the leader for this long (0 to disable)."),
     flag(Policies, "replace-members-after", Duration, "0s", Works, "Replace a voter with an in-sync learner once the voter has been unreachable for this long (0 to disable)."),
     flag(Policies, "leave-slow-disk-after", Duration, "0s", Works, "Transfer leadership when an entry has waited this long for the leader's disk (0 to disable)."),

@@ -7,6 +7,7 @@ use quorate_etcd_cli::go::duration;
 use serde_json::Value as Json;
 
 use super::repair::Repair;
+use super::required_auth::RequiredAuth;
 use super::settings::{Settings, Value};
 
 /// The names of the flags that [`LoggedFlags`] stores.
@@ -37,6 +38,7 @@ pub struct LoggedFlags {
     values: BTreeMap<&'static str, Json>,
     /// These settings live here because `Config` is a released struct that cannot gain fields.
     pub(super) repair: Repair,
+    pub(super) required_auth: Option<RequiredAuth>,
 }
 
 impl LoggedFlags {
@@ -47,6 +49,7 @@ impl LoggedFlags {
         Self {
             values: values.collect(),
             repair: Repair::new(settings),
+            required_auth: RequiredAuth::new(settings),
         }
     }
 

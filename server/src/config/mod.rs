@@ -29,6 +29,7 @@ mod logging;
 mod member;
 mod notice;
 mod repair;
+mod required_auth;
 #[cfg(not(madsim))]
 mod security;
 mod settings;

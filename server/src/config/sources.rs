@@ -81,6 +81,12 @@ fn build_config(
     environment: &[(String, String)],
     notices: &mut Vec<Notice>,
 ) -> Result<Config, ConfigRejection> {
+    if settings.is_set("initial-root-password") {
+        return Err(reject(String::from(
+            "--initial-root-password would be visible in the process list and at /debug/vars; \
+             set QUORATE_INITIAL_ROOT_PASSWORD instead",
+        )));
+    }
     if let Some(path) = config_file(&settings, environment).map_err(reject)? {
         let mut settings = file::read(&path, notices).map_err(reject)?;
         settings.apply_legacy(notices);

@@ -42,6 +42,7 @@ use crate::member::{LaunchContext, Member, PeerNetwork};
 #[cfg(not(madsim))]
 use crate::memory::monitor;
 use crate::peer_security;
+use crate::services::initialize_auth;
 use crate::shutdown::{self, Signals};
 pub use crate::start_error::StartError;
 use crate::state::ServerState;
@@ -194,6 +195,7 @@ async fn run_on<D: SharedDisk>(
         acceptor_set.start_accepting(metrics, &listeners.metrics_limit, &mut acceptors)?;
         wait_until_published(member.event_loop.state()).await;
         lines::published(metadata.member, metadata.cluster, config);
+        initialize_auth(&member.event_loop, config).await?;
         lines::ready_to_serve_client_requests();
         acceptor_set.start_accepting(clients, &listeners.client_limit, &mut acceptors)?;
         lines::now_serving(metadata.member, config);

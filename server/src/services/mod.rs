@@ -25,6 +25,7 @@ mod maintenance;
 mod propose;
 mod quota;
 mod range_stream;
+mod required_auth;
 mod snapshot;
 mod snapshot_writer;
 pub(crate) mod unary;
@@ -60,6 +61,7 @@ pub(crate) use self::cluster::promote_forwarded;
 pub(crate) use self::kv::compact_internal;
 #[cfg(not(madsim))]
 pub(crate) use self::quota::set_no_space_alarm;
+pub(crate) use self::required_auth::initialize_auth;
 #[cfg(not(madsim))]
 pub(crate) use self::snapshot::start_snapshot;
 #[cfg(not(madsim))]
@@ -155,7 +157,8 @@ impl Services {
         call.attach_trace(request);
         let profile = ClientProfile::from_headers(rpc, request.headers());
         let admitted = compression::negotiate(request.headers_mut())
-            .and_then(|()| admission::admit(&self.event_loop, rpc, request.headers()).or_status());
+            .and_then(|()| admission::admit(&self.event_loop, rpc, request.headers()).or_status())
+            .and_then(|()| required_auth::admit(state, rpc));
         (call, profile, admitted)
     }
 

@@ -35,6 +35,7 @@ mod proxy;
 mod quota;
 mod raft_entries;
 mod rejoin;
+mod required_auth;
 mod slow_readers;
 mod snapshots;
 mod sockets;

@@ -27,7 +27,7 @@ const IGNORED: [&str; 16] = [
 /// Quorate does not support etcd's legacy discovery flags, and etcd does not support Quorate's own
 /// flags. `force-new-cluster` is removed because it would make the member leave its cluster at
 /// every start.
-const DROPPED_ON_RESTART: [&str; 11] = [
+const DROPPED_ON_RESTART: [&str; 12] = [
     "discovery",
     "discovery-proxy",
     "force-new-cluster",
@@ -38,6 +38,7 @@ const DROPPED_ON_RESTART: [&str; 11] = [
     "leave-slow-disk-after",
     "promote-learners-after",
     "replace-members-after",
+    "require-auth",
     "scrub-interval",
 ];
 
