@@ -32,7 +32,7 @@ removedMembers: []
 # Changing auth.peer.secureTransport, containerPorts.peer or clusterDomain changes the peer URLs, which the cluster stores.
 # That is refused unless this is true; run `etcdctl member update` for each member as it restarts.
 allowPeerUrlChange: false
-# Defaults to "new" on install and "existing" on upgrade.
+# Defaults to "new", and to "existing" from the first upgrade that finds a running cluster.
 initialClusterState: ""
 initialClusterToken: etcd-cluster-k8s
 # Lets a member whose volume is lost or damaged rejoin the cluster by itself. A new cluster then forms only once all
@@ -41,7 +41,7 @@ autoRejoin: true
 
 auth:
   rbac:
-    # A job creates the root user and enables authentication after each install and upgrade, unless it is already enabled.
+    # Members create the root user and enable authentication before they serve clients, and reject `auth disable`.
     create: true
     # If empty, a password is generated and stored in a Secret.
     rootPassword: ""
@@ -49,8 +49,10 @@ auth:
     existingSecretPasswordKey: etcd-root-password
     # Ignored. To allow unauthenticated clients, set create to false before the first install.
     allowNoneAuthentication: true
-    # The job shares the members' scheduling and security values, but not these.
+    # A job makes Helm wait for authentication. It shares the members' scheduling and security values, but not these.
     job:
+      # Set to false if auth.client.caFilename cannot verify the members' certificate for the pods or the Service.
+      enabled: true
       podAnnotations: {}
       podLabels: {}
       resources: {}
@@ -94,6 +96,7 @@ extraEnvVarsSecret: ""
 command: []
 args: []
 
+# A rolling update is refused if it would stop a ready pod while another is down. OnDelete leaves the order to you.
 updateStrategy:
   type: RollingUpdate
 # OrderedReady cannot start more than one member: the first is not ready without a quorum.
@@ -175,6 +178,8 @@ service:
     client: 2379
     peer: 2380
     metrics: 9090
+  # A NodePort or LoadBalancer Service publishes the peer and metrics ports only if they are set here.
+  # The peer port also needs auth.peer.enableAuthentication.
   nodePorts:
     client: ""
     peer: ""

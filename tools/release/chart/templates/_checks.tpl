@@ -54,27 +54,9 @@ Rejects changes that would cost the running cluster its quorum or start a second
 {{- $name := include "quorate.name" . -}}
 {{- $wanted := int .Values.replicaCount -}}
 {{- $removed := .Values.removedMembers | default list -}}
-{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
-
-{{- /* --initial-cluster still lists the members after `kubectl scale` has stopped their pods. */ -}}
-{{- $members := list -}}
-{{- range $container := dig "spec" "template" "spec" "containers" list $live -}}
-  {{- range $container.env -}}
-    {{- if and (eq $container.name "etcd") (eq .name "ETCD_INITIAL_CLUSTER") .value (not $members) -}}
-      {{- $members = splitList "," .value -}}
-    {{- end -}}
-  {{- end -}}
-{{- end -}}
-{{- $current := max (len $members) (dig "spec" "replicas" 0 $live) | int -}}
-
-{{- /* Volumes outlive an uninstalled release, and the membership with them. Clusters are far smaller than 16. */ -}}
-{{- if and (not $live) .Values.persistence.enabled (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name)) -}}
-  {{- range $ordinal := until 16 -}}
-    {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name $ordinal) -}}
-      {{- $current = add1 $ordinal | int -}}
-    {{- end -}}
-  {{- end -}}
-{{- end -}}
+{{- $live := include "quorate.live" . | fromJson -}}
+{{- $members := $live.members -}}
+{{- $current := int $live.size -}}
 
 {{- $dropped := list -}}
 {{- range $ordinal := until (max $current $wanted | int) -}}
@@ -93,11 +75,31 @@ Rejects changes that would cost the running cluster its quorum or start a second
 {{- end -}}
 
 {{- if and (gt $current 0) (gt $wanted $current) (eq (include "quorate.initialClusterState" .) "new") -}}
-  {{- fail (printf "raising replicaCount from %d to %d with initialClusterState=new would start a second cluster: run `etcdctl member add`, and set initialClusterState=existing" $current $wanted) -}}
+  {{- fail (printf "raising replicaCount from %d to %d with initialClusterState=new would start a second cluster: run `etcdctl member add`, and set initialClusterState=existing. If no pod has ever started, uninstall the release, delete its volumes and install it again" $current $wanted) -}}
 {{- end -}}
 
 {{- $first := include "quorate.initialCluster" . | splitList "," | first -}}
 {{- if and (gt (len $members) 1) (ne (first $members) $first) (not .Values.allowPeerUrlChange) -}}
   {{- fail (printf "the peer URLs would change (%s to %s), and the members would lose contact. Keep auth.peer.secureTransport, containerPorts.peer and clusterDomain, or set allowPeerUrlChange=true and run `etcdctl member update` for each member" (first $members) $first) -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Rejects a rollout that would stop a ready member while another is down. With podManagementPolicy=Parallel, Kubernetes
+replaces pods from the highest ordinal down, and ignores both the lower ordinals and the PodDisruptionBudget.
+*/}}
+{{- define "quorate.checkRollout" -}}
+{{- $name := include "quorate.name" . -}}
+{{- $strategy := include "quorate.updateStrategy" . | fromYaml -}}
+{{- if and $strategy.rollingUpdate (eq .Values.podManagementPolicy "Parallel") -}}
+  {{- $down := list -}}
+  {{- range $ordinal, $status := (include "quorate.live" . | fromJson).pods -}}
+    {{- $isReplaced := and (ge $ordinal (int $strategy.rollingUpdate.partition)) (lt $ordinal (int $.Values.replicaCount)) -}}
+    {{- if ne $status "ready" -}}
+      {{- $down = append $down (printf "%s-%d" $name $ordinal) -}}
+    {{- else if and $down $isReplaced -}}
+      {{- fail (printf "a rolling update can lose the quorum, because these pods are not ready: %s. Wait for them, or add --set updateStrategy.type=OnDelete and delete them first" (join ", " $down)) -}}
+    {{- end -}}
+  {{- end -}}
 {{- end -}}
 {{- end -}}

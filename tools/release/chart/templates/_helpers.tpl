@@ -72,12 +72,6 @@ imagePullSecrets:
 {{- join "," $members -}}
 {{- end -}}
 
-{{/* A single member without a volume restarts empty and has no cluster to join, so it is always new. */}}
-{{- define "quorate.initialClusterState" -}}
-{{- $isEphemeral := and (eq (int .Values.replicaCount) 1) (not .Values.persistence.enabled) -}}
-{{- .Values.initialClusterState | default (ternary "existing" "new" (and .Release.IsUpgrade (not $isEphemeral))) -}}
-{{- end -}}
-
 {{/* A string or an integer as text. Helm reads numbers as floats, which print as 1e+06. */}}
 {{- define "quorate.text" -}}
 {{- kindIs "string" . | ternary . (int64 .) -}}
@@ -102,6 +96,36 @@ imagePullSecrets:
 {{- if and .enableAuthentication (include "quorate.certificates" .) }}yes{{ end -}}
 {{- end -}}
 
+{{/* Whether the secret of a side has a CA, which is assumed if it cannot be read: dict "of" (its values) "context" $ */}}
+{{- define "quorate.hasCA" -}}
+{{- if and (include "quorate.certificates" .of) .of.existingSecret .of.caFilename -}}
+{{- $files := (lookup "v1" "Secret" .context.Release.Namespace .of.existingSecret).data -}}
+{{- if or (not $files) (get $files .of.caFilename) }}yes{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+The port names of the client Service. Outside Kubernetes, any port but the client's must be requested in
+service.nodePorts. The peer port also needs mutual TLS, because anyone who can use it controls the cluster.
+*/}}
+{{- define "quorate.servicePorts" -}}
+{{- $isInternal := eq .Values.service.type "ClusterIP" -}}
+{{- $requested := .Values.service.nodePorts -}}
+client
+{{- if or $isInternal (and $requested.peer (include "quorate.mutualTLS" .Values.auth.peer)) }} peer{{ end -}}
+{{- if and (eq (include "quorate.pages" .) "metrics") (or $isInternal $requested.metrics) }} metrics{{ end -}}
+{{- end -}}
+
+{{/* Without an explicit partition, Kubernetes recreates a deleted pod from the old template during a rollout. */}}
+{{- define "quorate.updateStrategy" -}}
+{{- $strategy := .Values.updateStrategy | default dict -}}
+{{- if eq (toString $strategy.type) "OnDelete" -}}
+type: OnDelete
+{{- else -}}
+{{- merge (deepCopy $strategy) (dict "rollingUpdate" (dict "partition" 0)) | toYaml -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Variables for the TLS of one side: dict "of" (its values) "at" (folder) "prefix" (of variables) */}}
 {{- define "quorate.tls" -}}
 {{- if and .of.secureTransport .of.useAutoTLS }}
@@ -124,9 +148,8 @@ Left out if the values already configure a CA, or if the secret has none because
 {{- $peer := .Values.auth.peer -}}
 {{- $overrides := list .Values.extraEnvVars .Values.command .Values.args | toJson -}}
 {{- $isConfigured := regexMatch "(?i)peer.trusted.ca.file" $overrides -}}
-{{- if and (include "quorate.certificates" $peer) $peer.existingSecret $peer.caFilename (not $peer.enableAuthentication) (not $isConfigured) -}}
-{{- $files := (lookup "v1" "Secret" .Release.Namespace $peer.existingSecret).data -}}
-{{- if or (not $files) (get $files $peer.caFilename) }}
+{{- if and (not $peer.enableAuthentication) (not $isConfigured) -}}
+{{- if include "quorate.hasCA" (dict "of" $peer "context" $) }}
 - { name: ETCD_PEER_TRUSTED_CA_FILE, value: {{ printf "/etc/quorate/peer/%s" $peer.caFilename | quote }} }
 {{- /* A CA also turns on a reverse DNS check of connecting peers, which only enableAuthentication asks for. */}}
 {{- if not (regexMatch "(?i)peer.skip.client.san" $overrides) }}

@@ -19,18 +19,28 @@ data:
 {{- end }}
 {{- $job := .Values.auth.rbac.job | default dict }}
 {{- $client := .Values.auth.client }}
+{{- $isUnverifiable := and $client.secureTransport $client.useAutoTLS }}
+{{- /* Helm prints the notes, which explain how to continue a stalled rollout, only if no hook times out. */}}
+{{- if not (or (eq (toString $job.enabled) "false") $isUnverifiable (include "quorate.isStalled" .)) }}
 {{- $endpoints := list }}
 {{- range $ordinal := until (int .Values.replicaCount) }}
 {{- $endpoints = append $endpoints (printf "%s://%s-%d.%s:%d" (include "quorate.clientScheme" $) $name $ordinal (include "quorate.domain" $) (int $.Values.containerPorts.client)) }}
 {{- end }}
-# Creates the root user and enables authentication. Changes nothing if authentication is already enabled.
+{{- /* Many certificates name only the Service. */}}
+{{- if and $client.secureTransport .Values.service.enabled }}
+{{- $endpoints = append $endpoints (printf "https://%s.%s.svc.%s:%d" $name .Release.Namespace .Values.clusterDomain (int .Values.service.ports.client)) }}
+{{- end }}
+# Waits until authentication is enabled. Members enable it themselves, unless they ignore their environment
+# (--config-file, an older image) or have not restarted yet. The job then does it for them.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-root
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
-  {{- $hook := dict "helm.sh/hook" "post-install,post-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+  {{- /* A running release may have a certificate that the job cannot verify, which must not fail its upgrades. */}}
+  {{- $events := ternary "post-install" "post-install,post-upgrade" $client.secureTransport }}
+  {{- $hook := dict "helm.sh/hook" $events "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
   {{- include "quorate.annotations" (dict "of" $hook "context" $) | nindent 2 }}
 spec:
   backoffLimit: 20
@@ -75,17 +85,27 @@ spec:
               value: {{ join "," $endpoints }}
             - name: ROOT_PASSWORD
               valueFrom: { secretKeyRef: { name: {{ $secret | quote }}, key: {{ $key | quote }} } }
-            {{- if $client.secureTransport }}
-            - { name: ETCDCTL_INSECURE_SKIP_TLS_VERIFY, value: "true" }
-            {{- end }}
+      {{- $files := dict }}
+      {{- if include "quorate.hasCA" (dict "of" $client "context" $) }}
+      {{- $files = dict "CACERT" $client.caFilename }}
+      {{- end }}
       {{- if include "quorate.mutualTLS" $client }}
-            - { name: ETCDCTL_CERT, value: {{ printf "/etc/quorate/client/%s" $client.certFilename | quote }} }
-            - { name: ETCDCTL_KEY, value: {{ printf "/etc/quorate/client/%s" $client.certKeyFilename | quote }} }
+      {{- $files = merge $files (dict "CERT" $client.certFilename "KEY" $client.certKeyFilename) }}
+      {{- end }}
+      {{- if $files }}
+            {{- range $variable, $file := $files }}
+            - { name: ETCDCTL_{{ $variable }}, value: {{ printf "/etc/quorate/client/%s" $file | quote }} }
+            {{- end }}
           volumeMounts:
             - { name: certificates, mountPath: /etc/quorate/client, readOnly: true }
       volumes:
         - name: certificates
           secret:
             secretName: {{ $client.existingSecret | quote }}
+            items:
+              {{- range values $files | uniq | sortAlpha }}
+              - { key: {{ quote . }}, path: {{ quote . }} }
+              {{- end }}
       {{- end }}
+{{- end }}
 {{- end }}

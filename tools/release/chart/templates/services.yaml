@@ -40,7 +40,7 @@ spec:
   {{- end }}
   selector: {{- include "quorate.selector" $ | nindent 4 }}
   ports:
-    {{- range $port := ternary (list "client" "peer" "metrics") (list "client" "peer") $hasPages }}
+    {{- range $port := include "quorate.servicePorts" $ | splitList " " }}
     - name: {{ $port }}
       port: {{ index $.Values.service.ports $port }}
       targetPort: {{ $port }}

@@ -5,6 +5,7 @@
 {{- $ports := .Values.containerPorts }}
 {{- include "quorate.checkValues" . }}
 {{- include "quorate.checkMembership" . }}
+{{- include "quorate.checkRollout" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -16,7 +17,7 @@ spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ $name }}-headless
   podManagementPolicy: {{ .Values.podManagementPolicy }}
-  updateStrategy: {{- toYaml .Values.updateStrategy | nindent 4 }}
+  updateStrategy: {{- include "quorate.updateStrategy" . | nindent 4 }}
   selector:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
   {{- with .Values.persistentVolumeClaimRetentionPolicy }}
@@ -93,6 +94,11 @@ spec:
             - { name: ETCD_INITIAL_CLUSTER, value: {{ include "quorate.initialCluster" . | quote }} }
             - { name: ETCD_INITIAL_CLUSTER_TOKEN, value: {{ .Values.initialClusterToken | quote }} }
             - { name: ETCD_INITIAL_CLUSTER_STATE, value: {{ include "quorate.initialClusterState" . }} }
+            {{- if .Values.auth.rbac.create }}
+            - { name: QUORATE_REQUIRE_AUTH, value: "true" }
+            - name: QUORATE_INITIAL_ROOT_PASSWORD
+              valueFrom: { secretKeyRef: { name: {{ include "quorate.secret" . | quote }}, key: {{ .Values.auth.rbac.existingSecretPasswordKey | quote }} } }
+            {{- end }}
             {{- if ne (toString .Values.autoRejoin) "false" }}
             - { name: QUORATE_AUTO_REJOIN, value: "true" }
             {{- end }}
