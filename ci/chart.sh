@@ -1,18 +1,27 @@
 #!/usr/bin/env bash
-# Tests the Helm chart: renders it for every value of its schema and runs the pods as local processes.
-# Installs helm from conda-forge if it is missing. Uses the binaries that `cargo test-slow` has built.
+# Tests the Helm chart: renders it for every value of its schema, runs its pods as local processes, and installs and
+# upgrades it on a Kubernetes control plane on loopback. Installs missing tools, and fails if it cannot.
+# Uses the binaries that `cargo test` has built, if any. Usage: ci/chart.sh [TEST FILTER | --skip TEST FILTER]...
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source ci/tools.sh
 
-prefix=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/tools/helm")
-PATH=$PATH:$prefix/bin
-if ! command -v helm >/dev/null; then
-    if ! command -v micromamba >/dev/null; then
-        echo "skipped: the chart, because neither helm nor micromamba is installed"
-        exit
+require() {
+    if ! conda_tool "$1" "$2"; then
+        echo "cannot install $1 from conda-forge's $2: put $1 or micromamba on the PATH" >&2
+        exit 1
     fi
-    micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge kubernetes-helm
-fi
+}
+
+require helm kubernetes-helm
+require kube-apiserver kubernetes-server
+require kube-controller-manager kubernetes-server
+require kubectl kubernetes-client
+require curl curl
 helm version --short
-# Naming the package would rebuild its dependencies with fewer features.
-cargo test --quiet --test chart -- --include-ignored
+kube-apiserver --version
+
+bin=${CARGO_TARGET_DIR:-target}/debug
+[[ -x $bin/quorate && -x $bin/quoratectl ]] || cargo build --quiet --bin quorate --bin quoratectl
+# Naming the package would rebuild its dependencies with fewer features. The tests often wait, so run more than one per CPU.
+cargo test --quiet --test chart -- --include-ignored --test-threads "$((2 * $(nproc)))" "$@"

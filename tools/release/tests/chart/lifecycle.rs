@@ -5,19 +5,13 @@ use serde_json::{Value, json};
 use crate::pods::Pods;
 use crate::release::Release;
 
-fn etcdctl(pods: &Pods, release: &Release, arguments: &str) -> bool {
-    let line = format!("etcdctl --endpoints=http://127.0.0.1:2379 --dial-timeout=60s {arguments}");
-    let command_line: Vec<_> = line.split(' ').collect();
-    pods.exec(release, &command_line).status.success()
-}
-
 fn with_password() -> Value {
     json!({"auth": {"rbac": {"rootPassword": "secret"}}})
 }
 
 #[test]
 #[ignore = "needs helm: run ci/chart.sh"]
-fn the_job_enables_auth_on_upgrade_from_any_partial_state() {
+fn either_the_job_or_a_restart_enables_auth_from_any_partial_state() {
     let steps = [
         "auth status",
         "user add root:other",
@@ -29,18 +23,21 @@ fn the_job_enables_auth_on_upgrade_from_any_partial_state() {
     let upgraded = Release::upgrade(&with_password()).unwrap();
     let hook = &upgraded.object("Job")["metadata"]["annotations"]["helm.sh/hook"];
     assert_eq!(hook, "post-install,post-upgrade");
-    for steps_done in 1..=steps.len() {
+    for (steps_done, restarts) in (1..=steps.len()).flat_map(|it| [(it, true), (it, false)]) {
         let mut pods = Pods::new(&without_auth);
         pods.start(&installed);
         assert!(
             steps[..steps_done]
                 .iter()
-                .all(|step| etcdctl(&pods, &installed, step))
+                .all(|step| pods.etcdctl(&installed, step))
         );
-        pods.start(&upgraded);
-        pods.run_job(&upgraded);
-        assert!(!etcdctl(&pods, &upgraded, "put a 1"));
-        assert!(etcdctl(&pods, &upgraded, "--user root:secret put a 1"));
+        if restarts {
+            pods.start(&upgraded);
+        } else {
+            pods.run_job(&upgraded);
+        }
+        assert!(!pods.etcdctl(&upgraded, "put a 1"));
+        assert!(pods.etcdctl(&upgraded, "--user root:secret put a 1"));
     }
 }
 
@@ -62,7 +59,7 @@ fn the_job_can_run_again_and_keeps_a_changed_password() {
     pods.run_job(&release);
     let stale = json!({"auth": {"rbac": {"rootPassword": "stale"}}});
     pods.run_job(&Release::upgrade(&stale).unwrap());
-    assert!(etcdctl(&pods, &release, "--user root:secret put a 1"));
+    assert!(pods.etcdctl(&release, "--user root:secret put a 1"));
 }
 
 #[test]
@@ -113,8 +110,17 @@ fn the_job_is_scheduled_and_confined_like_the_members() {
 #[test]
 #[ignore = "needs helm: run ci/chart.sh"]
 fn a_single_member_without_a_volume_restarts_after_an_upgrade() {
-    let values = json!({"persistence": {"enabled": false}});
+    let values = json!({"persistence": {"enabled": false}, "autoRejoin": false});
     Pods::new(&values).start(&Release::upgrade(&values).unwrap());
+}
+
+#[test]
+#[ignore = "needs helm: run ci/chart.sh"]
+fn an_upgrade_rendered_offline_may_form_a_cluster_only_with_auto_rejoin() {
+    for (auto_rejoin, state) in [(true, "new"), (false, "existing")] {
+        let release = Release::upgrade(&json!({"autoRejoin": auto_rejoin})).unwrap();
+        assert_eq!(release.variable("ETCD_INITIAL_CLUSTER_STATE"), Some(state));
+    }
 }
 
 /// `helm upgrade --reuse-values` does not add the defaults of a newer chart, so the templates must

@@ -1,20 +1,22 @@
-//! Checks that the Helm chart's values, schema and templates are consistent. If `helm` is on the
-//! PATH, the tests also lint and render the chart.
+//! Tests of the Helm chart.
 //!
-//! The tests marked `#[ignore]` need helm, curl and the workspace's binaries. `ci/chart.sh` runs
-//! those tests.
+//! The tests marked `#[ignore]` need helm, Kubernetes, curl and the workspace's binaries, and fail
+//! without them. `ci/chart.sh` installs the tools and runs those tests.
 
+mod kubernetes;
 mod lifecycle;
-mod membership;
 mod pods;
 mod release;
 mod schema;
+mod security;
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
+use quorate_testkit::TIMEOUT;
 use saphyr::{LoadableYamlNode as _, Yaml};
 use serde_json::Value;
 
@@ -29,6 +31,18 @@ fn read(name: &str) -> String {
 fn defaults() -> Value {
     let text = read("values.yaml");
     release::to_json(&Yaml::load_from_str(&text).unwrap()[0])
+}
+
+#[track_caller]
+fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting until {description}"
+        );
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 /// Merges objects recursively, as Helm merges values files.
@@ -146,6 +160,7 @@ const VALUE_SETS: [&[&str]; 4] = [
 ];
 
 #[test]
+#[ignore = "needs helm: run ci/chart.sh"]
 fn helm_lints_and_renders_the_chart() {
     let helm = |command: &[&str], overrides: &[&str]| {
         let set_flags = overrides.iter().flat_map(|value| ["--set", value]);
@@ -155,10 +170,6 @@ fn helm_lints_and_renders_the_chart() {
             .args(set_flags)
             .output()
     };
-    if helm(&["version"], &[]).is_err() {
-        eprintln!("helm is not on the PATH: the chart was not rendered");
-        return;
-    }
     for overrides in VALUE_SETS {
         let checked = helm(&["lint", "--strict"], overrides).unwrap();
         assert!(checked.status.success(), "{overrides:?}: {checked:?}");

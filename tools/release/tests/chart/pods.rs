@@ -72,13 +72,52 @@ impl Pods {
         }
     }
 
+    /// Replaces one pod with that of `release`, and waits until it is ready.
+    pub(crate) fn restart(&mut self, release: &Release, ordinal: u64) {
+        if let Some(member) = self.members.remove(&ordinal) {
+            member.terminate();
+        }
+        let pod = release.pod("StatefulSet");
+        let container = &pod["containers"][0];
+        let mut command = self.command(release, pod, ordinal, &arguments(container));
+        self.members.insert(ordinal, Process::spawn(&mut command));
+        self.wait_until_ready(container, ordinal);
+    }
+
+    /// Kills a pod and deletes its data.
+    pub(crate) fn lose_volume(&mut self, ordinal: u64) {
+        self.members.remove(&ordinal);
+        fs::remove_dir_all(self.directory.path().join(ordinal.to_string())).unwrap();
+    }
+
+    /// Issues a certificate that does not name the pods. Call this before [`Self::start`].
+    pub(crate) fn certify_only_the_service(&self) {
+        self.ca.issue("pod", "pod", &["localhost"]);
+    }
+
+    /// Gives the job a CA that did not issue the members' certificate.
+    pub(crate) fn replace_client_ca(&self) {
+        let mounted = self.directory.path().join("0/etc/quorate/client/ca.crt");
+        fs::copy(CertificateAuthority::new().ca_file(), mounted).unwrap();
+    }
+
     /// Runs the chart's Kubernetes `Job` that enables auth, and asserts that it succeeds.
     pub(crate) fn run_job(&self, release: &Release) {
+        let output = self.job(release).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    pub(crate) fn job(&self, release: &Release) -> Command {
         let pod = release.pod("Job");
         assert!(pod["initContainers"].is_null());
-        let mut command = self.command(release, pod, 0, &arguments(&pod["containers"][0]));
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        self.command(release, pod, 0, &arguments(&pod["containers"][0]))
+    }
+
+    /// Runs `etcdctl` in the first pod, and returns whether it succeeds.
+    pub(crate) fn etcdctl(&self, release: &Release, arguments: &str) -> bool {
+        let prefix = "etcdctl --endpoints=http://127.0.0.1:2379 --dial-timeout=60s";
+        let command_line: Vec<_> = prefix.split(' ').chain(arguments.split(' ')).collect();
+        self.exec(release, &command_line).status.success()
     }
 
     /// Runs the instructions in the chart's `NOTES.txt`, and returns their output. This takes two
@@ -102,7 +141,7 @@ impl Pods {
     }
 
     /// Runs a command in the first pod, like `kubectl exec`.
-    pub(crate) fn exec(&self, release: &Release, arguments: &[&str]) -> Output {
+    fn exec(&self, release: &Release, arguments: &[&str]) -> Output {
         let mut command = self.command(release, release.pod("StatefulSet"), 0, arguments);
         command.output().unwrap()
     }
@@ -142,6 +181,8 @@ impl Pods {
         command
             .args(arguments.map(|argument| localize(&expand(argument, &variables))))
             .env_clear()
+            // Every new cluster hashes its root password, which is slow in a debug build.
+            .env("ETCD_BCRYPT_COST", "4")
             .envs(
                 variables
                     .iter()
@@ -167,10 +208,19 @@ impl Pods {
                 value = value.replace(&format!("//{host}:{port},"), &format!("//LOCAL:{local},"));
             }
         }
+        // The client Service leads to the first pod, under a host name of its own.
+        let port = &self.values["service"]["ports"]["client"];
+        let target = self.values["containerPorts"]["client"].as_u64().unwrap();
+        value = value.replace(
+            &format!("//{name}.{namespace}.svc.{domain}:{port},"),
+            &format!("//LOCAL:SERVICE:{},", self.ports[&(0, target)]),
+        );
         let unknown = value.matches("://").count() - value.matches("://LOCAL:").count();
         assert_eq!(unknown, 0, "no pod listens at an address in {value}");
         value.pop();
-        value.replace("//LOCAL:", "//127.0.0.1:")
+        value
+            .replace("//LOCAL:SERVICE:", "//localhost:")
+            .replace("//LOCAL:", "//127.0.0.1:")
     }
 
     /// Creates the volumes of a pod below `root`, and returns their mount paths.

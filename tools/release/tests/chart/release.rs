@@ -1,6 +1,6 @@
 //! Renders the chart with Helm.
 
-use std::ffi::OsStr;
+use std::path::Path;
 use std::process::Command;
 
 use saphyr::{LoadableYamlNode as _, Yaml};
@@ -21,20 +21,16 @@ pub(crate) struct Release {
 
 impl Release {
     pub(crate) fn install(values: &Value) -> Result<Self, String> {
-        Self::render(values, &[], "/dev/null".as_ref())
+        Self::render(values, &[])
     }
 
     pub(crate) fn upgrade(values: &Value) -> Result<Self, String> {
-        Self::render(values, &["--is-upgrade"], "/dev/null".as_ref())
+        Self::render(values, &["--is-upgrade"])
     }
 
     /// Renders the chart with `helm template`. Returns Helm's error output if it rejects the
     /// values.
-    pub(crate) fn render(
-        values: &Value,
-        flags: &[&str],
-        kubeconfig: &OsStr,
-    ) -> Result<Self, String> {
+    fn render(values: &Value, flags: &[&str]) -> Result<Self, String> {
         // `helm template` does not print `NOTES.txt`, so add a `ConfigMap` that contains the
         // rendered text.
         let notes = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: notes }\ndata:\n  \
@@ -46,25 +42,12 @@ impl Release {
             .unwrap_or_default();
         extra.push(notes.into());
         values["extraDeploy"] = extra.into();
-        // Pass the values in a file instead of with `--set`. Helm parses numbers as floats only in
-        // a file, and the templates must handle that.
-        let file = NamedTempFile::new().unwrap();
-        std::fs::write(&file, values.to_string()).unwrap();
-        let output = Command::new("helm")
-            .args(["template", "store"])
-            .arg(crate::chart())
-            .arg("--values")
-            .arg(file.path())
+        let mut command = Command::new("helm");
+        command
+            .arg("template")
             .args(flags)
-            .env("KUBECONFIG", kubeconfig)
-            .output()
-            .unwrap();
-        if !output.status.success() {
-            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
-        }
-        let text = String::from_utf8(output.stdout).unwrap();
-        let documents = Yaml::load_from_str(&text).unwrap();
-        let objects: Vec<_> = documents.iter().map(to_json).collect();
+            .env("KUBECONFIG", "/dev/null");
+        let objects = parse(&helm(&mut command, &crate::chart(), &values)?);
         let notes = objects.iter().find_map(|it| it["data"]["notes"].as_str());
         let notes = notes.unwrap().to_owned();
         Ok(Self { objects, notes })
@@ -87,6 +70,40 @@ impl Release {
         let found = variables.iter().rfind(|variable| variable["name"] == name);
         found.map(|variable| text(&variable["value"]))
     }
+}
+
+/// Runs a Helm command on the release `store`.
+pub(crate) fn helm(command: &mut Command, chart: &Path, values: &Value) -> Result<String, String> {
+    // Pass the values in a file instead of with `--set`. Helm parses numbers as floats only in a
+    // file, and the templates must handle that.
+    let file = json_file(values);
+    run(command
+        .arg("store")
+        .arg(chart)
+        .arg("--values")
+        .arg(file.path()))
+}
+
+/// Returns the command's stdout, or its stderr if it fails. Panics if the binary is missing.
+pub(crate) fn run(command: &mut Command) -> Result<String, String> {
+    // Helm and kubectl exit too soon to benefit from garbage collection.
+    let output = command.env("GOGC", "off").output();
+    let output = output.unwrap_or_else(|error| panic!("cannot run {command:?}: {error}"));
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+    }
+    Ok(String::from_utf8(output.stdout).unwrap())
+}
+
+pub(crate) fn json_file(value: &Value) -> NamedTempFile {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(&file, value.to_string()).unwrap();
+    file
+}
+
+pub(crate) fn parse(manifests: &str) -> Vec<Value> {
+    let documents = Yaml::load_from_str(manifests).unwrap();
+    documents.iter().map(to_json).collect()
 }
 
 /// Returns the items of a JSON array, or an empty slice if the array is missing.
