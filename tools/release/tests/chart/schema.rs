@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Mutex;
 
 use serde_json::{Value, json};
 
@@ -108,24 +109,33 @@ fn every_value_of_the_schema_starts_a_member_or_is_rejected_by_name() {
     let mut all = Vec::new();
     collect_cases(&schema, &[], &mut all);
     assert!(all.len() > 300);
-    let (mut started, mut failed) = (BTreeSet::new(), Vec::new());
-    for case in &all {
+    let (started, failed) = (Mutex::default(), Mutex::new(Vec::new()));
+    let run_case = |case: &Case| {
         let nest = |value, name: &String| json!({name: value});
         let change = case.path.iter().rfold(case.value.clone(), nest);
         let values = merged(&all_features_on(), &change);
         let check = || match Release::install(&values) {
-            Ok(release) => check(&release, &values, &mut started),
+            Ok(release) => check(&release, &values, &started),
             Err(error) => {
                 assert!(!case.must_render, "{error}");
                 assert!(error.contains(case.path.last().unwrap()), "{error}");
             }
         };
         if catch_unwind(AssertUnwindSafe(check)).is_err() {
-            failed.push(change.to_string());
+            failed.lock().unwrap().push(change.to_string());
         }
-    }
+    };
+    // A new member is idle for a second before it forms a cluster, so overlap the cases.
+    const THREADS: usize = 6;
+    std::thread::scope(|scope| {
+        for first in 0..THREADS {
+            let cases = all.iter().skip(first).step_by(THREADS);
+            scope.spawn(move || cases.for_each(run_case));
+        }
+    });
+    let failed = failed.into_inner().unwrap();
     assert!(failed.is_empty(), "{}", failed.join("\n"));
-    assert!(started.len() > 50);
+    assert!(started.lock().unwrap().len() > 50);
 }
 
 #[test]
@@ -143,7 +153,7 @@ fn every_combination_of_tls_values_forms_a_cluster() {
         println!("{tls}");
         let values = json!({"replicaCount": 2, "auth": {"client": tls, "peer": tls}});
         let release = Release::install(&values).unwrap();
-        check(&release, &values, &mut BTreeSet::new());
+        check(&release, &values, &Mutex::default());
         let is_ineffective = bits & 4 != 0 && bits != 5;
         assert_eq!(release.notes.contains("WARNING"), is_ineffective);
     }
@@ -152,7 +162,7 @@ fn every_combination_of_tls_values_forms_a_cluster() {
 /// Checks the field types in `release`, starts its pods, and runs the commands in its `NOTES.txt`.
 /// `started` holds the pod configurations that earlier calls have run. If this release's
 /// configuration is among them, only the field types are checked.
-fn check(release: &Release, values: &Value, started: &mut BTreeSet<String>) {
+fn check(release: &Release, values: &Value, started: &Mutex<BTreeSet<String>>) {
     release.objects.iter().for_each(check_types);
     let process_spec = |kind| {
         let container = &release.pod(kind)["containers"][0];
@@ -169,7 +179,7 @@ fn check(release: &Release, values: &Value, started: &mut BTreeSet<String>) {
         release.notes,
         password
     ]);
-    if !started.insert(key.to_string()) {
+    if !started.lock().unwrap().insert(key.to_string()) {
         return;
     }
     let mut pods = Pods::new(values);
