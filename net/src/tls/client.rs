@@ -10,6 +10,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::client::{ResolvesClientCert, Resumption};
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{ClientConfig, SignatureScheme};
@@ -22,8 +23,7 @@ use super::verify::{AccessRules, InsecureServerVerifier, ServerVerifier};
 /// Opens TLS connections.
 #[derive(Clone, Debug)]
 pub struct ClientTls {
-    /// The rustls configuration. It embeds the trusted CAs, so it is rebuilt whenever one of the
-    /// TLS files changes.
+    /// The rustls configuration. It embeds the trusted CAs, so it is rebuilt whenever they change.
     config: Arc<Reloadable<LoadedConfig>>,
     protocols: Arc<[Vec<u8>]>,
     /// Name to verify instead of the dialed host. Empty means no override.
@@ -46,9 +46,13 @@ impl ClientTls {
     /// where one exists.
     pub fn new(info: &TlsInfo) -> Result<Self, TlsError> {
         let server_name = info.server_name.clone();
+        let provider = suites::provider(info)?;
+        let certificate = certificate(info, Arc::clone(&provider))?;
+        let ca_file = PathBuf::from(&info.trusted_ca_file);
         let info = info.clone();
+        let read = move |_: &[PathBuf]| config(&info, Arc::clone(&provider), certificate.clone());
         Ok(Self {
-            config: Arc::new(Reloadable::new(info.files(), move |_| config(&info))?),
+            config: Arc::new(Reloadable::new(vec![ca_file], read)?),
             protocols: Arc::default(),
             server_name,
         })
@@ -97,22 +101,30 @@ impl ClientTls {
     }
 }
 
-/// Builds the client configuration from `info` and the current contents of its files.
-fn config(info: &TlsInfo) -> Result<LoadedConfig, TlsError> {
-    let provider = suites::provider(info)?;
-    let certificate = if info.is_empty() {
-        None
-    } else {
-        info.check()?;
-        let mut pair = [&info.cert_file, &info.key_file].map(PathBuf::from);
-        if !info.client_cert_file.is_empty() {
-            files::read_pair(&pair, &provider)?;
-            pair = [&info.client_cert_file, &info.client_key_file].map(PathBuf::from);
-        }
-        let provider = Arc::clone(&provider);
-        let read = move |pair: &[PathBuf]| files::read_pair(pair, &provider);
-        Some(Reloadable::new(pair.to_vec(), read)?)
-    };
+/// Loads the client certificate, if `info` has one.
+fn certificate(
+    info: &TlsInfo,
+    provider: Arc<CryptoProvider>,
+) -> Result<Option<Arc<ReloadingCertResolver>>, TlsError> {
+    if info.is_empty() {
+        return Ok(None);
+    }
+    info.check()?;
+    let mut pair = [&info.cert_file, &info.key_file].map(PathBuf::from);
+    if !info.client_cert_file.is_empty() {
+        files::read_pair(&pair, &provider)?;
+        pair = [&info.client_cert_file, &info.client_key_file].map(PathBuf::from);
+    }
+    let pair = Reloadable::new(pair.to_vec(), move |pair| files::read_pair(pair, &provider))?;
+    Ok(Some(Arc::new(ReloadingCertResolver(pair))))
+}
+
+/// Builds the client configuration from `info` and the current contents of its CA bundle.
+fn config(
+    info: &TlsInfo,
+    provider: Arc<CryptoProvider>,
+    certificate: Option<Arc<ReloadingCertResolver>>,
+) -> Result<LoadedConfig, TlsError> {
     let verifier = if info.insecure_skip_verify || info.self_signed {
         None
     } else {
@@ -130,9 +142,7 @@ fn config(info: &TlsInfo) -> Result<LoadedConfig, TlsError> {
         .dangerous()
         .with_custom_certificate_verifier(installed);
     let mut config = match certificate {
-        Some(certificate) => {
-            builder.with_client_cert_resolver(Arc::new(ReloadingCertResolver(certificate)))
-        }
+        Some(certificate) => builder.with_client_cert_resolver(certificate),
         None => builder.with_no_client_auth(),
     };
     config.resumption = Resumption::disabled();

@@ -4,7 +4,6 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::SystemTime;
 use std::{fmt, io};
 
 use tokio_rustls::rustls::crypto::CryptoProvider;
@@ -18,9 +17,9 @@ use super::x509::Roots;
 use super::{go_errors, pem};
 use crate::text;
 
-/// A file's modification time, size and inode number, used to detect changes. The inode detects
-/// replacement by rename.
-type FileStamp = Option<(SystemTime, u64, u64)>;
+/// A file's ctime (seconds and nanoseconds), size and inode number, used to detect changes. Unlike
+/// the modification time, the ctime also changes with `cp -p` and `chmod`.
+type FileStamp = Option<(i64, i64, u64, u64)>;
 
 /// A value that is built from files and rebuilt when they change.
 pub(super) struct Reloadable<T> {
@@ -66,10 +65,14 @@ impl<T> Reloadable<T> {
 
     /// Reloads the value if a file has changed, and returns it. If the last reload failed, returns
     /// the last valid value together with the error.
+    ///
+    /// Every call retries a failed reload, because the cause can end without a change to the files,
+    /// as a shortage of file descriptors does.
     pub(super) fn current(&self) -> (Arc<T>, Option<Arc<TlsError>>) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps(&self.files);
-        if stamps != state.stamps {
+        let has_changed = stamps != state.stamps;
+        if has_changed || state.error.is_some() {
             state.stamps = stamps;
             match (self.read)(&self.files) {
                 Ok(value) => {
@@ -77,7 +80,9 @@ impl<T> Reloadable<T> {
                     state.error = None;
                 }
                 Err(error) => {
-                    tracing::warn!(error = %error, "cannot reload a changed TLS file");
+                    if has_changed {
+                        tracing::warn!(error = %error, "cannot reload a changed TLS file");
+                    }
                     state.error = Some(Arc::new(error));
                 }
             }
@@ -88,8 +93,8 @@ impl<T> Reloadable<T> {
 
 fn stamps(files: &[PathBuf]) -> Vec<FileStamp> {
     let stamp = |file: &PathBuf| {
-        let metadata = std::fs::metadata(file).ok()?;
-        Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))
+        let stat = std::fs::metadata(file).ok()?;
+        Some((stat.ctime(), stat.ctime_nsec(), stat.len(), stat.ino()))
     };
     files.iter().map(stamp).collect()
 }

@@ -97,20 +97,6 @@ pub struct TlsInfo {
 }
 
 impl TlsInfo {
-    /// Returns the paths of all configured files.
-    pub(super) fn files(&self) -> Vec<PathBuf> {
-        let files = [
-            &self.cert_file,
-            &self.key_file,
-            &self.client_cert_file,
-            &self.client_key_file,
-            &self.trusted_ca_file,
-            &self.crl_file,
-        ];
-        let configured = files.into_iter().filter(|file| !file.is_empty());
-        configured.map(PathBuf::from).collect()
-    }
-
     /// Returns whether neither a certificate nor a key is configured.
     pub fn is_empty(&self) -> bool {
         self.cert_file.is_empty() && self.key_file.is_empty()

@@ -7,7 +7,7 @@
 //! Certificates, keys, CA bundles and certificate revocation lists (CRLs) are reloaded when their
 //! files change. New handshakes use the new files, and open connections are unaffected. If a reload
 //! fails, a warning is logged and the last valid version stays in use, except that an unreadable
-//! CRL rejects every certificate.
+//! CRL rejects every certificate. Each handshake retries a failed reload.
 //!
 //! As in etcd, a server with a `trusted_ca_file` requires client certificates, with or without
 //! `client_cert_auth`. This module does not decide what a certificate's user may do, and never logs

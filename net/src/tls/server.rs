@@ -31,8 +31,7 @@ const LINGER_BYTES_MAX: usize = 64 * 1024;
 /// Accepts TLS connections.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
-    /// The rustls configuration. It embeds the trusted CAs, so it is rebuilt whenever one of the
-    /// TLS files changes.
+    /// The rustls configuration. It embeds the trusted CAs, so it is rebuilt whenever they change.
     config: Arc<Reloadable<ServerConfig>>,
     /// ALPN protocols that override the default of `h2` and `http/1.1`.
     protocols: Option<Arc<[Vec<u8>]>>,
@@ -58,9 +57,8 @@ impl ServerTls {
     /// where one exists.
     pub fn new(info: &TlsInfo) -> Result<Self, TlsError> {
         info.check()?;
-        let info = info.clone();
         Ok(Self {
-            config: Arc::new(Reloadable::new(info.files(), move |_| config(&info))?),
+            config: Arc::new(config(info)?),
             protocols: None,
             checks_client_address: false,
         })
@@ -144,14 +142,16 @@ impl ServerTls {
     }
 }
 
-/// Builds the server configuration from `info` and the current contents of its files.
-fn config(info: &TlsInfo) -> Result<ServerConfig, TlsError> {
+/// Builds the server configuration. The key pair, the CA bundle and the revocation list are
+/// reloaded independently, so that one invalid file cannot hold back a change to another.
+fn config(info: &TlsInfo) -> Result<Reloadable<ServerConfig>, TlsError> {
     let provider = suites::provider(info)?;
     let pair = [&info.cert_file, &info.key_file].map(PathBuf::from);
     let pair_provider = Arc::clone(&provider);
     let pair = Reloadable::new(pair.to_vec(), move |pair| {
         files::read_pair(pair, &pair_provider)
     })?;
+    let resolver: Arc<dyn ResolvesServerCert> = Arc::new(ReloadingCertResolver(pair));
     if !info.client_cert_file.is_empty() {
         let client = [&info.client_cert_file, &info.client_key_file].map(PathBuf::from);
         files::read_pair(&client, &provider)?;
@@ -159,26 +159,29 @@ fn config(info: &TlsInfo) -> Result<ServerConfig, TlsError> {
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&suites::versions(info)?)
         .map_err(|error| TlsError::Settings(error.to_string()))?;
-    let requires_certificate = info.client_cert_auth || !info.trusted_ca_file.is_empty();
-    let builder = if requires_certificate {
-        let roots = files::trusted_roots(&info.trusted_ca_file)?;
-        let revoked = (!info.crl_file.is_empty()).then(|| {
-            let file = vec![PathBuf::from(&info.crl_file)];
-            Reloadable::new(file, RevocationList::read)
-        });
-        let rules = AccessRules::new(info, revoked.transpose()?);
-        let verifier = ClientVerifier::new(roots, rules, &provider)?;
-        builder.with_client_cert_verifier(Arc::new(verifier))
-    } else {
-        builder.with_no_client_auth()
-    };
-    let mut config = builder.with_cert_resolver(Arc::new(ReloadingCertResolver(pair)));
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // Disable session resumption: it would bypass reloaded CAs and revocation lists, and it saves
-    // little on long-lived connections.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    Ok(config)
+    let ca_file = info.trusted_ca_file.clone();
+    let requires_certificate = info.client_cert_auth || !ca_file.is_empty();
+    let revoked = (requires_certificate && !info.crl_file.is_empty())
+        .then(|| Reloadable::new(vec![PathBuf::from(&info.crl_file)], RevocationList::read));
+    let rules = AccessRules::new(info, revoked.transpose()?);
+    Reloadable::new(vec![PathBuf::from(&ca_file)], move |_| {
+        let builder = if requires_certificate {
+            let roots = files::trusted_roots(&ca_file)?;
+            let verifier = ClientVerifier::new(roots, rules.clone(), &provider)?;
+            builder
+                .clone()
+                .with_client_cert_verifier(Arc::new(verifier))
+        } else {
+            builder.clone().with_no_client_auth()
+        };
+        let mut config = builder.with_cert_resolver(Arc::clone(&resolver));
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        // Disable session resumption: it would bypass reloaded CAs and revocation lists, and it
+        // saves little on long-lived connections.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(config)
+    })
 }
 
 /// Drains a rejected connection before closing it, so that the client can read the TLS alert.

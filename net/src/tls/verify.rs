@@ -21,11 +21,11 @@ use super::info::{TlsError, TlsInfo};
 use super::x509::{Roots, Usage, invalid, signature};
 
 /// The allowlists and the revocation list that a certificate must pass after chain validation.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct AccessRules {
     allowed_cns: Vec<String>,
     allowed_hostnames: Vec<String>,
-    revoked: Option<Reloadable<RevocationList>>,
+    revoked: Option<Arc<Reloadable<RevocationList>>>,
 }
 
 impl AccessRules {
@@ -33,7 +33,7 @@ impl AccessRules {
         Self {
             allowed_cns: info.allowed_cns.clone(),
             allowed_hostnames: info.allowed_hostnames.clone(),
-            revoked,
+            revoked: revoked.map(Arc::new),
         }
     }
 
