@@ -4,7 +4,6 @@
 use std::net::IpAddr;
 
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{FromDer as _, X509Certificate, X509Version};
 
 use super::{names, x509};
 
@@ -24,16 +23,10 @@ pub struct PeerCertificate {
 impl PeerCertificate {
     /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn parse(der: &[u8]) -> Option<Self> {
-        let (_, certificate) = X509Certificate::from_der(der).ok()?;
+        let certificate = x509::Certificate::parse(der).ok()?;
         let mut dns_names = Vec::new();
         let mut addresses = Vec::new();
-        let alternatives = certificate.subject_alternative_name().ok()?;
-        // Use the subject alternative names only if the certificate is X.509 version 3. In older
-        // certificates these names are unverified, because our chain validation, like Go's, ignores
-        // their extensions.
-        let alternatives = alternatives.filter(|_| certificate.version() == X509Version::V3);
-        let alternatives = alternatives.map(|extension| extension.value.general_names.as_slice());
-        for name in alternatives.unwrap_or_default() {
+        for name in &certificate.names {
             match name {
                 GeneralName::DNSName(name) => dns_names.push((*name).to_owned()),
                 GeneralName::IPAddress(bytes) => addresses.push(address(bytes)?),
@@ -41,10 +34,10 @@ impl PeerCertificate {
             }
         }
         Some(Self {
-            common_name: x509::common_name(certificate.subject()),
+            common_name: x509::common_name(certificate.x509.subject()),
             dns_names,
             addresses,
-            serial: certificate.raw_serial().to_vec(),
+            serial: certificate.x509.raw_serial().to_vec(),
         })
     }
 

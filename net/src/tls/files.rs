@@ -7,15 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
 use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::pki_types::CertificateRevocationListDer;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::sign::CertifiedKey;
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
 use super::info::TlsError;
-use super::x509::Roots;
+use super::x509::{RevocationList, Roots};
 use super::{go_errors, pem};
-use crate::text;
 
 /// A file's ctime (seconds and nanoseconds), size and inode number, used to detect changes. Unlike
 /// the modification time, the ctime also changes with `cp -p` and `chmod`.
@@ -154,43 +150,12 @@ fn system_roots() -> Roots {
     roots
 }
 
-/// The serial numbers in a certificate revocation list (CRL).
-#[derive(Debug)]
-pub(super) struct RevocationList {
-    /// Sorted serial numbers, big-endian and without leading zeros.
-    serials: Vec<Vec<u8>>,
-}
-
-impl RevocationList {
-    /// Reads a certificate revocation list (CRL) in DER or PEM format. etcd reads DER. Like etcd,
-    /// this function uses only the revoked serial numbers, and does not verify the CRL's signature.
-    pub(super) fn read(files: &[PathBuf]) -> Result<Self, TlsError> {
-        let [path] = files else {
-            panic!("expected exactly one CRL file");
-        };
-        let bytes = read(path)?;
-        let from_pem = CertificateRevocationListDer::from_pem_slice(&text::for_pem(&bytes)).ok();
-        let der = from_pem.as_deref().unwrap_or(&bytes);
-        let (_, list) = CertificateRevocationList::from_der(der)
-            .map_err(|_| invalid_content(path, "x509: malformed crl"))?;
-        let mut serials: Vec<_> = list
-            .iter_revoked_certificates()
-            .map(|revoked| trim_leading_zeros(revoked.raw_serial()).to_vec())
-            .collect();
-        serials.sort();
-        Ok(Self { serials })
-    }
-
-    pub(super) fn contains(&self, serial: &[u8]) -> bool {
-        self.serials
-            .binary_search_by(|known| known.as_slice().cmp(trim_leading_zeros(serial)))
-            .is_ok()
-    }
-}
-
-fn trim_leading_zeros(serial: &[u8]) -> &[u8] {
-    let zeros = serial.iter().take_while(|byte| **byte == 0).count();
-    &serial[zeros..]
+/// Reads all certificate revocation lists (CRLs) in a file.
+pub(super) fn read_crls(files: &[PathBuf]) -> Result<RevocationList, TlsError> {
+    let [path] = files else {
+        panic!("expected exactly one CRL file");
+    };
+    RevocationList::parse(&read(path)?).map_err(|message| invalid_content(path, message))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {

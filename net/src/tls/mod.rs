@@ -40,3 +40,5 @@ pub use self::go_errors::{is_alert, reason};
 pub use self::info::{TlsError, TlsInfo, TlsVersion};
 pub use self::server::{Accepted, HANDSHAKE_TIMEOUT, ServerTls};
 pub use self::validity::Validity;
+#[doc(hidden)]
+pub use self::x509::fuzz::fuzz_certificates;

@@ -93,6 +93,21 @@ pub(super) fn ca_bundle(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Str
     Ok(certificates)
 }
 
+/// Returns the revocation lists in `text`, or `None` if there is none or if one may be missing.
+/// Comments and certificates between the lists are allowed.
+pub(super) fn crls(text: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let mut lists = blocks(text);
+    lists.retain(|block| block.tag != "CERTIFICATE");
+    // `blocks` skips damaged blocks, so count their markers. Without the NUL bytes, the markers are
+    // found even in a concatenation of UTF-8 and UTF-16 files.
+    let raw = String::from_utf8_lossy(text).replace('\0', "");
+    let markers = ["BEGIN X509 CRL", "END X509 CRL"].map(|it| raw.matches(it).count());
+    // Every DER list contains the tag of an OID, which is a control character.
+    let has_der = raw.contains('\x06');
+    let is_complete = !lists.is_empty() && markers == [lists.len(); 2] && !has_der;
+    is_complete.then(|| lists.into_iter().map(|block| block.contents).collect())
+}
+
 /// Base64 decoder that, like Go's, allows nonzero trailing bits.
 const BASE64: GeneralPurpose = {
     let config = GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
@@ -112,8 +127,9 @@ fn blocks(text: &[u8]) -> Vec<Block> {
     let mut blocks = Vec::new();
     let mut open = None;
     let text = text::for_pem(text);
+    // Concatenated files can have a byte-order mark before each block.
     for line in String::from_utf8_lossy(&text)
-        .split(['\n', '\r'])
+        .split(['\n', '\r', '\u{feff}'])
         .map(str::trim)
     {
         let tag = |mark| line.strip_prefix(mark)?.strip_suffix("-----");

@@ -14,7 +14,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::server::TlsStream;
 
 use super::certificate::PeerCertificate;
-use super::files::{self, Reloadable, RevocationList};
+use super::files::{self, Reloadable};
 use super::info::{TlsError, TlsInfo};
 use super::verify::{AccessRules, ClientVerifier};
 use super::{names, suites};
@@ -162,7 +162,7 @@ fn config(info: &TlsInfo) -> Result<Reloadable<ServerConfig>, TlsError> {
     let ca_file = info.trusted_ca_file.clone();
     let requires_certificate = info.client_cert_auth || !ca_file.is_empty();
     let revoked = (requires_certificate && !info.crl_file.is_empty())
-        .then(|| Reloadable::new(vec![PathBuf::from(&info.crl_file)], RevocationList::read));
+        .then(|| Reloadable::new(vec![PathBuf::from(&info.crl_file)], files::read_crls));
     let rules = AccessRules::new(info, revoked.transpose()?);
     Reloadable::new(vec![PathBuf::from(&ca_file)], move |_| {
         let builder = if requires_certificate {

@@ -16,9 +16,9 @@ use tokio_rustls::rustls::{
 };
 
 use super::certificate::PeerCertificate;
-use super::files::{Reloadable, RevocationList};
+use super::files::Reloadable;
 use super::info::{TlsError, TlsInfo};
-use super::x509::{Roots, Usage, invalid, signature};
+use super::x509::{RevocationList, Roots, Usage, invalid, signature};
 
 /// The allowlists and the revocation list that a certificate must pass after chain validation.
 #[derive(Clone, Debug)]

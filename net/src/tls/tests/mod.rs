@@ -4,6 +4,7 @@
 mod go;
 mod key_usage;
 mod local_certificate;
+mod malformed;
 mod reload;
 mod settings;
 mod sockets;

@@ -9,7 +9,7 @@ use rcgen::{
     RevokedCertParams, SerialNumber, SignatureAlgorithm, SigningKey as _,
 };
 use tempfile::TempDir;
-use x509_parser::asn1_rs::{Any, FromDer as _};
+use x509_parser::asn1_rs::{Any, FromDer as _, Sequence, ToDer as _};
 
 use super::{TlsInfo, pem};
 
@@ -194,7 +194,7 @@ impl TestCa {
 }
 
 /// Splits a DER sequence into its elements, each including its header.
-fn parts(sequence: &[u8]) -> Vec<&[u8]> {
+pub(super) fn parts(sequence: &[u8]) -> Vec<&[u8]> {
     let mut rest = Any::from_der(sequence).unwrap().1.data;
     let mut parts = Vec::new();
     while !rest.is_empty() {
@@ -205,7 +205,6 @@ fn parts(sequence: &[u8]) -> Vec<&[u8]> {
     parts
 }
 
-fn sequence(contents: &[u8]) -> Vec<u8> {
-    let length = (contents.len() as u16).to_be_bytes();
-    [&[0x30, 0x82], &length[..], contents].concat()
+pub(super) fn sequence(contents: &[u8]) -> Vec<u8> {
+    Sequence::new(contents.into()).to_der_vec().unwrap()
 }

@@ -12,8 +12,11 @@
 //! result for each test case.
 
 mod constraints;
+mod crl;
+pub(super) mod fuzz;
 mod parse;
 mod policies;
+mod schema;
 pub(super) mod signature;
 
 use std::sync::Arc;
@@ -24,6 +27,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::{CertificateError, DistinguishedName, OtherError};
 use x509_parser::time::ASN1Time;
 
+pub(super) use self::crl::RevocationList;
 pub(super) use self::parse::{Certificate, common_name};
 
 /// Maximum number of candidate issuers tried in one handshake, as in Go. This bounds the CPU time

@@ -12,35 +12,17 @@ use x509_parser::extensions::{
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name, X509Version};
 
 use super::policies::Policies;
-use super::{Usage, constraints, invalid};
-
-/// OIDs of the extensions that Go interprets. These extensions must be well-formed, and any other
-/// extension must not be marked critical.
-const INTERPRETED: [&str; 13] = [
-    "1.3.6.1.5.5.7.1.1", // authority information access
-    "2.5.29.14",         // subject key identifier
-    "2.5.29.15",         // key usage
-    "2.5.29.17",         // subject alternative name
-    "2.5.29.19",         // basic constraints
-    "2.5.29.30",         // name constraints
-    "2.5.29.31",         // CRL distribution points
-    "2.5.29.32",         // certificate policies
-    "2.5.29.33",         // policy mappings
-    "2.5.29.35",         // authority key identifier
-    "2.5.29.36",         // policy constraints
-    "2.5.29.37",         // extended key usage
-    "2.5.29.54",         // inhibit anyPolicy
-];
+use super::{Usage, constraints, invalid, schema};
 
 /// A well-formed certificate, with the extensions that path validation needs.
 pub(in crate::tls) struct Certificate<'a> {
-    pub(super) x509: X509Certificate<'a>,
+    pub(in crate::tls) x509: X509Certificate<'a>,
     pub(super) is_ca: bool,
     pub(super) path_length_max: Option<u32>,
     pub(super) forbids_certificate_signing: bool,
     extended_key_usage: Option<ExtendedKeyUsage<'a>>,
     /// The subject alternative names.
-    pub(super) names: Vec<GeneralName<'a>>,
+    pub(in crate::tls) names: Vec<GeneralName<'a>>,
     pub(super) name_constraints: Option<NameConstraints<'a>>,
     pub(super) policies: Policies,
     /// The OID of a critical extension that this module does not support, if the certificate has
@@ -50,6 +32,9 @@ pub(in crate::tls) struct Certificate<'a> {
 
 impl<'a> Certificate<'a> {
     pub(in crate::tls) fn parse(der: &'a [u8]) -> Result<Self, CertificateError> {
+        if !schema::CERTIFICATE.matches(der) {
+            return Err(CertificateError::BadEncoding);
+        }
         let Ok(([], x509)) = X509Certificate::from_der(der) else {
             return Err(CertificateError::BadEncoding);
         };
@@ -111,7 +96,6 @@ impl<'a> Certificate<'a> {
         let names = [x509.subject(), x509.issuer()];
         let mut attributes = names.into_iter().flat_map(X509Name::iter_attributes);
         let problem = match x509.raw_serial() {
-            [] | [0, 0..0x80, ..] => "malformed serial number",
             [0x80..=0xff, ..] => "negative serial number",
             _ if x509.version().0 > X509Version::V3.0 => "invalid version",
             _ if x509.signature_algorithm != x509.signature => {
@@ -133,10 +117,12 @@ impl<'a> Certificate<'a> {
         let mut seen = BTreeSet::new();
         for extension in &extensions {
             let oid = extension.oid.to_id_string();
-            let is_handled = INTERPRETED.contains(&oid.as_str())
-                && self
-                    .read_extension(extension)
-                    .ok_or_else(|| format!("invalid extension {oid}"))?;
+            let is_handled = match schema::extension(&oid) {
+                Some(schema) if schema.matches(extension.value) => self.read_extension(extension),
+                Some(_) => None,
+                None => Some(false),
+            };
+            let is_handled = is_handled.ok_or_else(|| format!("invalid extension {oid}"))?;
             if extension.critical && !is_handled {
                 self.unhandled_critical = Some(extension.oid.clone());
             }
@@ -194,9 +180,7 @@ impl fmt::Display for Certificate<'_> {
 fn is_valid_name(name: &GeneralName<'_>) -> bool {
     match name {
         GeneralName::DNSName(text) | GeneralName::RFC822Name(text) => text.is_ascii(),
-        GeneralName::URI(uri) => {
-            uri.is_ascii() && constraints::is_valid_domain(constraints::uri_host(uri))
-        }
+        GeneralName::URI(uri) => is_valid_uri(uri),
         GeneralName::IPAddress(bytes) => matches!(bytes.len(), 4 | 16),
         // x509-parser failed to decode this name. The name is rejected only if it is an email
         // address (tag 1), a DNS name (tag 2) or a URI (tag 6). For these types, a decoding failure
@@ -204,6 +188,24 @@ fn is_valid_name(name: &GeneralName<'_>) -> bool {
         GeneralName::Invalid(tag, _) => !matches!(tag.0, 1 | 2 | 6),
         _ => true,
     }
+}
+
+/// Checks the parts of a URI that decide which host the name constraints apply to.
+fn is_valid_uri(uri: &str) -> bool {
+    let is_scheme = |text: &str| {
+        text.starts_with(|it: char| it.is_ascii_alphabetic())
+            && text
+                .bytes()
+                .all(|it| it.is_ascii_alphanumeric() || b"+-.".contains(&it))
+    };
+    let first_segment = uri.split(['/', '?', '#']).next().unwrap_or_default();
+    let host = constraints::uri_host(uri);
+    uri.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+        && first_segment
+            .split_once(':')
+            .is_none_or(|it| is_scheme(it.0))
+        && !host.contains(['%', '\\', '^', '`', '{', '|', '}'])
+        && constraints::is_valid_domain(host)
 }
 
 /// Returns the common name in `name`, or an empty string if there is none. If there are several,
