@@ -52,5 +52,7 @@ pub mod srv;
 pub mod text;
 #[cfg(not(madsim))]
 pub mod tls;
+#[doc(hidden)]
+pub mod upload;
 #[cfg(not(madsim))]
 pub use self::compat::root::*;

@@ -267,7 +267,7 @@ async fn secure(config: &TransportConfig, uri: &Uri, stream: Stream) -> io::Resu
         Some(_) => "localhost",
         None => host(authority),
     };
-    stream.set_nodelay(true)?;
+    stream.set_peer_options()?;
     match &config.tls {
         Some(tls) => tls.connect(name, stream).await,
         None => Err(io::Error::other(
@@ -314,7 +314,7 @@ pub struct Connection {
 impl Connection {
     /// Wraps a plaintext stream and enables `TCP_NODELAY`.
     pub fn new(stream: Stream, write_timeout: Duration) -> io::Result<Self> {
-        stream.set_nodelay(true)?;
+        stream.set_peer_options()?;
         Ok(Self::from_boxed(Box::new(stream), write_timeout))
     }
 

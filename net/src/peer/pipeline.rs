@@ -15,8 +15,10 @@ use quorate_proto::raftpb::Message;
 use tokio::sync::Notify;
 
 use super::client::{CallError, PROTOBUF, call, request};
-use super::limits::{PIPELINE_MESSAGES_MAX, RESPONSE_BYTES_MAX};
+use super::endpoint::http_client;
+use super::limits::{IO_TIMEOUT, PIPELINE_MESSAGES_MAX, RESPONSE_BYTES_MAX, SNAPSHOT_SLICE_BYTES};
 use super::picker::EndpointPicker;
+use super::snapshot::upload;
 use super::status::Status;
 use super::transport::{PeerEvent, Shared};
 
@@ -94,19 +96,20 @@ impl Worker {
             .ok_or_else(|| CallError::Unreachable("no peer URL".to_owned()))?;
         let mut headers = self.shared.headers.clone();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
-        let request = request(
-            Method::POST,
-            endpoint.uri("/raft"),
-            headers,
-            Full::new(body),
-        );
-        let failure = match call(self.shared.http(), request, RESPONSE_BYTES_MAX).await {
-            Ok(response) if response.status == StatusCode::NO_CONTENT => return Ok(()),
-            Ok(response) => response.into_error(),
-            Err(error) => error,
+        let uri = endpoint.uri("/raft");
+        let result = if body.len() > SNAPSHOT_SLICE_BYTES {
+            // `call` limits the total time, which a large message can exceed on a slow link.
+            let client = http_client(&self.shared.config);
+            upload(&client, uri, headers, vec![body], 2 * IO_TIMEOUT).await
+        } else {
+            let request = request(Method::POST, uri, headers, Full::new(body));
+            match call(self.shared.http(), request, RESPONSE_BYTES_MAX).await {
+                Ok(response) if response.status == StatusCode::NO_CONTENT => Ok(()),
+                Ok(response) => Err(response.into_error()),
+                Err(error) => Err(error),
+            }
         };
-        self.picker.mark_unreachable(&endpoint);
-        Err(failure)
+        result.inspect_err(|_| self.picker.mark_unreachable(&endpoint))
     }
 
     fn report_failure(&self, error: &CallError) {

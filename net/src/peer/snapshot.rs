@@ -7,23 +7,19 @@
 //! A snapshot can be gigabytes in size, so the sender writes slices of a memory-mapped file and the
 //! receiver passes on one chunk at a time. This module treats the file as opaque bytes.
 
-use std::convert::Infallible;
 use std::fmt::Display;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::BodyExt as _;
-use hyper::body::{Body, Frame};
+use hyper::body::Body;
 use hyper_util::client::legacy::Client;
 use prost::Message as _;
 use quorate_proto::decode;
 use quorate_proto::raftpb::Message;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::client::{BufferedResponse, CallError, collect, request};
 use super::endpoint::Connector;
@@ -31,42 +27,13 @@ use super::limits::{
     IO_TIMEOUT, RESPONSE_BYTES_MAX, SNAPSHOT_MESSAGE_BYTES_MAX, SNAPSHOT_SLICE_BYTES,
     SNAPSHOT_STALL_TIMEOUT,
 };
+use crate::upload::Upload;
 
 /// HTTP client for sending snapshots.
-pub(crate) type SnapshotClient = Client<Connector, SnapshotBody>;
+pub(crate) type SnapshotClient = Client<Connector, Upload>;
 
 /// Content type of a snapshot request.
 const OCTET_STREAM: &str = "application/octet-stream";
-
-/// The streaming request body of a snapshot transfer.
-#[derive(Debug)]
-pub(crate) struct SnapshotBody {
-    /// The length prefix and the Raft message. `None` once they have been sent.
-    head: Option<Bytes>,
-    snapshot: Bytes,
-    /// Number of chunks that the connection has consumed, used to detect a stalled transfer.
-    progress: Arc<AtomicU64>,
-}
-
-impl Body for SnapshotBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.progress.fetch_add(1, Ordering::Relaxed);
-        if let Some(head) = self.head.take() {
-            return Poll::Ready(Some(Ok(Frame::data(head))));
-        }
-        if self.snapshot.is_empty() {
-            return Poll::Ready(None);
-        }
-        let slice = self.snapshot.len().min(SNAPSHOT_SLICE_BYTES);
-        Poll::Ready(Some(Ok(Frame::data(self.snapshot.split_to(slice)))))
-    }
-}
 
 /// Sends a snapshot and waits until the peer has stored it. Fails if the transfer makes no progress
 /// for [`SNAPSHOT_STALL_TIMEOUT`].
@@ -80,18 +47,25 @@ pub(crate) async fn send(
     let mut head = BytesMut::new();
     head.put_u64(message.encoded_len() as u64);
     message.encode(&mut head).expect("BytesMut grows as needed");
-    let progress = Arc::new(AtomicU64::new(0));
-    let body = SnapshotBody {
-        head: Some(head.freeze()),
-        snapshot,
-        progress: Arc::clone(&progress),
-    };
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(OCTET_STREAM));
-    let request = request(Method::POST, uri, headers, body);
-    let response = tokio::select! {
-        response = client.request(request) => response.map_err(CallError::unreachable)?,
-        () = wait_for_stall(&progress) => return Err(CallError::timed_out()),
-    };
+    let parts = vec![head.freeze(), snapshot];
+    upload(client, uri, headers, parts, SNAPSHOT_STALL_TIMEOUT).await
+}
+
+/// Posts `parts` as one body, and fails if the transfer makes no progress for `stall_timeout`.
+pub(crate) async fn upload(
+    client: &SnapshotClient,
+    uri: Uri,
+    headers: HeaderMap,
+    parts: Vec<Bytes>,
+    stall_timeout: Duration,
+) -> Result<(), CallError> {
+    let body = Upload::new(parts, SNAPSHOT_SLICE_BYTES);
+    let progress = body.progress();
+    let response = client.request(request(Method::POST, uri, headers, body));
+    let response = progress.unless_stalled(stall_timeout, response).await;
+    let response = response.ok_or_else(CallError::timed_out)?;
+    let response = response.map_err(CallError::unreachable)?;
     let (parts, body) = response.into_parts();
     if parts.status == StatusCode::NO_CONTENT {
         return Ok(());
@@ -104,19 +78,6 @@ pub(crate) async fn send(
         body,
     }
     .into_error())
-}
-
-/// Completes once `progress` has not changed for a whole `SNAPSHOT_STALL_TIMEOUT`.
-async fn wait_for_stall(progress: &AtomicU64) {
-    let mut previous = 0;
-    loop {
-        sleep(SNAPSHOT_STALL_TIMEOUT).await;
-        let current = progress.load(Ordering::Relaxed);
-        if current == previous {
-            return;
-        }
-        previous = current;
-    }
 }
 
 /// Reader for the body of a snapshot request: a Raft message followed by the snapshot file.

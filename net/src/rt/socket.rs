@@ -242,6 +242,17 @@ impl Stream {
         }
     }
 
+    /// Sets the TCP options of a peer connection: small messages are sent at once, and the write
+    /// timeout sees the progress of a slow link.
+    pub(crate) fn set_peer_options(&self) -> io::Result<()> {
+        match self {
+            Self::Tcp(stream) => crate::upload::limit_unsent_bytes(stream),
+            #[cfg(not(madsim))]
+            Self::Unix(_) => {}
+        }
+        self.set_nodelay(true)
+    }
+
     /// Polls for read readiness, after which [`Stream::try_read`] may succeed.
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         with_socket!(self, stream => stream.poll_read_ready(context))

@@ -1,5 +1,7 @@
 //! Tests of message and snapshot delivery between two transports.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_core::MemberId;
 use quorate_net::peer::PeerEvent;
@@ -7,7 +9,8 @@ use quorate_net::peer::limits::{
     IO_TIMEOUT, PIPELINE_MESSAGES_MAX, SEND_QUEUE_MESSAGES_MAX, STREAM_HEARTBEAT,
 };
 use quorate_proto::raftpb::{ConfState, Message, MessageType, Snapshot};
-use tokio::net::TcpListener;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::oneshot;
 
 use super::member::{Member, append, heartbeat, pair};
@@ -64,7 +67,37 @@ async fn message_is_posted_while_no_stream_is_open() {
     one.transport.update_peers(vec![two.peer()]);
     one.send(two.id, [heartbeat(4)]);
     assert_eq!(two.message().await.commit, 4);
+    let content = large_content();
+    one.send(two.id, [append(1, &content)]);
+    assert_eq!(two.message().await.entries[0].data, Some(content.into()));
     assert_eq!(one.transport.statuses()[0].streams, [false, false]);
+}
+
+#[tokio::test]
+async fn a_slow_post_does_not_time_out_while_it_makes_progress() {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(128 << 10).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let listener = socket.listen(128).unwrap();
+    let (one, two) = (Member::start(1).await, Member::start(2).await);
+    let mut peer = two.peer();
+    peer.peer_urls = vec![format!("http://{}", listener.local_addr().unwrap())];
+    one.transport.update_peers(vec![peer]);
+    one.send(two.id, [append(1, &large_content())]);
+    let mut post = loop {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        if stream.read_u8().await.is_ok_and(|first| first == b'P') {
+            break stream;
+        }
+    };
+    let mut chunk = vec![0; 250_000];
+    for _ in 0..20 {
+        post.read_exact(&mut chunk).await.unwrap();
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        tokio::time::resume();
+    }
+    assert_eq!(one.transport.statuses()[0].sent_failures, 0);
 }
 
 #[tokio::test]

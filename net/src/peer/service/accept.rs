@@ -39,7 +39,7 @@ impl Acceptor {
                 Some(_) = connections.join_next() => continue,
                 accepted = limit.accept(&self.listener) => accepted,
             };
-            if let Err(error) = stream.set_nodelay(true) {
+            if let Err(error) = stream.set_peer_options() {
                 debug!(%error, "peer connection closed");
                 continue;
             }

@@ -1,0 +1,145 @@
+//! HTTP uploads that time out when they make no progress, however long they take in total.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame};
+use tokio::time::{Instant, timeout};
+
+use crate::rt::TcpStream;
+
+/// A request body that records when the connection last consumed a chunk.
+#[derive(Debug)]
+pub struct Upload {
+    parts: VecDeque<Bytes>,
+    chunk_bytes: usize,
+    progress: Progress,
+}
+
+/// The time at which an [`Upload`] last made progress.
+#[derive(Clone, Debug)]
+pub struct Progress(Arc<Mutex<Instant>>);
+
+impl Upload {
+    /// Creates a body that sends `parts` in order, at most `chunk_bytes` at a time.
+    pub fn new(parts: impl IntoIterator<Item = Bytes>, chunk_bytes: usize) -> Self {
+        Self {
+            parts: parts.into_iter().filter(|it| !it.is_empty()).collect(),
+            chunk_bytes,
+            progress: Progress(Arc::new(Mutex::new(Instant::now()))),
+        }
+    }
+
+    /// Returns a handle that follows this body's progress.
+    pub fn progress(&self) -> Progress {
+        self.progress.clone()
+    }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let Some(mut chunk) = self.parts.pop_front() else {
+            return Poll::Ready(None);
+        };
+        if chunk.len() > self.chunk_bytes {
+            let rest = chunk.split_off(self.chunk_bytes);
+            self.parts.push_front(rest);
+        }
+        let last = self.progress.0.lock();
+        *last.unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.parts.is_empty()
+    }
+}
+
+impl Progress {
+    /// Returns the time since the last chunk was consumed, or else since the body was created.
+    pub fn idle_time(&self) -> Duration {
+        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        last.elapsed()
+    }
+
+    /// Waits for the `response` to the upload. Returns `None` once the idle time reaches `limit`.
+    pub async fn unless_stalled<F: Future>(
+        &self,
+        limit: Duration,
+        response: F,
+    ) -> Option<F::Output> {
+        let mut response = pin!(response);
+        loop {
+            let left = limit.saturating_sub(self.idle_time());
+            if left.is_zero() {
+                return None;
+            }
+            if let Ok(output) = timeout(left, &mut response).await {
+                return Some(output);
+            }
+        }
+    }
+}
+
+/// Makes writes to `stream` follow the network's progress (`TCP_NOTSENT_LOWAT`). Otherwise the
+/// kernel accepts megabytes at once and then blocks the writer until a third of them have drained,
+/// so a slow link looks stalled. The number of bytes in flight is not limited.
+#[cfg(all(target_os = "linux", not(madsim)))]
+pub fn limit_unsent_bytes(stream: &TcpStream) {
+    /// Two of the largest segments that the kernel passes to a network device.
+    const UNSENT_BYTES_MAX: u32 = 128 << 10;
+    // Some sandboxes lack the option. The connection still works there.
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+}
+
+/// Does nothing, because this platform lacks the socket option.
+#[cfg(not(all(target_os = "linux", not(madsim))))]
+pub fn limit_unsent_bytes(_: &TcpStream) {}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn peer_connections_limit_their_unsent_bytes() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let socket = socket2::SockRef::from(&stream).try_clone().unwrap();
+        crate::peer::Connection::new(stream.into(), Duration::MAX).unwrap();
+        assert_eq!(socket.tcp_notsent_lowat().unwrap(), 128 << 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_pause_times_out() {
+        for (pause_seconds, expected) in [(59, Some(b"abcdefg".to_vec())), (61, None)] {
+            let mut body = Upload::new(["abc", "", "defg"].map(Bytes::from), 2);
+            let progress = body.progress();
+            let receive = async {
+                let mut received = Vec::new();
+                while let Some(Ok(frame)) = body.frame().await {
+                    received.extend(frame.into_data().unwrap());
+                    tokio::time::sleep(Duration::from_secs(pause_seconds)).await;
+                }
+                received
+            };
+            let limit = Duration::from_secs(60);
+            assert_eq!(progress.unless_stalled(limit, receive).await, expected);
+        }
+    }
+}
