@@ -239,6 +239,8 @@ impl<'a> Retries<'a> {
             return Err(failure);
         }
         self.failures += 1;
+        // A slow upload must not use up the time for its own retries.
+        self.started += failure.upload_time;
         let (policy, elapsed) = (&self.client.retry, self.started.elapsed());
         let Some(delay) = policy.backoff(self.failures, elapsed, rand::random()) else {
             failure.message += &format!(" (gave up after attempt {})", self.failures);

@@ -1,22 +1,30 @@
 //! Failed requests, classified as transient (worth a retry) or permanent.
 
 use std::fmt::Display;
+use std::time::Duration;
 
 use http::StatusCode;
 
-/// Error codes of S3 and STS that are transient although they come with a 4xx status.
-const TRANSIENT_CODES: [&str; 11] = [
+/// Error codes of S3 and STS that are transient although they come with a 4xx status. STS returns
+/// `InvalidIdentityToken` for a valid token if it cannot fetch the identity provider's keys.
+const TRANSIENT_CODES: [&str; 17] = [
     "BadDigest",
     "ConditionalRequestConflict",
     "IDPCommunicationError",
     "IncompleteBody",
+    "InvalidIdentityToken",
     "OperationAborted",
     "PriorRequestNotComplete",
     "RequestLimitExceeded",
+    "RequestThrottled",
+    "RequestThrottledException",
     "RequestTimeout",
+    "RequestTimeoutException",
     "SlowDown",
+    "ThrottledException",
     "Throttling",
     "ThrottlingException",
+    "TooManyRequestsException",
 ];
 
 /// S3 can report an error in the body of a 200 response. Such an error is treated as transient
@@ -37,6 +45,8 @@ pub(in crate::storage) struct Failure {
     /// The server's error code, such as `NoSuchKey`; empty if it sent none.
     pub(in crate::storage) code: String,
     pub(in crate::storage) message: String,
+    /// How long the attempt made progress with sending its body.
+    pub(in crate::storage) upload_time: Duration,
 }
 
 impl Failure {
@@ -52,6 +62,7 @@ impl Failure {
             is_transient: false,
             code: String::new(),
             message: message.to_string(),
+            upload_time: Duration::ZERO,
         }
     }
 
@@ -73,6 +84,7 @@ impl Failure {
             is_transient,
             code,
             message,
+            upload_time: Duration::ZERO,
         }
     }
 

@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, Response, header};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quorate_net::tls::ClientTls;
+use quorate_net::upload::{Upload, limit_unsent_bytes};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use url::{Position, Url};
 
 pub(super) use self::failure::{Failure, xml_text};
@@ -26,9 +27,13 @@ pub(super) use self::proxy::Proxy;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The total timeout for the handshakes, sending the request and receiving the response headers. It
-/// must be long enough for the largest request, which uploads one part of a multipart upload.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest time without progress until the response headers arrive. Sending a chunk of the
+/// request body counts as progress, so a slow upload can take any time.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The size of request body chunks and of hyper's buffers. It is small because the progress of
+/// buffered bytes cannot be observed.
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// The longest wait for the next bytes of a response body.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -76,13 +81,28 @@ impl HttpClient {
     /// otherwise. Read the response body with [`next_chunk`].
     pub(super) async fn send(&self, request: Request) -> Result<Response<Incoming>, Failure> {
         let server = host_and_port(&request.url);
-        let response = timeout(RESPONSE_TIMEOUT, self.exchange(request)).await;
-        let response = response
-            .map_err(|_| Failure::transient(format!("{server}: timed out waiting for a response")));
-        check_status(response??).await
+        let started = Instant::now();
+        let body = Upload::new([request.body.clone()], CHUNK_BYTES);
+        let progress = body.progress();
+        let response = progress.unless_stalled(STALL_TIMEOUT, self.exchange(request, body));
+        let result = match response.await {
+            Some(Ok(response)) => check_status(response).await,
+            Some(Err(failure)) => Err(failure),
+            None => Err(Failure::transient(format!(
+                "{server}: timed out waiting for a response"
+            ))),
+        };
+        result.map_err(|failure| Failure {
+            upload_time: started.elapsed().saturating_sub(progress.idle_time()),
+            ..failure
+        })
     }
 
-    async fn exchange(&self, request: Request) -> Result<Response<Incoming>, Failure> {
+    async fn exchange(
+        &self,
+        request: Request,
+        body: Upload,
+    ) -> Result<Response<Incoming>, Failure> {
         let url = &request.url;
         let mut head = http::Request::builder()
             .method(request.method)
@@ -111,7 +131,7 @@ impl HttpClient {
                 }
             }
         };
-        round_trip(stream, head, request.body).await
+        round_trip(stream, head, body).await
     }
 
     async fn connect(&self, url: &Url) -> Result<Box<dyn Stream>, Failure> {
@@ -125,6 +145,7 @@ impl HttpClient {
         let stream = timeout(CONNECT_TIMEOUT, connecting).await;
         let stream = stream.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
         let stream = stream.map_err(|error| Failure::transient(error).context(&server))?;
+        limit_unsent_bytes(&stream);
         match url.scheme() {
             "https" => self.start_tls(url, Box::new(stream)).await,
             _ => Ok(Box::new(stream)),
@@ -173,7 +194,8 @@ async fn open_tunnel(
 ) -> Result<Box<dyn Stream>, Failure> {
     let server = host_and_port(url);
     let head = http::Request::connect(&server).header(header::HOST, &server);
-    let response = round_trip(stream, authorize(head, proxy), Bytes::new()).await?;
+    let empty = Upload::new([], CHUNK_BYTES);
+    let response = round_trip(stream, authorize(head, proxy), empty).await?;
     let tunnel = hyper::upgrade::on(check_status(response).await?).await;
     Ok(Box::new(TokioIo::new(tunnel.map_err(Failure::transient)?)))
 }
@@ -188,10 +210,13 @@ fn authorize(head: http::request::Builder, proxy: &Proxy) -> http::request::Buil
 async fn round_trip(
     stream: Box<dyn Stream>,
     head: http::request::Builder,
-    body: Bytes,
+    body: Upload,
 ) -> Result<Response<Incoming>, Failure> {
-    let request = head.body(Full::new(body)).map_err(Failure::permanent)?;
-    let handshake = http1::handshake(TokioIo::new(stream)).await;
+    let request = head.body(body).map_err(Failure::permanent)?;
+    let handshake = http1::Builder::new()
+        .max_buf_size(CHUNK_BYTES)
+        .handshake(TokioIo::new(stream))
+        .await;
     let (mut sender, connection) = handshake.map_err(Failure::transient)?;
     tokio::spawn(connection.with_upgrades());
     let response = sender.send_request(request).await;

@@ -75,6 +75,17 @@ async fn every_operation_is_retried_after_a_timeout() {
 }
 
 #[tokio::test]
+async fn a_slow_upload_neither_times_out_nor_loses_its_retries() {
+    let (mock, bucket) = start().await;
+    mock.state().time_per_mib = Duration::from_secs(25);
+    mock.inject(Put, Error(500, "InternalError"), 1);
+    let mut upload = bucket.start_upload("large", 6 << 20);
+    upload.write(vec![7; 6 << 20].into()).await.unwrap();
+    assert_eq!(upload.finish().await, Ok(()));
+    assert_eq!(mock.requests(Put).len(), 2);
+}
+
+#[tokio::test]
 async fn permanent_errors_are_not_retried() {
     let (mock, bucket) = start().await;
     for operation in OPERATIONS {

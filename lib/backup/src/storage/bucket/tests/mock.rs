@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use md5::{Digest as _, Md5};
 use quorate_net::tls::ServerTls;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::Notify;
 use url::{Url, form_urlencoded};
 
@@ -76,6 +77,8 @@ pub(super) struct State {
     pub(super) faults: VecDeque<(Operation, Fault)>,
     pub(super) requests: Vec<Request>,
     pub(super) ignores_range: bool,
+    /// The virtual time that passes for each MiB of a request body.
+    pub(super) time_per_mib: Duration,
     /// The TLS configuration with which the mock acts as the HTTPS server inside a CONNECT tunnel.
     pub(super) tls: Option<ServerTls>,
     sessions: u32,
@@ -90,7 +93,11 @@ pub(super) struct Mock {
 
 impl Mock {
     pub(super) async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpSocket::new_v4().unwrap();
+        // A small buffer makes the client follow the pace of `State::time_per_mib`.
+        socket.set_recv_buffer_size(128 << 10).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(128).unwrap();
         let mock = Self {
             url: format!("http://{}", listener.local_addr().unwrap()),
             state: Arc::default(),
@@ -142,7 +149,8 @@ impl Mock {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let mut request = Request::read(stream).await?;
+        let time_per_mib = self.state().time_per_mib;
+        let mut request = Request::read(stream, time_per_mib).await?;
         let operation = request.operation;
         let fault = {
             let mut state = self.state();
@@ -283,7 +291,10 @@ impl State {
 }
 
 impl Request {
-    async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
+    async fn read(
+        stream: &mut (impl AsyncRead + Unpin),
+        time_per_mib: Duration,
+    ) -> io::Result<Self> {
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
             head.push(stream.read_u8().await?.into());
@@ -295,7 +306,14 @@ impl Request {
             .collect();
         let length = headers.get("content-length").map(|text| text.parse());
         let mut body = vec![0; length.unwrap_or(Ok(0)).unwrap()];
-        stream.read_exact(&mut body).await?;
+        for chunk in body.chunks_mut(1 << 20) {
+            stream.read_exact(chunk).await?;
+            if !time_per_mib.is_zero() {
+                tokio::time::pause();
+                tokio::time::advance(time_per_mib).await;
+                tokio::time::resume();
+            }
+        }
 
         let base = Url::parse("http://mock/").unwrap();
         let url = base.join(target).unwrap();

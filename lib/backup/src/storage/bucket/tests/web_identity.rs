@@ -95,6 +95,8 @@ async fn transient_sts_failures_and_expired_sessions_are_retried() {
     let bucket = setup.open(&[]).unwrap();
     for fault in [
         Error(400, "IDPCommunicationError"),
+        Error(400, "InvalidIdentityToken"),
+        Error(400, "RequestThrottled"),
         Error(400, "Throttling"),
         Body("<Assume"),
     ] {
