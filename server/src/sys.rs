@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd as _, IntoRawFd as _};
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
 use memmap2::{Mmap, UncheckedAdvice};
@@ -23,7 +23,55 @@ pub(crate) fn map(file: &File) -> io::Result<Mmap> {
     // this process does not truncate it, and file locks keep other processes away. Checkpoints and
     // backups are immutable. WAL segments are append-only, and their readers look only at the part
     // that is written.
-    unsafe { Mmap::map(file) }
+    let map = unsafe { Mmap::map(file) }?;
+    // File pages are never swapped, and locking them would pin every file-backed value in RAM.
+    if IS_MEMORY_LOCKED.load(Ordering::Relaxed) {
+        map.unlock()?;
+    }
+    Ok(map)
+}
+
+static IS_MEMORY_LOCKED: AtomicBool = AtomicBool::new(false);
+
+/// Locks each page of the process into RAM when it is first accessed, except for files that
+/// [`map`] maps. Freed pages can still be returned to the kernel.
+#[cfg(target_os = "linux")]
+pub(crate) fn lock_memory() -> io::Result<()> {
+    use rustix::mm::{MlockAllFlags, mlockall};
+
+    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?;
+    IS_MEMORY_LOCKED.store(true, Ordering::Relaxed);
+    Ok(())
+}
+
+/// Replaces the C library's `madvise`, and differs from it only after [`lock_memory`].
+///
+/// mimalloc returns free pages with `MADV_DONTNEED`, which the kernel rejects for locked memory.
+/// mimalloc has no hook for that call, so this function unlocks the range while it is discarded.
+/// `MADV_DONTNEED_LOCKED` would do the same, but needs Linux 5.18.
+///
+/// # Safety
+/// The same as for `madvise(2)`.
+#[cfg(target_os = "linux")]
+#[unsafe(no_mangle)]
+unsafe extern "C" fn madvise(start: *mut c_void, length: usize, advice: c_int) -> c_int {
+    use rustix::mm::{MlockFlags, mlock_with, munlock};
+
+    // SAFETY: The arguments are the caller's. Locking and unlocking do not change any contents.
+    unsafe {
+        let advise = || libc::syscall(libc::SYS_madvise, start, length, advice) as c_int;
+        let mut result = advise();
+        if result != 0
+            && advice == libc::MADV_DONTNEED
+            && IS_MEMORY_LOCKED.load(Ordering::Relaxed)
+            && munlock(start, length).is_ok()
+        {
+            result = advise();
+            // No limit can reject this call: `memory::check` passed, and no mapping is split.
+            let _ = mlock_with(start, length, MlockFlags::ONFAULT);
+        }
+        result
+    }
 }
 
 /// Hints that the kernel can drop the resident pages of `map`.

@@ -21,18 +21,15 @@ const MEMLOCK_LIMIT: &str = "Max locked memory";
 /// The bit number of the capability that lifts the limit on locked memory.
 const CAP_IPC_LOCK: u32 = 14;
 
-/// Locks all current and future memory of the process into RAM (`mlockall`).
+/// Locks the current and future memory of the process into RAM, except for mapped data files.
 ///
 /// # Errors
 /// Returns a message for the operator if the process may lock only a limited amount of memory,
 /// or if locking fails.
 #[cfg(target_os = "linux")]
 pub(crate) fn lock() -> Result<(), String> {
-    use rustix::mm::{MlockAllFlags, mlockall};
-
     check()?;
-    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)
-        .map_err(|error| format!("mlock error: {error}"))
+    crate::sys::lock_memory().map_err(|error| format!("mlock error: {error}"))
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -4,7 +4,9 @@
 use std::os::unix::net::UnixDatagram;
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_testkit::{Member, READY, assert_contains, free_port, requests};
+use quorate_testkit::{Member, READY, assert_contains, free_port, requests, wait_until};
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::metrics::Metrics;
 
@@ -79,6 +81,53 @@ async fn mlock_locks_memory_or_fails_startup_if_not_permitted() {
     assert!(proc_status_kb(&member, "VmLck") > 16 << 10);
     let resident_kb = proc_status_kb(&member, "VmRSS");
     assert!(resident_kb < 400 << 10, "{resident_kb} KB");
+}
+
+#[tokio::test]
+async fn mlock_pins_neither_freed_memory_nor_mapped_files() {
+    if quorate_server::memory::check().is_err() {
+        return; // The previous test covers a host that does not permit locking.
+    }
+    let flags = ["--memory-mlock", "--unsafe-no-fsync", "--max-txn-ops=1000"];
+    let member = Member::single().with_args(&flags).started();
+    for batch in 0..100 {
+        let puts = (0..1000).map(|it| requests::put(&format!("k{batch}/{it}"), [7; 900]));
+        let txn = requests::txn(puts.map(pb::request_op::Request::RequestPut));
+        member.kv().txn(txn).await.unwrap();
+    }
+    let full_kb = proc_status_kb(&member, "RssAnon");
+    member
+        .kv()
+        .delete_range(requests::delete("k", "l"))
+        .await
+        .unwrap();
+    let compaction = requests::physical_compaction(member.put("k", "v").await);
+    member.kv().compact(compaction).await.unwrap();
+    member.defragment().await;
+    let has_shrunk = async || proc_status_kb(&member, "RssAnon") < full_kb * 3 / 4;
+    wait_until("freed memory is returned", has_shrunk).await;
+
+    // Write enough large values that the member serves them from a mapped file.
+    let mut incompressible = vec![0_u8; 1_000_000];
+    SmallRng::seed_from_u64(1).fill(&mut incompressible[..]);
+    for number in 0..50 {
+        member.put(&number.to_string(), &incompressible).await;
+    }
+    member.defragment().await;
+    let path = format!("/proc/{}/smaps", member.process_id().unwrap());
+    wait_until("exactly the data files are unlocked", async || {
+        let maps = std::fs::read_to_string(&path).unwrap();
+        // Data files are the only shared mappings (`ms`), and the heap is writable (`wr`). Newer
+        // C libraries have a droppable mapping (`dp`), which cannot be locked.
+        let with = |flag| {
+            maps.lines()
+                .filter(move |it| it.starts_with("VmFlags") && it.contains(flag))
+        };
+        with(" ms ").count() > 0
+            && with(" ms ").all(|it| !it.contains(" lo "))
+            && with(" wr ").all(|it| it.contains(" lo ") || it.contains(" dp "))
+    })
+    .await;
 }
 
 /// Returns the name and nice value of each of the member's threads.
