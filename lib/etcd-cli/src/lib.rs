@@ -30,5 +30,7 @@
 
 pub mod cobra;
 mod compat;
+#[doc(hidden)]
+pub mod config_file;
 pub mod go;
 pub mod table;

@@ -56,7 +56,7 @@ impl Discovery {
     }
 }
 
-/// Returns the TLS settings for the discovery client. Setting a TLS file or
+/// Returns the TLS settings for the discovery client. Setting a TLS file, a server name or
 /// `--discovery-insecure-skip-tls-verify` enables TLS regardless of
 /// `--discovery-insecure-transport`.
 #[cfg(not(madsim))]
@@ -65,6 +65,7 @@ fn security(settings: &Settings) -> Option<TlsInfo> {
         cert_file: settings.text("discovery-cert"),
         key_file: settings.text("discovery-key"),
         trusted_ca_file: settings.text("discovery-cacert"),
+        server_name: settings.text("discovery-server-name"),
         insecure_skip_verify: settings.bool("discovery-insecure-skip-tls-verify"),
         ..TlsInfo::default()
     };

@@ -79,6 +79,19 @@ pub(crate) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
 
+/// Looks up a flag, or a setting that only the configuration file has.
+pub(crate) fn find_setting(name: &str) -> Option<&'static Flag> {
+    FLAGS.iter().chain(FILE_ONLY).find(|flag| flag.name == name)
+}
+
+/// Settings for which etcd has a configuration file key, but no flag.
+#[rustfmt::skip]
+const FILE_ONLY: &[Flag] = &[
+    flag(Security, "client-cert-allowed-cn", List, "", Works, ""),
+    flag(Security, "client-skip-client-san-verification", Bool, "false", Works, ""),
+    flag(Clustering, "discovery-server-name", Text, "", Works, ""),
+];
+
 const U32: Kind = Kind::Unsigned(u32::MAX as u64);
 const U64: Kind = Kind::Unsigned(u64::MAX);
 use Kind::{Bool, Choice, Duration, List, Set, Signed, Text, Urls};

@@ -263,6 +263,9 @@ impl Config {
             let notice = Notice::info("pprof is enabled").with("path", "/debug/pprof");
             config.notices.push(notice);
         }
+        config
+            .notices
+            .extend(super::unenforced::in_settings(settings));
         config.set_bcrypt_cost(settings.unsigned("bcrypt-cost"));
         config.advertise_default_host(default_host);
         config.prepare_discovery();

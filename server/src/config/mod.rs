@@ -37,6 +37,7 @@ mod sources;
 pub(crate) mod testing;
 #[cfg(not(madsim))]
 mod tracing;
+mod unenforced;
 mod url;
 
 #[cfg(not(madsim))]

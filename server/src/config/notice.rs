@@ -20,6 +20,8 @@ pub enum NoticeLevel {
     Warn,
 }
 
+const UNENFORCED: &str = "a security setting has no effect";
+
 impl Notice {
     pub(super) fn info(message: &str) -> Self {
         Self {
@@ -34,6 +36,18 @@ impl Notice {
             level: NoticeLevel::Warn,
             ..Self::info(message)
         }
+    }
+
+    /// Reports a security setting that has no effect.
+    pub(super) fn unenforced(key: &str, reason: &str) -> Self {
+        Self::warn(UNENFORCED)
+            .with("key", key)
+            .with("reason", reason)
+    }
+
+    /// Whether to log at error level, for which the released [`NoticeLevel`] has no variant.
+    pub(crate) fn is_error(&self) -> bool {
+        self.message == UNENFORCED
     }
 
     /// Adds a structured log field.

@@ -21,25 +21,16 @@ pub struct Security {
 impl Security {
     /// Reads the TLS flags for client connections.
     pub(super) fn for_clients(settings: &Settings) -> Result<Self, ConfigError> {
-        let mut security = Self::new(settings, "")?;
-        security.info.crl_file = settings.text("client-crl-file");
-        security.info.allowed_hostnames = settings.list("client-cert-allowed-hostname");
-        Ok(security)
+        Self::new(settings, "client", "")
     }
 
     /// Reads the TLS flags for peer connections.
     pub(super) fn for_peers(settings: &Settings) -> Result<Self, ConfigError> {
-        let mut security = Self::new(settings, "peer-")?;
-        let info = &mut security.info;
-        info.crl_file = settings.text("peer-crl-file");
-        info.allowed_cns = settings.list("peer-cert-allowed-cn");
-        info.allowed_hostnames = settings.list("peer-cert-allowed-hostname");
-        info.skip_client_san_verify = settings.bool("peer-skip-client-san-verification");
-        Ok(security)
+        Self::new(settings, "peer", "peer-")
     }
 
-    /// Reads the flags that exist for both clients and peers. `prefix` is `""` or `"peer-"`.
-    fn new(settings: &Settings, prefix: &str) -> Result<Self, ConfigError> {
+    /// Reads the flags of one side. Some names start with `side`, and the others with `prefix`.
+    fn new(settings: &Settings, side: &str, prefix: &str) -> Result<Self, ConfigError> {
         let text = |flag: &str| settings.text(&format!("{prefix}{flag}"));
         let version = |flag: &str| {
             TlsVersion::parse(&settings.text(flag)).map_err(|error| ConfigError(error.to_string()))
@@ -51,6 +42,10 @@ impl Security {
             client_key_file: text("client-key-file"),
             trusted_ca_file: text("trusted-ca-file"),
             client_cert_auth: settings.bool(&format!("{prefix}client-cert-auth")),
+            crl_file: settings.text(&format!("{side}-crl-file")),
+            allowed_cns: settings.list(&format!("{side}-cert-allowed-cn")),
+            allowed_hostnames: settings.list(&format!("{side}-cert-allowed-hostname")),
+            skip_client_san_verify: settings.bool(&format!("{side}-skip-client-san-verification")),
             cipher_suites: settings.list("cipher-suites"),
             min_version: version("tls-min-version")?,
             max_version: version("tls-max-version")?,

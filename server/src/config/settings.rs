@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_etcd_cli::go::number::{parse_bool, parse_int, parse_uint};
 use quorate_etcd_cli::go::{GoParseError, duration};
 
-use super::flags::{FLAGS, Flag, Kind, find};
+use super::flags::{FLAGS, Flag, Kind, find_setting};
 use super::gates::FeatureGates;
 use super::legacy::LegacyFlag;
 use super::notice::Notice;
@@ -146,7 +146,7 @@ impl Settings {
 
     /// Whether the flag was set explicitly, even to its default value.
     pub(super) fn is_set(&self, name: &str) -> bool {
-        assert!(find(name).is_some(), "unknown flag {name}");
+        assert!(find_setting(name).is_some(), "unknown flag {name}");
         self.values.contains_key(name)
     }
 
@@ -166,7 +166,7 @@ impl Settings {
 
     /// Returns a flag's value, or its default if the flag is not set.
     pub(super) fn value(&self, name: &str) -> Value {
-        let flag = find(name).expect("the flag is in the flag table");
+        let flag = find_setting(name).expect("the flag is in the flag table");
         self.values
             .get(name)
             .cloned()

@@ -5,7 +5,7 @@ use super::checks::{self, Origin};
 use super::command_line::{self, CommandLine};
 use super::environment::{self, EnvironmentError, PREFIXES};
 use super::settings::Settings;
-use super::{Config, ConfigError, Notice, default_host, file, help, version_text};
+use super::{Config, ConfigError, Notice, default_host, file, help, unenforced, version_text};
 
 /// The action that the binary should take after parsing its configuration.
 #[derive(Debug)]
@@ -82,9 +82,12 @@ fn build_config(
     notices: &mut Vec<Notice>,
 ) -> Result<Config, ConfigRejection> {
     if let Some(path) = config_file(&settings, environment).map_err(reject)? {
-        let mut settings = file::read(&path, notices).map_err(reject)?;
-        settings.apply_legacy(notices);
-        return Config::new(&settings, Origin::File, default_host).map_err(reject);
+        let mut from_file = file::read(&path, notices).map_err(reject)?;
+        from_file.apply_legacy(notices);
+        // The variables are read only to report them, so an invalid one is not an error.
+        let _ = environment::apply(&mut settings, environment, &mut Vec::new());
+        notices.extend(unenforced::replaced_by_file(&settings, &from_file));
+        return Config::new(&from_file, Origin::File, default_host).map_err(reject);
     }
     let environment = without_version(environment, notices);
     environment::apply(&mut settings, &environment, notices).map_err(|error| match error {

@@ -156,3 +156,18 @@ fn a_fatal_error_exits_with_1_if_stderr_is_stalled_closed_or_full() {
         }
     }
 }
+
+#[test]
+fn an_ineffective_security_setting_is_logged_as_an_error() {
+    let member = Member::single()
+        .with_args(&["--client-crl-file=crl.pem"])
+        .started();
+    let log = member.log().text();
+    let line = log
+        .lines()
+        .find(|it| it.contains("a security setting has no effect"));
+    assert!(
+        line.is_some_and(|it| it.contains(r#""level":"error""#)),
+        "{log}"
+    );
+}

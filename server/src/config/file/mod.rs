@@ -6,108 +6,27 @@
 //! or a comma-separated string. A key without a value keeps its default. If a key repeats, the last
 //! value wins.
 
-mod yaml;
-
 use std::path::Path;
 
+use quorate_etcd_cli::config_file::yaml::{self, Data, Node};
+use quorate_etcd_cli::config_file::{GROUPS, audit, group_keys};
 use quorate_etcd_cli::go::duration;
 use quorate_etcd_cli::go::number::{parse_bool, parse_uint};
 use quorate_net::text::decode;
 
-use self::yaml::{Data, Node};
 use super::ConfigError;
-use super::flags::{Flag, Kind, Section, find};
+use super::flags::{Flag, Kind, Section, find, find_setting};
 use super::legacy::{LegacyFlag, find_legacy};
 use super::notice::Notice;
 use super::settings::{Settings, Value};
 
 /// Flags for which etcd has no configuration file key.
-const NOT_IN_FILES: [&str; 7] = [
+const NOT_IN_FILES: [&str; 5] = [
     "raft-read-timeout",
     "raft-write-timeout",
-    "client-crl-file",
-    "peer-crl-file",
     "discovery-fallback",
     "config-file",
     "version",
-];
-
-/// The keys of one nested section of the configuration file, as (YAML key, name of the flag that it
-/// sets).
-type Keys = &'static [(&'static str, &'static str)];
-
-/// The nested sections ("groups") of the configuration file, each identified by its dotted path. If
-/// the table contains a section `a.b`, it must also contain the parent section `a`.
-const GROUPS: [(&str, Keys); 7] = [
-    (
-        "client-transport-security",
-        &[
-            ("cert-file", "cert-file"),
-            ("key-file", "key-file"),
-            ("client-cert-file", "client-cert-file"),
-            ("client-key-file", "client-key-file"),
-            ("client-cert-auth", "client-cert-auth"),
-            ("trusted-ca-file", "trusted-ca-file"),
-            ("auto-tls", "auto-tls"),
-            ("allowed-hostname", "client-cert-allowed-hostname"),
-        ],
-    ),
-    (
-        "peer-transport-security",
-        &[
-            ("cert-file", "peer-cert-file"),
-            ("key-file", "peer-key-file"),
-            ("client-cert-file", "peer-client-cert-file"),
-            ("client-key-file", "peer-client-key-file"),
-            ("client-cert-auth", "peer-client-cert-auth"),
-            ("trusted-ca-file", "peer-trusted-ca-file"),
-            ("auto-tls", "peer-auto-tls"),
-            ("allowed-cn", "peer-cert-allowed-cn"),
-            ("allowed-hostname", "peer-cert-allowed-hostname"),
-            (
-                "skip-client-san-verification",
-                "peer-skip-client-san-verification",
-            ),
-        ],
-    ),
-    (
-        "socket-options",
-        &[
-            ("reuse-port", "socket-reuse-port"),
-            ("reuse-address", "socket-reuse-address"),
-        ],
-    ),
-    ("discovery-config", &[("token", "discovery-token")]),
-    (
-        "discovery-config.client",
-        &[
-            ("endpoints", "discovery-endpoints"),
-            ("dial-timeout", "discovery-dial-timeout"),
-            ("request-timeout", "discovery-request-timeout"),
-            ("keepalive-time", "discovery-keepalive-time"),
-            ("keepalive-timeout", "discovery-keepalive-timeout"),
-        ],
-    ),
-    (
-        "discovery-config.client.secure",
-        &[
-            ("insecure-transport", "discovery-insecure-transport"),
-            (
-                "insecure-skip-tls-verify",
-                "discovery-insecure-skip-tls-verify",
-            ),
-            ("cert", "discovery-cert"),
-            ("key", "discovery-key"),
-            ("cacert", "discovery-cacert"),
-        ],
-    ),
-    (
-        "discovery-config.client.auth",
-        &[
-            ("username", "discovery-user"),
-            ("password", "discovery-password"),
-        ],
-    ),
 ];
 
 /// Reads the settings from the file at `path`. They replace all flags and environment variables.
@@ -137,6 +56,16 @@ fn parse(text: &str, notices: &mut Vec<Notice>) -> Result<Settings, ConfigError>
     let document = yaml::parse(text).map_err(syntax_error)?;
     if let Some(document) = document.filter(|document| !is_null(document)) {
         add_group("", &document, &mut settings, notices)?;
+        for finding in audit::findings(&document) {
+            let (key, problem, remedy) = (finding.key, finding.problem, finding.remedy);
+            if finding.is_fatal {
+                return Err(format!("configuration file: {key} is not supported; {remedy}").into());
+            }
+            let warning = unknown_key_notice(key.clone());
+            notices.retain(|notice| *notice != warning);
+            let reason = format!("{problem} in the configuration file; {remedy}");
+            notices.push(Notice::unenforced(&key, &reason));
+        }
     }
     Ok(settings)
 }
@@ -203,11 +132,6 @@ fn error_at(node: &Node, reason: &str) -> ConfigError {
     ConfigError(format!("{reason} (line {})", node.line))
 }
 
-fn group_keys(group: &str) -> Option<Keys> {
-    let (_, keys) = GROUPS.iter().find(|(path, _)| *path == group)?;
-    Some(keys)
-}
-
 /// Returns whether the flag `name` belongs in a nested section of a configuration file, such as
 /// `client-transport-security`, rather than at the top level.
 fn is_nested(name: &str) -> bool {
@@ -221,7 +145,7 @@ fn flag_for_key(group: &str, key: &str) -> Option<&'static Flag> {
         return find(key).filter(|flag| is_top_level && flag.section != Section::Obsolete);
     }
     let (_, flag) = group_keys(group)?.iter().find(|(name, _)| *name == key)?;
-    find(flag)
+    find_setting(flag)
 }
 
 /// Handles a configuration file key that only older etcd versions have. Normally stores the key's
@@ -259,6 +183,14 @@ fn is_null(node: &Node) -> bool {
 /// Parses `node` as a value of `flag`. Returns `None` to keep the default.
 fn read_value(path: &str, flag: &'static Flag, node: &Node) -> Result<Option<Value>, String> {
     let texts = match &node.data {
+        // As in etcd, a null item is an empty name. Dropping it could leave an empty allowlist,
+        // which admits everyone.
+        Data::Sequence(items) if flag.name.contains("-allowed-") => {
+            let names = items
+                .iter()
+                .map(|it| it.text().or(is_null(it).then_some("")));
+            names.collect()
+        }
         Data::Sequence(items) => {
             let items = items.iter().filter(|item| !is_null(item));
             items.map(Node::text).collect::<Option<Vec<_>>>()

@@ -333,14 +333,81 @@ fn every_flag_has_a_key_or_is_known_to_have_none() {
     }
 }
 
-#[test]
-fn unknown_keys_only_warn() {
+/// Returns how a file that sets only the dotted `path` is treated.
+fn treatment(path: &str, value: &str) -> &'static str {
+    let nest = |inner, key| format!("{{{key}: {inner}}}");
+    let text = path.rsplit('.').fold(value.to_owned(), nest);
     let mut notices = Vec::new();
-    let text = "nosuch: 3\nclient-transport-security:\n  x: y\ncert-file: a\nv: 1\n";
-    parse(text, &mut notices).unwrap();
-    let keys: Vec<_> = notices.iter().map(|notice| &notice.fields[0].1).collect();
-    let expected = ["nosuch", "client-transport-security.x", "cert-file", "v"];
-    assert_eq!(keys, expected);
+    match (parse(&text, &mut notices), &notices[..]) {
+        (Err(error), _) if error.0.contains("is not supported") => "refused",
+        // A type error also shows that the key is read.
+        (_, []) => "read",
+        (_, [notice]) if notice.is_error() => "error",
+        (_, [_]) => "warning",
+        _ => panic!("{path} is reported twice: {notices:?}"),
+    }
+}
+
+#[test]
+fn every_key_of_etcd_is_read_refused_or_reported() {
+    let lines = include_str!("etcd-3.7.4-keys.txt").lines();
+    for line in lines.filter(|line| !line.starts_with('#')) {
+        let (path, expected) = line.split_once(' ').unwrap_or((line, "read"));
+        assert_eq!(treatment(path, "1"), expected, "{path}");
+    }
+    assert_eq!(treatment("PeerTLSInfo.AllowedCN", "''"), "warning");
+}
+
+#[test]
+fn unknown_keys_are_errors_only_if_they_concern_security() {
+    for (path, expected) in [
+        ("nosuch", "warning"),
+        ("v", "warning"),
+        ("socket-options.x", "warning"),
+        ("client-transport-security.x", "error"),
+        ("peer-transport-security.crl-file", "error"),
+        ("discovery-config.client.secure.x", "error"),
+        ("client-transport-secrity.cert-file", "error"),
+        ("cert-file", "error"),
+        ("allowed-cn", "error"),
+        ("client-crl-file", "error"),
+    ] {
+        assert_eq!(treatment(path, "1"), expected, "{path}");
+    }
+    for flag in FLAGS.iter().filter_map(|it| flag_for_key("", it.name)) {
+        assert_eq!(treatment(flag.name, "1"), "read", "{}", flag.name);
+    }
+}
+
+#[test]
+fn a_discarded_security_section_is_an_error() {
+    let section = "client-transport-security: {allowed-cn: [a]}";
+    for text in [
+        format!("{section}\nclient-transport-security: {{cert-file: b}}"),
+        format!("name: a\n---\nname: b\n{section}"),
+    ] {
+        let mut notices = Vec::new();
+        parse(&text, &mut notices).unwrap();
+        assert!(matches!(&notices[..], [it] if it.is_error()), "{notices:?}");
+    }
+}
+
+#[test]
+fn security_keys_without_a_flag_take_effect() {
+    let text = "
+client-transport-security: {allowed-cn: [alice], skip-client-san-verification: true}
+peer-transport-security: {allowed-cn: [null]}
+ClientTLSInfo: {CRLFile: a}
+PeerTLSInfo: {CRLFile: b}
+discovery-config: {token: t, client: {endpoints: ['http://a:1'], secure: {server-name: c}}}
+";
+    let config = config(text).unwrap();
+    let (client, peer) = (config.client_security.info, config.peer_security.info);
+    assert_eq!(client.allowed_cns, ["alice"]);
+    assert!(client.skip_client_san_verify);
+    assert_eq!(peer.allowed_cns, [""]);
+    assert_eq!([client.crl_file, peer.crl_file], ["a", "b"]);
+    assert_eq!(config.discovery.unwrap().security.unwrap().server_name, "c");
 }
 
 #[test]

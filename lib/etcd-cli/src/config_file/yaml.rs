@@ -4,7 +4,7 @@
 //! is needed because etcd uses a Go port of libyaml, which accepts more input, such as unindented
 //! lines inside brackets or quotes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -21,14 +21,17 @@ const BINARY_TAG: &str = "tag:yaml.org,2002:binary";
 /// A YAML value, and the line on which it starts. An alias (`*name`) shares the data of the node
 /// that it refers to.
 #[derive(Clone, Debug)]
-pub(super) struct Node {
-    pub(super) line: usize,
-    pub(super) data: Data,
+pub struct Node {
+    pub line: usize,
+    pub data: Data,
     depth: usize,
+    /// The keys of a mapping that lost a value, because they repeat or are in a later document.
+    pub(super) discarded_keys: Rc<[String]>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Data {
+#[non_exhaustive]
+pub enum Data {
     Null,
     /// The unparsed text of a scalar. The text is parsed later, according to the type of the flag
     /// being set. For example, `name: 1.10` stays the string `1.10` instead of becoming a number.
@@ -39,8 +42,18 @@ pub(super) enum Data {
 }
 
 impl Node {
+    /// Returns the entries of a mapping, with lowercase keys because etcd ignores their case.
+    pub fn entries(&self) -> impl Iterator<Item = (String, &Self)> {
+        let pairs = match &self.data {
+            Data::Mapping(pairs) => &pairs[..],
+            _ => &[],
+        };
+        let pairs = pairs.iter();
+        pairs.filter_map(|(key, value)| Some((key.text()?.to_ascii_lowercase(), value)))
+    }
+
     /// Returns the text if this node is a scalar.
-    pub(super) fn text(&self) -> Option<&str> {
+    pub fn text(&self) -> Option<&str> {
         match &self.data {
             Data::Scalar(text) => Some(text),
             _ => None,
@@ -49,7 +62,7 @@ impl Node {
 }
 
 /// Parses the first document, or returns `None` if there is none. Later documents are ignored.
-pub(super) fn parse(text: &str) -> Result<Option<Node>, String> {
+pub fn parse(text: &str) -> Result<Option<Node>, String> {
     match parse_strict(text) {
         Err(_) if !has_tag_before_comma(text) => parse_libyaml(text),
         parsed => parsed,
@@ -183,7 +196,15 @@ impl Builder {
             _ => Data::Scalar(text.into()),
         };
         let (line, depth) = (self.line, 0);
-        self.add(Node { line, data, depth }, anchor)
+        self.add(
+            Node {
+                line,
+                data,
+                depth,
+                discarded_keys: Rc::default(),
+            },
+            anchor,
+        )
     }
 
     fn alias(&mut self, anchor: &str) -> Result<(), String> {
@@ -208,9 +229,21 @@ impl Builder {
         let depth = 1 + items.iter().map(|item| item.depth).max().unwrap_or(0);
         let data = match is_mapping {
             true => Data::Mapping(pairs(&items)?.into()),
-            false => Data::Sequence(items.into()),
+            false => Data::Sequence(items.as_slice().into()),
         };
-        self.add(Node { line, data, depth }, closed.anchor)
+        let keys = items.iter().step_by(2).filter(|_| is_mapping);
+        let keys = keys.filter_map(|key| Some(key.text()?.to_ascii_lowercase()));
+        let mut seen = BTreeSet::new();
+        let discarded_keys = keys.filter(|key| !seen.insert(key.clone())).collect();
+        self.add(
+            Node {
+                line,
+                data,
+                depth,
+                discarded_keys,
+            },
+            closed.anchor,
+        )
     }
 
     fn add(&mut self, node: Node, anchor: Option<String>) -> Result<(), String> {
@@ -220,9 +253,13 @@ impl Builder {
         if let Some(anchor) = anchor {
             self.anchors.insert(anchor, node.clone());
         }
-        match self.open.last_mut() {
-            Some(parent) => parent.items.push(node),
-            None => _ = self.root.get_or_insert(node),
+        match (self.open.last_mut(), &mut self.root) {
+            (Some(parent), _) => parent.items.push(node),
+            (None, Some(root)) => {
+                let later = node.entries().map(|(key, _)| key);
+                root.discarded_keys = root.discarded_keys.iter().cloned().chain(later).collect();
+            }
+            (None, root) => *root = Some(node),
         }
         Ok(())
     }
