@@ -100,6 +100,13 @@ pub(super) fn for_restart(arguments: &[String]) -> (Vec<String>, Vec<&str>) {
     (kept, dropped)
 }
 
+/// Returns the value of `--config-file`.
+pub(super) fn config_file(arguments: &[String]) -> Option<&str> {
+    let mut flags = parse_all(arguments).into_iter();
+    let (flag, _) = flags.rfind(|(flag, _)| flag.name == "config-file")?;
+    flag.value.filter(|path| !path.is_empty())
+}
+
 /// Returns the flags in `arguments` that Quorate ignores.
 pub(super) fn ignored(arguments: &[String]) -> Vec<&str> {
     let names = parse_all(arguments)

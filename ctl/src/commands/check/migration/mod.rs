@@ -11,6 +11,7 @@
 //! - `outcome` predicts how data from old etcd versions is converted.
 //! - `plan` builds the steps.
 
+mod config_file;
 mod facts;
 mod flags;
 mod obstacles;

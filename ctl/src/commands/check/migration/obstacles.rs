@@ -6,7 +6,7 @@ use quorate_etcd_cli::table::size;
 use serde::Serialize;
 
 use super::facts::major_minor;
-use super::{InspectedMember, flags, known_facts};
+use super::{InspectedMember, config_file, flags, known_facts};
 
 /// The largest data size that the migration check accepts. Quorate keeps its data in memory, and
 /// with more data than this, snapshots and startup take too long.
@@ -48,6 +48,7 @@ pub(super) fn find(members: &[InspectedMember]) -> Vec<Obstacle> {
     let mut notes = ObstacleMap::default();
     for member in members {
         check_member(member, &mut notes);
+        check_config_file(member, &mut notes);
     }
     check_cluster(members, &mut notes);
     let notes = notes.0.into_iter();
@@ -129,6 +130,30 @@ fn check_member(member: &InspectedMember, notes: &mut ObstacleMap) {
         let problem = format!("Quorate accepts but ignores --{}", ignored.join(", --"));
         let remedy = "none needed; see docs/reference/compatibility.md";
         add(false, &problem, remedy);
+    }
+}
+
+fn check_config_file(member: &InspectedMember, notes: &mut ObstacleMap) {
+    let facts = member.facts.as_ref();
+    let Some(path) = facts.and_then(|it| flags::config_file(it.command_line.as_ref()?)) else {
+        return;
+    };
+    let mut add = |blocks: bool, problem: String, remedy: &str| {
+        let members = notes.add(blocks, problem, remedy);
+        members.push(member.display_name());
+    };
+    let Some(findings) = config_file::findings(path, &member.name) else {
+        let problem = format!("its configuration file {path} cannot be checked from here");
+        let remedy = "run this command on the member's host, as a user who can read the file";
+        return add(false, problem, remedy);
+    };
+    for finding in findings {
+        let (key, cause) = (&finding.key, finding.problem);
+        let problem = match finding.is_fatal {
+            true => format!("Quorate does not support {key} in {path}, and will not start"),
+            false => format!("the security setting {key} in {path} has no effect ({cause})"),
+        };
+        add(finding.is_fatal, problem, finding.remedy);
     }
 }
 

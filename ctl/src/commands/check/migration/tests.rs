@@ -292,3 +292,21 @@ fn members_that_disagree_about_replicated_state_are_reported() {
     let text = text::render(&Report::new(&members, None, &[]));
     assert!(text.contains("different auth revisions"), "{text}");
 }
+
+#[test]
+fn security_keys_are_checked_in_the_local_members_configuration_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "name: m1\nPeerTLSInfo: {AllowedCN: a}\n\
+                client-transport-security: {allowed-cn: [a], alowed-hostname: [b]}";
+    std::fs::write(&file, text).unwrap();
+    let path = file.path().to_str().unwrap();
+    let members = [1, 2, 3].map(|id| member(id, "3.7.4", &format!("--config-file {path}")));
+    let describe =
+        |it: &Obstacle| format!("{} {}: {}", it.blocks, it.members.join(","), it.problem);
+    let lines: Vec<_> = obstacles::find(&members).iter().map(describe).collect();
+    expect![[r#"
+        true m1: Quorate does not support peertlsinfo.allowedcn in FILE, and will not start
+        false m2,m3: its configuration file FILE cannot be checked from here
+        false m1: the security setting client-transport-security.alowed-hostname in FILE has no effect (unknown key)"#]]
+    .assert_eq(&lines.join("\n").replace(path, "FILE"));
+}
