@@ -4,23 +4,18 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::SystemTime;
 use std::{fmt, io};
 
 use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::pki_types::CertificateRevocationListDer;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::sign::CertifiedKey;
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
 use super::info::TlsError;
-use super::x509::Roots;
+use super::x509::{RevocationList, Roots};
 use super::{go_errors, pem};
-use crate::text;
 
-/// A file's modification time, size and inode number, used to detect changes. The inode detects
-/// replacement by rename.
-type FileStamp = Option<(SystemTime, u64, u64)>;
+/// A file's ctime (seconds and nanoseconds), size and inode number, used to detect changes. Unlike
+/// the modification time, the ctime also changes with `cp -p` and `chmod`.
+type FileStamp = Option<(i64, i64, u64, u64)>;
 
 /// A value that is built from files and rebuilt when they change.
 pub(super) struct Reloadable<T> {
@@ -66,10 +61,14 @@ impl<T> Reloadable<T> {
 
     /// Reloads the value if a file has changed, and returns it. If the last reload failed, returns
     /// the last valid value together with the error.
+    ///
+    /// Every call retries a failed reload, because the cause can end without a change to the files,
+    /// as a shortage of file descriptors does.
     pub(super) fn current(&self) -> (Arc<T>, Option<Arc<TlsError>>) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = stamps(&self.files);
-        if stamps != state.stamps {
+        let has_changed = stamps != state.stamps;
+        if has_changed || state.error.is_some() {
             state.stamps = stamps;
             match (self.read)(&self.files) {
                 Ok(value) => {
@@ -77,7 +76,9 @@ impl<T> Reloadable<T> {
                     state.error = None;
                 }
                 Err(error) => {
-                    tracing::warn!(error = %error, "cannot reload a changed TLS file");
+                    if has_changed {
+                        tracing::warn!(error = %error, "cannot reload a changed TLS file");
+                    }
                     state.error = Some(Arc::new(error));
                 }
             }
@@ -88,8 +89,8 @@ impl<T> Reloadable<T> {
 
 fn stamps(files: &[PathBuf]) -> Vec<FileStamp> {
     let stamp = |file: &PathBuf| {
-        let metadata = std::fs::metadata(file).ok()?;
-        Some((metadata.modified().ok()?, metadata.len(), metadata.ino()))
+        let stat = std::fs::metadata(file).ok()?;
+        Some((stat.ctime(), stat.ctime_nsec(), stat.len(), stat.ino()))
     };
     files.iter().map(stamp).collect()
 }
@@ -149,43 +150,12 @@ fn system_roots() -> Roots {
     roots
 }
 
-/// The serial numbers in a certificate revocation list (CRL).
-#[derive(Debug)]
-pub(super) struct RevocationList {
-    /// Sorted serial numbers, big-endian and without leading zeros.
-    serials: Vec<Vec<u8>>,
-}
-
-impl RevocationList {
-    /// Reads a certificate revocation list (CRL) in DER or PEM format. etcd reads DER. Like etcd,
-    /// this function uses only the revoked serial numbers, and does not verify the CRL's signature.
-    pub(super) fn read(files: &[PathBuf]) -> Result<Self, TlsError> {
-        let [path] = files else {
-            panic!("expected exactly one CRL file");
-        };
-        let bytes = read(path)?;
-        let from_pem = CertificateRevocationListDer::from_pem_slice(&text::for_pem(&bytes)).ok();
-        let der = from_pem.as_deref().unwrap_or(&bytes);
-        let (_, list) = CertificateRevocationList::from_der(der)
-            .map_err(|_| invalid_content(path, "x509: malformed crl"))?;
-        let mut serials: Vec<_> = list
-            .iter_revoked_certificates()
-            .map(|revoked| trim_leading_zeros(revoked.raw_serial()).to_vec())
-            .collect();
-        serials.sort();
-        Ok(Self { serials })
-    }
-
-    pub(super) fn contains(&self, serial: &[u8]) -> bool {
-        self.serials
-            .binary_search_by(|known| known.as_slice().cmp(trim_leading_zeros(serial)))
-            .is_ok()
-    }
-}
-
-fn trim_leading_zeros(serial: &[u8]) -> &[u8] {
-    let zeros = serial.iter().take_while(|byte| **byte == 0).count();
-    &serial[zeros..]
+/// Reads all certificate revocation lists (CRLs) in a file.
+pub(super) fn read_crls(files: &[PathBuf]) -> Result<RevocationList, TlsError> {
+    let [path] = files else {
+        panic!("expected exactly one CRL file");
+    };
+    RevocationList::parse(&read(path)?).map_err(|message| invalid_content(path, message))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
