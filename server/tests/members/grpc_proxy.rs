@@ -480,3 +480,12 @@ async fn grpc_logging_omits_passwords() {
         proxy.process.wait_for_log(&line);
     }
 }
+
+#[test]
+fn crl_without_a_ca_is_reported() {
+    let member = Member::single().started();
+    let proxy = proxy(&member, &["--client-crl-file", "revoked.crl"]);
+    proxy
+        .process
+        .wait_for_log("--client-crl-file is not enforced");
+}

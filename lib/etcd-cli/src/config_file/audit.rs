@@ -24,11 +24,12 @@ const SECURITY_WORDS: [&str; 12] = [
 ];
 
 /// The valid top-level keys that contain one of [`SECURITY_WORDS`].
-const TOP_LEVEL: [&str; 7] = [
+const TOP_LEVEL: [&str; 8] = [
     "auth-token",
     "auth-token-ttl",
     "cipher-suites",
     "host-whitelist",
+    "require-auth",
     "self-signed-cert-validity",
     "tls-max-version",
     "tls-min-version",

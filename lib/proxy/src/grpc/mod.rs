@@ -49,7 +49,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use tokio::sync::Semaphore;
 use tonic::codec::CompressionEncoding::Gzip;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use self::cache::Cache;
 use self::cluster::ProxyRegistry;
@@ -310,6 +310,10 @@ fn server_tls(values: &Arguments) -> Result<Option<ServerTls>, String> {
         key_file: values.text("key-file").to_owned(),
         ..TlsInfo::default()
     };
+    // etcd's proxy starts with this combination, so this one must too.
+    if info.trusted_ca_file.is_empty() && !values.text("client-crl-file").is_empty() {
+        error!("--client-crl-file is not enforced; set --trusted-ca-file to require certificates");
+    }
     if info.is_empty() && info.trusted_ca_file.is_empty() {
         if !values.is_set("auto-tls") {
             return Ok(None);
