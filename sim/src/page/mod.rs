@@ -98,7 +98,12 @@ pub struct PassingRun<'a> {
 
 /// Renders the report as an HTML document.
 pub fn html(report: &HtmlReport<'_>) -> String {
-    render(report, default_headline(report).as_ref(), evidence(report))
+    render(
+        report,
+        default_headline(report).as_ref(),
+        evidence(report),
+        None,
+    )
 }
 
 /// Builds a five-line summary from `report.findings`, for the top of a failed run's report. Returns
@@ -125,7 +130,12 @@ fn evidence(report: &HtmlReport<'_>) -> Evidence {
     evidence.unwrap_or_default()
 }
 
-fn render(report: &HtmlReport<'_>, headline: Option<&Headline>, evidence: Evidence) -> String {
+fn render(
+    report: &HtmlReport<'_>,
+    headline: Option<&Headline>,
+    evidence: Evidence,
+    output: Option<&str>,
+) -> String {
     let Evidence {
         rule,
         seen: observed,
@@ -185,6 +195,7 @@ fn render(report: &HtmlReport<'_>, headline: Option<&Headline>, evidence: Eviden
         "verdict": verdict,
         "faults": faults.collect::<Vec<_>>(),
         "shrunk": findings.shrunk,
+        "output": output,
         "run": run,
         "other": other,
     });
@@ -224,7 +235,22 @@ pub fn write_with_evidence(
     headline: &Headline,
     evidence: Evidence,
 ) -> io::Result<()> {
-    replace_file(path, &render(report, Some(headline), evidence))
+    replace_file(path, &render(report, Some(headline), evidence, None))
+}
+
+/// Like [`write_with_evidence`], for the run of an external program. The report shows the program's
+/// `output`, and its legend omits the Raft events that only the simulator records.
+pub fn write_with_output(
+    path: &Path,
+    report: &HtmlReport<'_>,
+    headline: &Headline,
+    evidence: Evidence,
+    output: &str,
+) -> io::Result<()> {
+    replace_file(
+        path,
+        &render(report, Some(headline), evidence, Some(output)),
+    )
 }
 
 fn replace_file(path: &Path, html: &str) -> io::Result<()> {

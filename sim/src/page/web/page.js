@@ -976,6 +976,7 @@
       ),
       panel,
       findings(),
+      programOutput(),
       h(
         "details",
         { class: "card" },
@@ -988,7 +989,14 @@
   filter();
   select(selected);
   document.documentElement.dataset.ready = "yes";
+  function programOutput() {
+    if (data.output === null) return [];
+    const lines = (data.output || "The program printed nothing.").split("\n").map((line) => h("div", {}, quoted(line)));
+    return h("section", { class: "card" }, h("h2", {}, "Program output"), h("div", { class: "lines" }, lines));
+  }
   function legend() {
+    const keys2 = "← → previous or next event · + − zoom · / search";
+    if (data.output !== null) return h("p", { class: "legend muted" }, `◆ fault · ${keys2}`);
     const items = [
       ["loud", "votes, entries, snapshots"],
       ["", "other messages"],
@@ -999,7 +1007,7 @@
       "p",
       { class: "legend muted" },
       items.map(([style, words2]) => h("span", { class: `sign ${style}` }, words2)),
-      "▪ disk write · ▲ Raft state change · ◆ fault, start or stop · ← → previous or next event · + − zoom · / search"
+      `▪ disk write · ▲ Raft state change · ◆ fault, start or stop · ${keys2}`
     );
   }
 })();

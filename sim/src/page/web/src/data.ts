@@ -92,6 +92,8 @@ export interface Data {
   } | null;
   faults: { name: string; need: string }[];
   shrunk: string | null;
+  /** The output of an external program, or null for a simulated run. */
+  output: string | null;
   run: Run;
   other: { change: string; firstDifference: string; here: number | null; there: number | null; run: Run } | null;
 }

@@ -335,6 +335,7 @@ fill(
     ),
     panel,
     findings(),
+    programOutput(),
     h(
       "details",
       { class: "card" },
@@ -348,7 +349,15 @@ filter();
 select(selected);
 document.documentElement.dataset.ready = "yes";
 
+function programOutput(): Child {
+  if (data.output === null) return [];
+  const lines = (data.output || "The program printed nothing.").split("\n").map((line) => h("div", {}, quoted(line)));
+  return h("section", { class: "card" }, h("h2", {}, "Program output"), h("div", { class: "lines" }, lines));
+}
+
 function legend(): Child {
+  const keys = "← → previous or next event · + − zoom · / search";
+  if (data.output !== null) return h("p", { class: "legend muted" }, `◆ fault · ${keys}`);
   const items = [
     ["loud", "votes, entries, snapshots"],
     ["", "other messages"],
@@ -359,6 +368,6 @@ function legend(): Child {
     "p",
     { class: "legend muted" },
     items.map(([style, words]) => h("span", { class: `sign ${style}` }, words)),
-    "▪ disk write · ▲ Raft state change · ◆ fault, start or stop · ← → previous or next event · + − zoom · / search",
+    `▪ disk write · ▲ Raft state change · ◆ fault, start or stop · ${keys}`,
   );
 }
