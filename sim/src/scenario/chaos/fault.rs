@@ -13,6 +13,8 @@ pub struct Fault {
     pub kind: Kind,
     /// The moment at which the fault starts.
     pub trigger: Trigger,
+    /// For a trigger that counts messages: the time at which the count starts.
+    pub since: Duration,
     /// The target, if the kind [targets a member](Kind::targets_member).
     pub node: Node,
     /// How long the fault lasts.
@@ -126,6 +128,7 @@ impl Fault {
         Self {
             kind,
             trigger,
+            since: Duration::ZERO,
             node: Node::Any,
             duration,
             compact: false,
@@ -149,7 +152,11 @@ impl Fault {
                     "" => String::new(),
                     prefix => format!(", prefix = {}", serde_json::Value::from(prefix)),
                 };
-                format!("from = {{ after = \"{traffic}\", occurrence = {occurrence}{prefix} }}")
+                let rest = match self.since {
+                    Duration::ZERO => prefix,
+                    since => format!("{prefix}, since = {}", quoted_duration(since)),
+                };
+                format!("from = {{ after = \"{traffic}\", occurrence = {occurrence}{rest} }}")
             }
         });
         if self.kind.default_duration().is_some() {
@@ -293,6 +300,9 @@ impl fmt::Display for Fault {
                 write!(f, " at {traffic} {occurrence}")?;
                 if !prefix.is_empty() {
                     write!(f, " on {prefix}")?;
+                }
+                if !self.since.is_zero() {
+                    write!(f, " since {:?}", self.since)?;
                 }
             }
         }

@@ -46,7 +46,12 @@ struct FaultSpec {
 #[derive(Clone, Debug)]
 enum Start {
     At(Number),
-    After(Choice<Traffic>, String, Number),
+    After {
+        traffic: Choice<Traffic>,
+        prefix: String,
+        occurrence: Number,
+        since: Number,
+    },
 }
 
 impl Script {
@@ -131,7 +136,12 @@ impl FaultSpec {
         };
         let from = match (table.take("from"), kind.acts_on()) {
             (Some(value), _) => read_from(value, kind)?,
-            (None, Some(it)) => Start::After(Choice(vec![it]), String::new(), Number::Fixed(1)),
+            (None, Some(it)) => Start::After {
+                traffic: Choice(vec![it]),
+                prefix: String::new(),
+                occurrence: Number::Fixed(1),
+                since: Number::Fixed(0),
+            },
             (None, None) => Start::At(Number::Fixed(0)),
         };
         let node = match kind.targets_member() {
@@ -147,7 +157,7 @@ impl FaultSpec {
         let repeat = table.number("repeat", Unit::Count(1, 1000))?;
         let (unit, default_every) = match from {
             Start::At(_) => (Unit::Duration(1), 1_000_000_000),
-            Start::After(..) => (OCCURRENCES, 1),
+            Start::After { .. } => (OCCURRENCES, 1),
         };
         let every = table.number("every", unit)?;
         if every.is_some() && repeat.is_none() {
@@ -178,7 +188,12 @@ impl FaultSpec {
             let offset = index * number("every", &self.every);
             let trigger = match &self.from {
                 Start::At(time) => Trigger::At(Duration::from_nanos(number("from", time) + offset)),
-                Start::After(traffic, prefix, occurrence) => Trigger::After {
+                Start::After {
+                    traffic,
+                    prefix,
+                    occurrence,
+                    ..
+                } => Trigger::After {
                     traffic: sampler.choice(&name("after"), traffic),
                     prefix: prefix.clone(),
                     occurrence: number("occurrence", occurrence) + offset,
@@ -187,6 +202,10 @@ impl FaultSpec {
             Fault {
                 kind: self.kind,
                 trigger,
+                since: match &self.from {
+                    Start::At(_) => Duration::ZERO,
+                    Start::After { since, .. } => Duration::from_nanos(number("since", since)),
+                },
                 node: sampler.choice(&name(&format!("node.{index}")), &self.node),
                 duration: Duration::from_nanos(number(&format!("for.{index}"), &self.duration)),
                 compact: sampler.choice(&name(&format!("compact.{index}")), &self.compact),
@@ -213,6 +232,7 @@ fn read_from(value: Value<'_>, kind: Kind) -> Parsed<Start> {
     let after = table.require("after", "the messages to count, such as \"txn\"")?;
     let traffic = after.choice(|value| value.one_of(&names))?;
     let occurrence = table.number("occurrence", OCCURRENCES)?;
+    let since = table.number("since", Unit::Duration(0))?;
     let mut prefix = "";
     if let Some(value) = table.take("prefix") {
         let has_no_key = |it: &Traffic| matches!(it, Traffic::KeepAlive | Traffic::LeaseGrant);
@@ -223,7 +243,12 @@ fn read_from(value: Value<'_>, kind: Kind) -> Parsed<Start> {
     }
     table.finish()?;
     let occurrence = occurrence.unwrap_or(Number::Fixed(1));
-    Ok(Start::After(traffic, prefix.to_owned(), occurrence))
+    Ok(Start::After {
+        traffic,
+        prefix: prefix.to_owned(),
+        occurrence,
+        since: since.unwrap_or(Number::Fixed(0)),
+    })
 }
 
 fn read_duration(table: &mut Table<'_>, kind: Kind) -> Parsed<Number> {
