@@ -54,7 +54,7 @@ ignore-compaction missed-events --seed 1
 resend-write duplicate-write --seed 2
 lost-lock unfenced-write --seed 1
 dead-lease no-recovery --seed 1
-no-failover no-failover --seed 0
+no-failover no-failover --seed 0 --deny no-failover
 no-timeout no-failover --seed 4 --deny no-failover
 no-backoff no-backoff --seed 1 --deny no-backoff
 stale-token no-recovery --seed 1 --auth --tls

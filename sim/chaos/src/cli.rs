@@ -22,7 +22,8 @@ The command finds the cluster through these variables:
   ETCD_CACERT, ETCD_CERT, ETCD_KEY  With --tls and --client-cert
   QUORATE_CHAOS_API                 URL of the HTTP API, which injects faults on demand
 The ETCDCTL_ variables are set too. In the command's arguments, {endpoints} is replaced with all
-URLs and {endpoint} with the first.
+URLs, {endpoint} with the first, {host} and {port} with its parts, and {addresses} with all
+HOST:PORT pairs.
 
 Verdicts (errors fail the run; warnings fail it only with --deny):
   missed-events    A watch was resumed or started too late, and the keys were not read again
@@ -30,7 +31,7 @@ Verdicts (errors fail the run; warnings fail it only with --deny):
   unfenced-write   A write that a lock protects committed after the lock had expired
   no-recovery      The client kept using an expired lease, token or revision, or did not replace it
   no-backoff       The client retried a failed request in a tight loop
-  no-failover      The client stayed with a faulty member
+  no-failover      The client stayed with a faulty member (always a warning)
 
 Example:
   quorate-sim chaos --seeds 0..20 -- pytest tests/
@@ -65,12 +66,9 @@ pub(crate) struct Arguments {
     /// Stop after the first failure.
     #[arg(long)]
     pub(crate) fail_fast: bool,
-    /// Kill the command and fail the seed after this time.
+    /// Kill the command and fail the seed after this time. Also limits --ready and --check.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     pub(crate) timeout: Duration,
-    /// Stop the command with SIGTERM after this time, without failing. Use it for services.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "timeout")]
-    pub(crate) stop_after: Option<Duration>,
     /// Rerun a failing seed up to this many times to find the faults that matter (0 to disable).
     #[arg(long, value_name = "N", default_value_t = 8)]
     pub(crate) shrink_runs: usize,
@@ -86,6 +84,29 @@ pub(crate) struct Arguments {
     /// The program to test, and its arguments.
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
+    #[command(flatten)]
+    pub(crate) service: Service,
+}
+
+/// The options for long-running programs.
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Services")]
+pub(crate) struct Service {
+    /// Start the faults and the workload once this shell command succeeds.
+    #[arg(long, value_name = "SCRIPT")]
+    pub(crate) ready: Option<OsString>,
+    /// Run this shell command during the faults. Without --stop-after, the run ends with it.
+    #[arg(long, value_name = "SCRIPT")]
+    pub(crate) workload: Option<OsString>,
+    /// Run this shell command after the faults, and fail the seed if it fails.
+    #[arg(long, value_name = "SCRIPT")]
+    pub(crate) check: Option<OsString>,
+    /// Stop the command with SIGTERM this long after it is ready, without failing.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) stop_after: Option<Duration>,
+    /// Restart the command when it exits with one of these comma-separated statuses.
+    #[arg(long, value_name = "STATUSES", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..=255))]
+    pub(crate) restart_on: Vec<i32>,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -110,9 +131,16 @@ pub(crate) struct Options {
     /// lease-revoke].
     #[arg(long, value_name = "KINDS", value_delimiter = ',', value_parser = kind_parser())]
     pub(crate) faults: Vec<Option<Kind>>,
-    /// Stop the faults this long after the first request [default: 60s].
+    /// Stop the faults this long after readiness or the first request [default: never, or 60s
+    /// with `serve`].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) faults_for: Option<Duration>,
+    /// Grant leases for at most this long, so that long leases can expire in a short run.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) max_lease_ttl: Option<Duration>,
+    /// Serve clients on this port and the next two [default: free ports].
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65533))]
+    pub(crate) port: Option<u16>,
     /// Enable authentication.
     #[arg(long)]
     pub(crate) auth: bool,
@@ -133,7 +161,7 @@ pub(crate) struct Options {
         hide_possible_values = true
     )]
     pub(crate) allow: Vec<Verdict>,
-    /// The server binary, which must accept etcd's flags [default: quorate next to this binary].
+    /// The server binary: Quorate or etcd [default: quorate next to this binary].
     #[arg(long, value_name = "PATH")]
     pub(crate) binary: Option<PathBuf>,
     /// Print JSON Lines instead of text.
@@ -177,7 +205,16 @@ impl Arguments {
             "--timeout",
             (!is_default_timeout).then(|| time(self.timeout)),
         );
-        flag("--stop-after", self.stop_after.map(time));
+        let service = &self.service;
+        flag("--stop-after", service.stop_after.map(time));
+        flag("--ready", service.ready.clone());
+        flag("--workload", service.workload.clone());
+        flag("--check", service.check.clone());
+        for status in &service.restart_on {
+            flag("--restart-on", Some(status.to_string().into()));
+        }
+        flag("--max-lease-ttl", options.max_lease_ttl.map(time));
+        flag("--port", options.port.map(|it| it.to_string().into()));
         let switches = [
             ("--auth", options.auth),
             ("--tls", options.tls),
@@ -250,5 +287,13 @@ mod tests {
         let expected = "quorate-sim chaos --seed 7 --faults crash,restore --deny warnings \
                         --stop-after 1500ms --auth -- serve 'it'\\''s' $'a\\nb'";
         assert_eq!(arguments.reproduce(7), expected);
+    }
+
+    #[test]
+    fn the_reproduction_keeps_the_options_of_a_service() {
+        let line = "chaos --seed 7 --ready a --workload b --check c --restart-on 1 \
+                    --max-lease-ttl 2s --port 4000 -- d";
+        let arguments = Arguments::parse_from(line.split(' '));
+        assert_eq!(arguments.reproduce(7), format!("quorate-sim {line}"));
     }
 }

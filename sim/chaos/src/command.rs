@@ -1,19 +1,22 @@
-//! Runs the program under test in its own process group, and captures its output.
+//! Runs a command in its own process group, and captures its output.
 
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Stdio;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustix::process::Signal;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
+use tokio::process::{Child, Command};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::reaper::Reaper;
+use crate::reaper::{Group, Reaper};
+use crate::state::lock;
 
 /// Only the end of the output is kept.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
@@ -22,14 +25,19 @@ const TERMINATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to read on after the exit. A process that left the group can keep the pipe open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// A running command. Dropping it kills its process group.
+#[derive(Debug)]
+pub(crate) struct Process {
+    child: Child,
+    group: Option<Group>,
+    reader: JoinHandle<()>,
+}
+
+/// The end of the stdout and stderr of one command, across its restarts.
 #[derive(Clone, Debug)]
-pub(crate) struct Program {
-    /// The program's name and arguments.
-    pub(crate) words: Vec<OsString>,
-    pub(crate) time_limit: Duration,
-    /// Whether reaching `time_limit` is the expected end of the run.
-    pub(crate) is_service: bool,
-    pub(crate) shows_output: bool,
+pub(crate) struct Output {
+    bytes: Arc<Mutex<VecDeque<u8>>>,
+    is_shown: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,105 +47,129 @@ pub(crate) enum Exit {
     TimedOut,
     /// A service was stopped as planned.
     Stopped,
+    /// The workload command failed.
+    WorkloadFailed,
+    /// The check command failed or timed out.
+    CheckFailed,
 }
 
-impl Program {
-    /// Runs the program, and returns how it ended and its output. Calls `on_end` before the program
-    /// is asked to stop, or once it has exited.
-    pub(crate) async fn run(
-        &self,
+impl Process {
+    pub(crate) fn spawn(
         reaper: &Arc<Reaper>,
+        words: &[OsString],
         variables: &[(&str, String)],
-        on_end: impl FnOnce(),
-    ) -> Result<(Exit, String), String> {
-        let name = self.words[0].display();
+        output: &Output,
+    ) -> Result<Self, String> {
+        let name = words[0].display();
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => format!("cannot run {name}: command not found"),
             _ => format!("cannot run {name}: {error}"),
         };
         let (reader, writer) = io::pipe().map_err(failed)?;
-        let mut reader = pipe::Receiver::from_owned_fd(reader.into()).map_err(failed)?;
-        let mut child = {
-            let mut command = self.command(variables);
-            command.stdout(writer.try_clone().map_err(failed)?);
-            command.stderr(writer).spawn().map_err(failed)?
-        };
-        let group = reaper.adopt(child.id().expect("the child has not been awaited"));
-        let mut output = VecDeque::new();
-        let waiting = async {
-            let status = timeout(self.time_limit, child.wait()).await;
-            on_end();
-            if status.is_err() {
-                group.signal(Signal::TERM);
-                let _ = timeout(TERMINATION_TIMEOUT, child.wait()).await;
-            }
-            drop(group);
-            let _ = child.wait().await;
-            status.ok().transpose()
-        };
-        let reading = async {
-            self.read(&mut reader, &mut output).await;
-            std::future::pending().await
-        };
-        let status = tokio::select! {
-            status = waiting => status.map_err(failed)?,
-            never = reading => never,
-        };
-        let _ = timeout(DRAIN_TIMEOUT, self.read(&mut reader, &mut output)).await;
-        let exit = match status {
-            None if self.is_service => Exit::Stopped,
-            None => Exit::TimedOut,
-            Some(status) => match status.code() {
-                Some(code) => Exit::Status(code),
-                None => Exit::Signal(status.signal().unwrap_or(0)),
-            },
-        };
-        let output = String::from_utf8_lossy(output.make_contiguous());
-        Ok((exit, output.into_owned()))
+        let reader = pipe::Receiver::from_owned_fd(reader.into()).map_err(failed)?;
+        let mut command = command(words, variables);
+        command.stdout(writer.try_clone().map_err(failed)?);
+        let child = command.stderr(writer).spawn().map_err(failed)?;
+        Ok(Self {
+            group: child.id().map(|id| reaper.adopt(id)),
+            reader: tokio::spawn(output.clone().read(reader)),
+            child,
+        })
     }
 
-    fn command(&self, variables: &[(&str, String)]) -> tokio::process::Command {
-        let endpoints = variables.iter().find(|(name, _)| *name == "ETCD_ENDPOINTS");
-        let endpoints = endpoints.map_or("", |(_, value)| value);
-        let arguments = self.words[1..].iter().map(|it| substitute(it, endpoints));
-        let arguments: Vec<_> = arguments.collect();
-        let mut command = tokio::process::Command::new(&self.words[0]);
-        // Inherited settings belong to some other cluster.
-        for suffix in ["USERNAME", "USER", "PASSWORD", "CACERT", "CERT", "KEY"] {
-            command.env_remove(format!("ETCD_{suffix}"));
-            command.env_remove(format!("ETCDCTL_{suffix}"));
+    /// Waits for the exit, kills the rest of the process group, and collects the remaining output.
+    pub(crate) async fn wait(&mut self) -> Exit {
+        let status = self.child.wait().await.expect("the process is our child");
+        if self.group.take().is_some() {
+            let _ = timeout(DRAIN_TIMEOUT, &mut self.reader).await;
         }
-        command.envs(variables.iter().cloned());
-        if arguments != self.words[1..] {
-            // etcdctl rejects a setting that has both a flag and a variable.
-            command.env_remove("ETCDCTL_ENDPOINTS");
+        match status.code() {
+            Some(code) => Exit::Status(code),
+            None => Exit::Signal(status.signal().unwrap_or(0)),
         }
-        command
-            .args(arguments)
-            .stdin(Stdio::null())
-            .process_group(0);
-        command
     }
 
-    async fn read(&self, reader: &mut pipe::Receiver, output: &mut VecDeque<u8>) {
+    /// Sends SIGTERM unless the command has exited, and SIGKILL if that has no effect.
+    pub(crate) async fn stop(mut self) {
+        for signal in [Signal::TERM, Signal::KILL] {
+            let Some(group) = &self.group else { return };
+            group.signal(signal);
+            let _ = timeout(TERMINATION_TIMEOUT, self.wait()).await;
+        }
+    }
+}
+
+impl Output {
+    /// Creates an empty buffer. If `is_shown`, the output is also copied to stderr.
+    pub(crate) fn new(is_shown: bool) -> Self {
+        let bytes = Arc::default();
+        Self { bytes, is_shown }
+    }
+
+    pub(crate) fn text(&self) -> String {
+        String::from_utf8_lossy(lock(&self.bytes).make_contiguous()).into_owned()
+    }
+
+    async fn read(self, mut reader: pipe::Receiver) {
         let mut buffer = vec![0; 16 * 1024];
         while let Ok(length @ 1..) = reader.read(&mut buffer).await {
-            if self.shows_output {
+            if self.is_shown {
                 let _ = io::stderr().write_all(&buffer[..length]);
             }
-            output.extend(&buffer[..length]);
-            output.drain(..output.len().saturating_sub(OUTPUT_BYTES_MAX));
+            let mut bytes = lock(&self.bytes);
+            bytes.extend(&buffer[..length]);
+            let excess = bytes.len().saturating_sub(OUTPUT_BYTES_MAX);
+            bytes.drain(..excess);
         }
     }
+}
+
+fn command(words: &[OsString], variables: &[(&str, String)]) -> Command {
+    let endpoints = variables.iter().find(|(name, _)| *name == "ETCD_ENDPOINTS");
+    let endpoints = endpoints.map_or("", |(_, value)| value);
+    let arguments = words[1..].iter().map(|it| substitute(it, endpoints));
+    let arguments: Vec<_> = arguments.collect();
+    let mut command = Command::new(&words[0]);
+    // Inherited settings belong to some other cluster.
+    for suffix in ["USERNAME", "USER", "PASSWORD", "CACERT", "CERT", "KEY"] {
+        command.env_remove(format!("ETCD_{suffix}"));
+        command.env_remove(format!("ETCDCTL_{suffix}"));
+    }
+    command.envs(variables.iter().cloned());
+    if arguments != words[1..] {
+        // etcdctl rejects a setting that has both a flag and a variable.
+        command.env_remove("ETCDCTL_ENDPOINTS");
+    }
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .process_group(0);
+    command
 }
 
 fn substitute(argument: &OsStr, endpoints: &str) -> OsString {
     let Some(text) = argument.to_str() else {
         return argument.to_owned();
     };
-    let first = endpoints.split(',').next().unwrap_or_default();
-    let text = text.replace("{endpoints}", endpoints);
-    text.replace("{endpoint}", first).into()
+    let first = |list: &str| list.split(',').next().unwrap_or_default().to_owned();
+    let addresses = endpoints.replace("https://", "").replace("http://", "");
+    let (endpoint, address) = (first(endpoints), first(&addresses));
+    let (host, port) = address.split_once(':').unwrap_or_default();
+    let values = [
+        ("{endpoints}", endpoints),
+        ("{endpoint}", &endpoint),
+        ("{addresses}", &addresses),
+        ("{host}", host),
+        ("{port}", port),
+    ];
+    let replace = |part: &str| {
+        values.iter().fold(part.to_owned(), |text, (name, value)| {
+            text.replace(name, value)
+        })
+    };
+    // `${port}` is a shell variable.
+    let parts: Vec<_> = text.split("${").map(replace).collect();
+    parts.join("${").into()
 }
 
 impl Exit {
@@ -153,6 +185,20 @@ impl std::fmt::Display for Exit {
             Self::Signal(signal) => write!(f, "killed by signal {signal}"),
             Self::TimedOut => write!(f, "timed out"),
             Self::Stopped => write!(f, "stopped"),
+            Self::WorkloadFailed => write!(f, "the workload failed"),
+            Self::CheckFailed => write!(f, "the check failed"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholders_are_replaced_but_shell_variables_are_not() {
+        let text = "{endpoint} {addresses} {host} {port} ${port}";
+        let replaced = substitute(text.as_ref(), "https://a:1,https://b:2");
+        assert_eq!(replaced, "https://a:1 a:1,b:2 a 1 ${port}");
     }
 }

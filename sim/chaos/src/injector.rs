@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::{Cluster, require_binary};
+use crate::plan::Plan;
 use crate::schedule::{Armed, Message, Schedule, SlowGrants};
 use crate::state::{Block, Link, MEMBERS, State, lock};
 use crate::trace::{Call, Injection, Request};
@@ -19,6 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// How far into a lease's last second writes are still forwarded. The remainder is shorter than
 /// usual request timeouts, so the client is still waiting when the lease expires.
 const WRITES_BLOCKED_AFTER: Duration = Duration::from_millis(500);
+/// Clients send a keep-alive right after the grant. This lets them use the lease before losing it.
+const REVOKE_DELAY: Duration = Duration::from_secs(1);
 /// How long a watch fault waits for another revision, without which compaction has no effect.
 const NEXT_REVISION_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -26,11 +29,11 @@ const NEXT_REVISION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Injector {
     pub(crate) state: Arc<State>,
     pub(crate) cluster: Cluster,
-    /// The path of `quorateutl`.
+    /// The path of `quorateutl` or `etcdutl`.
     restore_tool: PathBuf,
-    /// The time after the first request at which the planned faults stop.
-    safety: Duration,
-    has_traffic: AtomicBool,
+    pub(crate) plan: Plan,
+    /// Whether the plan has started, which it does at readiness or else at the first request.
+    has_started: AtomicBool,
     added: AtomicUsize,
     schedule: Mutex<Schedule>,
     grants: Mutex<SlowGrants>,
@@ -65,27 +68,25 @@ impl Injector {
         state: Arc<State>,
         cluster: Cluster,
         restore_tool: PathBuf,
-        plan: &[Fault],
-        safety: Duration,
+        plan: &Plan,
     ) -> Arc<Self> {
+        let lease_expiry = plan
+            .faults
+            .iter()
+            .position(|it| it.kind == Kind::LeaseExpiry);
         let mut schedule = Schedule::default();
-        for (index, fault) in plan.iter().enumerate() {
-            schedule.arm(fault.clone(), Some(index));
-        }
-        let mut grants = SlowGrants::default();
-        let lease_expiry = plan.iter().position(|it| it.kind == Kind::LeaseExpiry);
-        if lease_expiry.is_some() {
-            grants.arm();
+        if !plan.awaits_readiness {
+            schedule.arm_plan(&plan.faults);
         }
         Arc::new(Self {
             state,
             cluster,
             restore_tool,
-            safety,
-            has_traffic: AtomicBool::new(false),
+            plan: plan.clone(),
+            has_started: AtomicBool::new(false),
             added: AtomicUsize::new(0),
             schedule: Mutex::new(schedule),
-            grants: Mutex::new(grants),
+            grants: Mutex::default(),
             lease_expiry,
             planned: CancellationToken::new(),
             requested: Mutex::default(),
@@ -95,7 +96,7 @@ impl Injector {
     /// Starts the faults that `message` triggers, and returns when the message may proceed. A fault
     /// drops the message by breaking `link`.
     pub(crate) async fn on_message(self: &Arc<Self>, message: Message<'_>, link: &Link) {
-        if !self.has_traffic.swap(true, Ordering::Relaxed) {
+        if self.is_ready() && !self.has_started.load(Ordering::Relaxed) {
             self.start_clock();
         }
         let due = lock(&self.schedule).on_message(message);
@@ -143,6 +144,7 @@ impl Injector {
                 return error.map_or(Ok(()), Err);
             }
             Trigger::At(delay) => self.start_after(delay, Armed::new(fault, None)),
+            _ if !fault.since.is_zero() => self.start_after(fault.since, Armed::new(fault, None)),
             _ => lock(&self.schedule).arm(fault, None),
         }
         Ok(())
@@ -158,26 +160,51 @@ impl Injector {
         lock(&self.schedule).armed().to_vec()
     }
 
-    /// Discards the faults that have not started, and waits until the active ones have ended.
-    pub(crate) async fn heal(&self) {
+    pub(crate) fn is_ready(&self) -> bool {
+        !self.plan.awaits_readiness || self.has_started.load(Ordering::Relaxed)
+    }
+
+    /// Starts a plan that awaits readiness.
+    pub(crate) fn set_ready(self: &Arc<Self>) {
+        if !self.planned.is_cancelled() {
+            lock(&self.schedule).arm_plan(&self.plan.faults);
+        }
+        self.start_clock();
+    }
+
+    /// Discards the faults that have not started, and tells the active ones to end.
+    pub(crate) fn stop(&self) {
         *lock(&self.schedule) = Schedule::default();
+        *lock(&self.grants) = SlowGrants::default();
         self.planned.cancel();
         std::mem::take(&mut *lock(&self.requested)).cancel();
+    }
+
+    /// Stops the faults, and waits until the active ones have ended.
+    pub(crate) async fn heal(&self) {
+        self.stop();
         let is_active = |fault: &Injection| fault.ended.is_none();
         while self.state.trace().faults.iter().any(is_active) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Starts the timers of the plan, which count from the first request.
+    /// Starts the timers of the plan.
     fn start_clock(self: &Arc<Self>) {
+        self.has_started.store(true, Ordering::Relaxed);
+        if self
+            .lease_expiry
+            .is_some_and(|it| self.plan.faults[it].since.is_zero())
+        {
+            lock(&self.grants).arm();
+        }
         let timed = lock(&self.schedule).take_timed();
         for (delay, armed) in timed {
             self.start_after(delay, armed);
         }
         let this = self.clone();
         tokio::spawn(async move {
-            tokio::time::sleep(this.safety).await;
+            tokio::time::sleep(this.plan.safety).await;
             lock(&this.schedule).discard_planned();
             this.planned.cancel();
         });
@@ -190,11 +217,15 @@ impl Injector {
         }
     }
 
+    /// After `delay`, starts a timed fault, or lets another fault count its messages.
     fn start_after(self: &Arc<Self>, delay: Duration, armed: Armed) {
         let (this, healing) = (self.clone(), self.healing(&armed));
         tokio::spawn(healing.run_until_cancelled_owned(async move {
             tokio::time::sleep(delay).await;
-            drop(this.start(armed, Origin::default()));
+            match armed.fault.trigger {
+                Trigger::At(_) => drop(this.start(armed, Origin::default())),
+                _ => lock(&this.schedule).arm(armed.fault, armed.planned),
+            }
         }));
     }
 
@@ -212,6 +243,7 @@ impl Injector {
                 connection: origin.link.as_ref().and_then(|link| link.index),
                 began: self.state.now(),
                 ended: None,
+                revoked: None,
                 error: None,
             });
             trace.faults.len() - 1
@@ -257,8 +289,8 @@ impl Injector {
                 compacted?;
             }
             Kind::Compact => cluster.compact().await?,
-            Kind::LeaseExpiry => self.expire_lease(active).await?,
-            Kind::LeaseRevoke => cluster.revoke(active.origin.lease).await?,
+            Kind::LeaseExpiry => self.take_lease(index, active).await?,
+            Kind::LeaseRevoke => self.revoke_lease(index, active).await?,
             Kind::Crash => {
                 cluster.kill(member);
                 active.release_and_wait().await;
@@ -312,6 +344,26 @@ impl Injector {
         };
         let _ = tokio::time::timeout(NEXT_REVISION_TIMEOUT, next_revision).await;
         self.cluster.compact().await
+    }
+
+    /// Lets a lease expire, or revokes it if a planned fault would have to wait too long for that.
+    async fn take_lease(&self, index: usize, active: &mut Active) -> Result<(), String> {
+        let is_planned = self.state.trace().faults[index].planned.is_some();
+        let ttl = self.cluster.time_to_live(active.origin.lease).await?;
+        if !is_planned || ttl <= self.plan.expiry_wait_max.as_secs() as i64 {
+            return self.expire_lease(active).await;
+        }
+        // The keep-alive is held meanwhile, so its response reports the loss.
+        active
+            .healing
+            .run_until_cancelled(tokio::time::sleep(REVOKE_DELAY))
+            .await;
+        self.revoke_lease(index, active).await
+    }
+
+    async fn revoke_lease(&self, index: usize, active: &Active) -> Result<(), String> {
+        self.state.trace().faults[index].revoked = Some(active.origin.lease);
+        self.cluster.revoke(active.origin.lease).await
     }
 
     /// Delays all keep-alives until a lease has expired. Writes are delayed during its last moments

@@ -20,6 +20,7 @@ mod injector;
 mod outcome;
 mod plan;
 mod port;
+mod program;
 mod proxy;
 mod reaper;
 mod report;

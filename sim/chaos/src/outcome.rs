@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use clap::ValueEnum as _;
+
 use crate::command::Exit;
 use crate::trace::Trace;
 use crate::verdict::{self, Finding, Severity, Verdict};
@@ -22,6 +24,11 @@ pub(crate) struct Outcome {
     pub(crate) trace: Trace,
     /// The findings, errors first.
     pub(crate) findings: Vec<Finding>,
+    /// Each verdict that the policy does not ignore, and whether the run exercised it.
+    pub(crate) exercised: Vec<(Verdict, bool)>,
+    pub(crate) restarts: usize,
+    /// Whether the readiness probe succeeded, or there was none.
+    pub(crate) was_ready: bool,
     /// The time that the cluster took to become ready.
     pub(crate) startup: Duration,
 }
@@ -34,6 +41,16 @@ pub(crate) enum Failure {
 }
 
 impl Policy {
+    pub(crate) fn exercised(&self, trace: &Trace, findings: &[Finding]) -> Vec<(Verdict, bool)> {
+        let verdicts = Verdict::value_variants()
+            .iter()
+            .filter(|it| !self.allow.contains(it));
+        let is_found = |verdict| findings.iter().any(|it| it.verdict == verdict);
+        verdicts
+            .map(|it| (*it, is_found(*it) || verdict::is_exercised(trace, *it)))
+            .collect()
+    }
+
     pub(crate) fn judge(&self, trace: &Trace) -> Vec<Finding> {
         let mut findings = verdict::judge(trace);
         findings.retain(|finding| !self.allow.contains(&finding.verdict));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_sim::random::{Purpose, Stream};
 use quorate_sim::scenario::chaos::{Fault, Kind, Node, Traffic, Trigger};
 
-/// The faults that make a member or the cluster unusable for a while. A seed has only one, so that
+/// The faults that make a member or the cluster unusable for a while. A wave has only one, so that
 /// a quorum always remains and the program has time to recover.
 const OUTAGES: [(Kind, Node); 8] = [
     (Kind::Partition, Node::Any),
@@ -22,13 +22,23 @@ const OUTAGES: [(Kind, Node); 8] = [
     (Kind::Overload, Node::Any),
 ];
 
+/// The time between two waves of faults. It exceeds the longest outage plus the random offsets.
+const WAVE_INTERVAL: Duration = Duration::from_secs(6);
+/// A longer run has its waves further apart, which bounds the size of a plan.
+const WAVES_MAX: u32 = 200;
+
 /// The inputs that differ between runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) faults: Vec<Fault>,
-    /// The time after the first request at which the faults stop.
+    /// The time after the start of the plan at which the faults stop.
     pub(crate) safety: Duration,
+    /// Whether the plan starts when the program is ready, instead of at its first request.
+    pub(crate) awaits_readiness: bool,
+    /// The longest TTL that a lease expiry waits for. It revokes a lease with a longer one.
+    pub(crate) expiry_wait_max: Duration,
+    pub(crate) lease_ttl_max: Option<Duration>,
 }
 
 /// Returns the kinds of fault that a plan includes unless the user chooses.
@@ -42,8 +52,9 @@ pub(crate) fn default_kinds(has_auth: bool) -> Vec<Kind> {
     kinds.filter(is_default).collect()
 }
 
-/// Returns the faults for `seed`, which are all of one of the `kinds`.
-pub(crate) fn generate(seed: u64, kinds: &[Kind]) -> Vec<Fault> {
+/// Returns the faults for `seed`, which are all of one of the `kinds`. They come in waves, of
+/// which the last begins before `horizon`.
+pub(crate) fn generate(seed: u64, kinds: &[Kind], horizon: Duration) -> Vec<Fault> {
     let mut outages = OUTAGES.to_vec();
     outages.push((Kind::Restore, Node::Any));
     outages.retain(|(kind, _)| kinds.contains(kind));
@@ -52,19 +63,27 @@ pub(crate) fn generate(seed: u64, kinds: &[Kind]) -> Vec<Fault> {
         faults: Vec::new(),
     };
     plan.add_message_faults(seed, 1);
-    if !outages.is_empty() {
-        let (kind, node) = outages[(seed % outages.len() as u64) as usize];
-        let duration_ms = match kind {
-            Kind::Transfer | Kind::Reset => (0, 0),
-            Kind::NoSpace | Kind::Overload | Kind::Restore => (800, 1500),
-            _ => (2400, 2800),
-        };
-        plan.add(kind, Traffic::Any, (2, 16), duration_ms).node = node;
-    }
-    // A second wave reaches the later parts of a long test suite.
+    plan.add_outage(seed, &outages);
+    // These faults reach the later parts of a test suite that is too fast for a second wave.
     if seed % 3 == 2 {
         let scale = 20 << plan.random.below(6);
         plan.add_message_faults(seed / 3, scale);
+    }
+    let interval = WAVE_INTERVAL.max(Duration::from_secs((horizon / WAVES_MAX).as_secs()));
+    for wave in (1..).take_while(|wave| interval * *wave < horizon) {
+        let mut offset = || Duration::from_millis(plan.random.below(15) * 100);
+        let since = interval * wave - offset() / 2;
+        let outage_at = since + offset();
+        // A step of three visits all eight variants.
+        let (variant, first) = (seed.wrapping_add(3 * u64::from(wave)), plan.faults.len());
+        plan.add_message_faults(variant, 1);
+        plan.faults[first..]
+            .iter_mut()
+            .for_each(|it| it.since = since);
+        // Outages that waited for messages would pile up while a service is idle.
+        if let Some(outage) = plan.add_outage(variant, &outages) {
+            outage.trigger = Trigger::At(outage_at);
+        }
     }
     // Leaving out the other kinds last keeps the remaining faults of a seed the same.
     plan.faults.retain(|fault| kinds.contains(&fault.kind));
@@ -77,6 +96,18 @@ struct Generator {
 }
 
 impl Generator {
+    fn add_outage(&mut self, seed: u64, outages: &[(Kind, Node)]) -> Option<&mut Fault> {
+        let (kind, node) = outages[seed.checked_rem(outages.len() as u64)? as usize];
+        let duration_ms = match kind {
+            Kind::Transfer | Kind::Reset => (0, 0),
+            Kind::NoSpace | Kind::Overload | Kind::Restore => (800, 1500),
+            _ => (2400, 2800),
+        };
+        let fault = self.add(kind, Traffic::Any, (2, 16), duration_ms);
+        fault.node = node;
+        Some(fault)
+    }
+
     /// Adds the faults that affect single messages. `scale` multiplies their occurrences.
     fn add_message_faults(&mut self, seed: u64, scale: u64) {
         let within = |last: u64| (scale, last * scale);
@@ -136,7 +167,7 @@ mod tests {
     fn any_eight_consecutive_seeds_cover_exactly_the_default_kinds() {
         let kinds = default_kinds(true);
         for first in [0, 5, 1001] {
-            let faults = (first..first + 8).flat_map(|seed| generate(seed, &kinds));
+            let faults = (first..first + 8).flat_map(|seed| generate(seed, &kinds, Duration::ZERO));
             let covered: BTreeSet<_> = faults.map(|fault| fault.kind).collect();
             assert_eq!(Vec::from_iter(covered), kinds);
         }
@@ -147,9 +178,24 @@ mod tests {
     fn every_plan_can_be_saved_as_a_scenario() {
         let kinds = Kind::NAMES.map(|(_, kind)| kind);
         for seed in (0..100).chain([u64::MAX]) {
-            let faults = generate(seed, &kinds);
+            let faults = generate(seed, &kinds, 3 * WAVE_INTERVAL);
             let script = Script::parse("plan.toml", &write("plan", &faults)).unwrap();
             assert_eq!(script.faults(0), faults);
+        }
+    }
+
+    #[test]
+    fn outages_span_the_whole_run_without_overlapping() {
+        for (seed, horizon) in (0..20).zip([60, 86_400].map(Duration::from_secs).repeat(10)) {
+            let mut end = Duration::ZERO;
+            for fault in &generate(seed, &[Kind::Partition], horizon)[1..] {
+                let Trigger::At(start) = fault.trigger else {
+                    panic!("{fault}")
+                };
+                assert!(end < start && start < end + horizon / 8, "{fault}");
+                end = start + fault.duration;
+            }
+            assert!(end > horizon * 9 / 10);
         }
     }
 }

@@ -21,8 +21,13 @@ pub(crate) struct Port {
 impl Port {
     /// Listens on a free port.
     pub(crate) fn open() -> Result<Self, String> {
+        Self::open_at(0)
+    }
+
+    /// Listens on `port`, or on a free port if that is 0.
+    pub(crate) fn open_at(port: u16) -> Result<Self, String> {
         let open = || {
-            let reservation = bind((Ipv4Addr::LOCALHOST, 0).into())?;
+            let reservation = bind((Ipv4Addr::LOCALHOST, port).into())?;
             let address = reservation.local_addr()?;
             Ok(Self {
                 address,
@@ -30,7 +35,7 @@ impl Port {
                 listener: Some(bind(address)?.listen(BACKLOG)?),
             })
         };
-        open().map_err(|error: io::Error| format!("cannot listen on 127.0.0.1: {error}"))
+        open().map_err(|error: io::Error| format!("cannot listen on 127.0.0.1:{port}: {error}"))
     }
 
     /// Refuses connections until the next call to [`Self::accept`].

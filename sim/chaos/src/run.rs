@@ -11,11 +11,12 @@ use quorate_testkit::CertificateAuthority;
 
 use crate::api::Api;
 use crate::cluster::{self, Cluster};
-use crate::command::{Exit, Program};
+use crate::command::Exit;
 use crate::injector::Injector;
 use crate::outcome::{Outcome, Policy};
 use crate::plan::Plan;
 use crate::port::Port;
+use crate::program::{Ended, Environment, Program, Variables};
 use crate::proxy;
 use crate::reaper::Reaper;
 use crate::state::{MEMBERS, State};
@@ -23,9 +24,6 @@ use crate::state::{MEMBERS, State};
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long to wait for the recorder to see the last revision that the client saw.
 const RECORDER_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The environment variables through which a client finds the cluster.
-pub(crate) type Variables = Vec<(&'static str, String)>;
 
 /// Everything that the runs of one invocation have in common.
 #[derive(Debug)]
@@ -36,6 +34,8 @@ pub(crate) struct Setup {
     pub(crate) has_auth: bool,
     pub(crate) has_tls: bool,
     pub(crate) has_client_cert: bool,
+    /// The client port of the first member, unless the kernel chooses the ports.
+    pub(crate) first_port: Option<u16>,
     pub(crate) policy: Policy,
     pub(crate) is_interrupted: Arc<AtomicBool>,
 }
@@ -83,37 +83,43 @@ impl Setup {
         let ca = self
             .has_tls
             .then(|| CertificateAuthority::new_in(directory));
-        let (injector, variables) = self.start(&state, plan, directory, ca.as_ref()).await?;
-        let startup = state.now();
-        let mut end = Duration::ZERO;
-        let (exit, output) = match client {
-            Client::Program(program) => {
-                let on_end = || end = state.now();
-                program.run(&self.reaper, &variables, on_end).await?
-            }
+        let environment = self.start(&state, plan, directory, ca.as_ref()).await?;
+        let (injector, startup) = (&environment.injector, state.now());
+        let ended = match client {
+            Client::Program(program) => program.run(&environment).await?,
             Client::External(announce) => {
-                announce(&variables);
+                announce(&environment.variables);
                 self.interrupted().await;
-                end = state.now();
-                (Exit::Stopped, String::new())
+                Ended {
+                    exit: Exit::Stopped,
+                    output: String::new(),
+                    restarts: 0,
+                    trace: state.snapshot(),
+                }
             }
         };
         let _ = tokio::time::timeout(RECORDER_TIMEOUT, recorded(&state)).await;
         injector.cluster.check_members()?;
-        // Tasks that are still running refer to the shared trace.
-        let mut trace = state.trace().clone();
-        trace.finish(end);
+        let mut trace = ended.trace;
+        // The recorder can lag behind the responses that the client received.
+        trace.history = std::mem::take(&mut state.trace().history);
+        trace.history.retain(|revision, _| *revision <= trace.head);
         for fault in &mut trace.faults {
             if fault.fault.kind == Kind::LeaseExpiry && fault.ended.is_none() {
-                let error =
-                    "the run ended before a lease expired; use a shorter TTL or lease-revoke";
+                let error = "the run ended before a lease expired; try --max-lease-ttl";
                 fault.error = Some(error.to_owned());
             }
         }
+        let findings = self.policy.judge(&trace);
         Ok(Outcome {
-            exit,
-            output: output.replace(&injector.cluster.password, "[password]"),
-            findings: self.policy.judge(&trace),
+            exit: ended.exit,
+            restarts: ended.restarts,
+            was_ready: injector.is_ready(),
+            exercised: self.policy.exercised(&trace, &findings),
+            output: ended
+                .output
+                .replace(&injector.cluster.password, "[password]"),
+            findings,
             trace,
             startup,
         })
@@ -126,15 +132,20 @@ impl Setup {
         plan: &Plan,
         directory: &Path,
         ca: Option<&CertificateAuthority>,
-    ) -> Result<(Arc<Injector>, Variables), String> {
+    ) -> Result<Environment, String> {
         let scheme = if self.has_tls { "https" } else { "http" };
-        let ports: Vec<_> = (0..MEMBERS)
-            .map(|_| Port::open())
-            .collect::<Result<_, _>>()?;
-        let urls = ports
-            .iter()
-            .map(|port| format!("{scheme}://{}", port.address));
-        let urls: Vec<_> = urls.collect();
+        let listen = |first: Option<u16>| {
+            let ports =
+                (0..MEMBERS as u16).map(|member| Port::open_at(first.map_or(0, |it| it + member)));
+            let ports: Vec<_> = ports.collect::<Result<_, _>>()?;
+            let urls: Vec<_> = ports
+                .iter()
+                .map(|port| format!("{scheme}://{}", port.address))
+                .collect();
+            Ok::<_, String>((ports, urls))
+        };
+        let (ports, urls) = listen(self.first_port)?;
+        let (direct_ports, direct_urls) = listen(None)?;
         let api_port = Port::open()?;
         let mut variables = vec![
             ("ETCD_ENDPOINTS", urls.join(",")),
@@ -153,9 +164,19 @@ impl Setup {
         }
         let tls = ca.map(|ca| self.tls(ca, &mut variables)).transpose()?;
         let tool = self.restore_tool.clone();
-        let injector = Injector::new(state.clone(), cluster, tool, &plan.faults, plan.safety);
+        let injector = Injector::new(state.clone(), cluster, tool, plan);
         for (member, port) in ports.into_iter().enumerate() {
             tokio::spawn(proxy::serve(injector.clone(), port, member, tls.clone()));
+        }
+        for (member, port) in direct_ports.into_iter().enumerate() {
+            let socket = injector.cluster.client_socket(member);
+            tokio::spawn(proxy::serve_direct(port, socket, tls.clone()));
+        }
+        let mut direct_variables = variables.clone();
+        for (name, value) in &mut direct_variables {
+            if name.ends_with("_ENDPOINTS") {
+                *value = direct_urls.join(",");
+            }
         }
         let api = Api {
             injector: injector.clone(),
@@ -164,7 +185,12 @@ impl Setup {
             has_auth: self.has_auth,
         };
         tokio::spawn(api.serve(api_port));
-        Ok((injector, variables))
+        Ok(Environment {
+            reaper: self.reaper.clone(),
+            injector,
+            variables,
+            direct_variables,
+        })
     }
 
     /// Issues the certificates, and adds their paths to `variables`.

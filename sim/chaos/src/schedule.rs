@@ -73,6 +73,12 @@ impl Schedule {
         self.0.push(Armed::new(fault, planned));
     }
 
+    pub(crate) fn arm_plan(&mut self, faults: &[Fault]) {
+        for (index, fault) in faults.iter().enumerate() {
+            self.arm(fault.clone(), Some(index));
+        }
+    }
+
     pub(crate) fn discard_planned(&mut self) {
         self.0.retain(|armed| armed.planned.is_none());
     }
@@ -101,11 +107,11 @@ impl Schedule {
         self.0.extract_if(.., is_due).collect()
     }
 
-    /// Removes and returns the faults that start at a time, each with that time.
+    /// Removes and returns the planned faults that wait for a time, each with that time.
     pub(crate) fn take_timed(&mut self) -> Vec<(Duration, Armed)> {
         let time = |armed: &Armed| match armed.fault.trigger {
             Trigger::At(time) => Some(time),
-            _ => None,
+            _ => Some(armed.fault.since).filter(|it| !it.is_zero() && armed.planned.is_some()),
         };
         let timed = self.0.extract_if(.., |armed| time(armed).is_some());
         timed.filter_map(|it| Some((time(&it)?, it))).collect()

@@ -13,18 +13,20 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::cli::{Arguments, Options, shell_quote};
 use crate::cluster::require_binary;
-use crate::command::Program;
 use crate::outcome::{Failure, Outcome, Policy};
 use crate::plan::{self, Plan};
+use crate::program::{Program, RECOVERY_TIME, Variables};
 use crate::reaper::Reaper;
 use crate::report::{self, Report, Summary};
-use crate::run::{Client, Setup, Variables};
+use crate::run::{Client, Setup};
 use crate::shrink::{Shrunk, shrink};
 use crate::state::lock;
 use crate::verdict::{self, Verdict};
 
 const DEFAULT_SEEDS: std::ops::Range<u64> = 0..8;
-const DEFAULT_SAFETY: Duration = Duration::from_secs(60);
+/// A lease expiry waits for a quarter of a run whose length is known, but at least this long.
+const EXPIRY_WAIT: Duration = Duration::from_secs(5);
+const SERVE_SAFETY: Duration = Duration::from_secs(60);
 const OPEN_FILES: u64 = 65_536;
 const INTERRUPTED: u8 = 130;
 
@@ -53,6 +55,9 @@ pub(crate) fn search(arguments: &Arguments) -> Result<ExitCode, String> {
             .to_owned());
     }
     let options = &arguments.options;
+    if options.port.is_some() && arguments.jobs > 1 {
+        return Err("parallel seeds cannot share a port: remove --port or --jobs".to_owned());
+    }
     let planner = Planner::new(options)?;
     let single = options.seed.or(planner.seed()).map(|seed| seed..seed + 1);
     let seeds = arguments.seeds.clone().or(single).unwrap_or(DEFAULT_SEEDS);
@@ -63,7 +68,10 @@ pub(crate) fn search(arguments: &Arguments) -> Result<ExitCode, String> {
             .iter()
             .any(|it| it.to_string_lossy().contains(text))
     };
-    if mentions("{endpoint}") && !mentions("{endpoints}") {
+    if (mentions("{endpoint}") || mentions("{port}"))
+        && !mentions("{endpoints}")
+        && !mentions("{addresses}")
+    {
         // A client that is given one endpoint has nowhere to fail over to.
         setup.policy.allow.push(Verdict::NoFailover);
     }
@@ -73,8 +81,8 @@ pub(crate) fn search(arguments: &Arguments) -> Result<ExitCode, String> {
         planner,
         program: Program {
             words: arguments.command.clone(),
-            time_limit: arguments.stop_after.unwrap_or(arguments.timeout),
-            is_service: arguments.stop_after.is_some(),
+            service: arguments.service.clone(),
+            timeout: arguments.timeout,
             shows_output: arguments.verbose,
         },
         shrunk: Mutex::default(),
@@ -97,13 +105,14 @@ pub(crate) fn search(arguments: &Arguments) -> Result<ExitCode, String> {
             None => {}
         },
     );
-    if search.setup.is_interrupted.load(Ordering::Relaxed) {
-        return Ok(ExitCode::from(INTERRUPTED));
+    let is_interrupted = search.setup.is_interrupted.load(Ordering::Relaxed);
+    if is_interrupted {
+        error = Some("interrupted before all seeds had finished".to_owned());
     }
     if let Some(path) = &arguments.junit {
         report::write_file(path, &summary.junit(error.as_deref()))?;
     }
-    if let Some(error) = error {
+    if let Some(error) = error.filter(|_| !is_interrupted) {
         return Err(error);
     }
     let expects_faults = search.planner.kinds().next().is_some();
@@ -111,6 +120,9 @@ pub(crate) fn search(arguments: &Arguments) -> Result<ExitCode, String> {
         true => summary.json().to_string(),
         false => summary.text(),
     });
+    if is_interrupted {
+        return Ok(ExitCode::from(INTERRUPTED));
+    }
     let is_untested = expects_faults && !summary.has_faults();
     Ok(ExitCode::from(u8::from(
         summary.has_failures() || is_untested,
@@ -123,7 +135,7 @@ pub(crate) fn serve(options: &Options) -> Result<ExitCode, String> {
     if options.scenario.is_none() && options.seed.is_none() && options.faults.is_empty() {
         planner = Planner::Generated(Vec::new());
     }
-    let plan = planner.plan(options.seed.or(planner.seed()).unwrap_or(0), options);
+    let plan = planner.plan(options.seed.or(planner.seed()).unwrap_or(0), options, None);
     let announce = |variables: &Variables| {
         let export = |(name, value): &(&str, String)| {
             format!("export {name}={}", shell_quote(value.as_bytes()))
@@ -159,8 +171,13 @@ impl Search<'_> {
     }
 
     fn try_run_seed(&self, seed: u64) -> Result<Report, String> {
-        let plan = self.planner.plan(seed, &self.arguments.options);
+        let plan = self
+            .planner
+            .plan(seed, &self.arguments.options, Some(&self.program));
         let outcome = self.setup.run(&plan, &Client::Program(&self.program))?;
+        if !outcome.was_ready {
+            return Err(report::not_ready(&outcome));
+        }
         let has_requests = !outcome.trace.calls.is_empty() || outcome.trace.has_opaque_reads;
         // Once a seed has shown that the command can connect, a silent run is just a result.
         if !self.has_requests.fetch_or(has_requests, Ordering::Relaxed) && !has_requests {
@@ -176,7 +193,10 @@ impl Search<'_> {
                 (!shrunk.contains(&failure)).then(|| shrunk.push(failure))
             };
             if is_first.is_some() && self.arguments.shrink_runs > 0 {
-                report.shrunk = Some(self.shrink(&report.plan, &report.outcome, failure)?);
+                report.shrunk = match self.shrink(&report.plan, &report.outcome, failure) {
+                    Err(_) if self.setup.is_interrupted.load(Ordering::Relaxed) => None,
+                    shrunk => Some(shrunk?),
+                };
             }
         }
         if failure.is_some() || !report.outcome.findings.is_empty() {
@@ -246,16 +266,26 @@ impl Planner {
         }
     }
 
-    fn plan(&self, seed: u64, options: &Options) -> Plan {
+    fn plan(&self, seed: u64, options: &Options, program: Option<&Program>) -> Plan {
+        let stop_after = program.and_then(|it| it.service.stop_after);
+        let length = stop_after.unwrap_or(program.map_or(SERVE_SAFETY, |it| it.timeout));
         let (faults, safety) = match self {
             Self::Scenario(script) => (script.faults(seed), script.safety(seed)),
-            Self::Generated(kinds) => (plan::generate(seed, kinds), None),
+            Self::Generated(kinds) => {
+                let horizon = options
+                    .faults_for
+                    .unwrap_or(length.saturating_sub(RECOVERY_TIME));
+                (plan::generate(seed, kinds, horizon), None)
+            }
         };
-        let safety = options.faults_for.or(safety).unwrap_or(DEFAULT_SAFETY);
+        let safety = options.faults_for.or(safety);
         Plan {
             seed,
             faults,
-            safety,
+            safety: safety.unwrap_or(length),
+            awaits_readiness: program.is_some_and(|it| it.service.ready.is_some()),
+            expiry_wait_max: EXPIRY_WAIT.max(safety.or(stop_after).unwrap_or_default() / 4),
+            lease_ttl_max: options.max_lease_ttl,
         }
     }
 }
@@ -264,7 +294,10 @@ fn setup(options: &Options, planner: &Planner) -> Result<Setup, String> {
     let current = std::env::current_exe().map_err(|error| error.to_string())?;
     let server = options.binary.clone();
     let server = server.unwrap_or_else(|| current.with_file_name("quorate"));
-    let restore_tool = current.with_file_name("quorateutl");
+    let restore_tool = match server.ends_with("etcd") {
+        true => server.with_file_name("etcdutl"),
+        false => current.with_file_name("quorateutl"),
+    };
     require_binary(&server)?;
     if planner.kinds().any(|kind| kind == Kind::Restore) {
         require_binary(&restore_tool)?;
@@ -287,6 +320,7 @@ fn setup(options: &Options, planner: &Planner) -> Result<Setup, String> {
         has_auth: options.auth,
         has_tls: options.tls || options.client_cert,
         has_client_cert: options.client_cert,
+        first_port: options.port,
         policy: Policy {
             deny: options.deny.clone(),
             allow: options.allow.clone(),

@@ -67,6 +67,13 @@ impl State {
         lock(&self.trace)
     }
 
+    /// Returns a copy of the trace that ends now.
+    pub(crate) fn snapshot(&self) -> Trace {
+        let mut trace = self.trace().clone();
+        trace.finish(self.now());
+        trace
+    }
+
     pub(crate) fn block(self: &Arc<Self>, block: Block) -> Blocking {
         self.blocks.send_modify(|blocks| blocks.push(block));
         Blocking(self.clone(), block)

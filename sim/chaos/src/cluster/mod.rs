@@ -81,18 +81,26 @@ impl Cluster {
         let password = format!("{:032x}", rand::random::<u128>());
         let (mut members, mut clients) = (Vec::new(), Vec::new());
         for (index, port) in ports.into_iter().enumerate() {
-            let url = |role| format!("unix://{}", socket(directory, index, role).display());
+            let url = format!("unix://{}", socket(directory, index, "client").display());
             let mut member = Member::new(server, directory, &format!("m{}", index + 1))
                 .detached()
                 .with_args(&FLAGS)
                 // Only m1 campaigns early, because a split vote would double the startup time.
                 .with_args(&[format!("--initial-election-tick-advance={}", index == 0)])
-                .with_flag("--listen-peer-urls", url("peer"))
-                .with_flag("--listen-client-urls", url("client"));
+                // etcd ignores the path of a peer URL, and binds the host in its working directory.
+                .with_flag("--listen-peer-urls", format!("unix://m{}.peer", index + 1))
+                .with_flag("--listen-client-urls", &url);
+            let wrapper = [
+                "/bin/sh",
+                "-c",
+                r#"cd "$0" && exec "$@""#,
+                &directory.to_string_lossy(),
+            ];
+            member.wrapper = wrapper.map(String::from).into();
             member.peer_url = peer_urls[index].clone();
             member.client_url = client_urls[index].clone();
             members.push(member);
-            clients.push(Arc::new(client(&url("client"), &password)?));
+            clients.push(Arc::new(client(&url, &password)?));
             let (socket, urls) = (socket(directory, index, "peer"), peer_urls.clone());
             tokio::spawn(peers::serve(state.clone(), port, index, socket, urls));
         }
@@ -388,6 +396,10 @@ impl Cluster {
 pub(crate) fn require_binary(path: &Path) -> Result<(), String> {
     match path.is_file() {
         true => Ok(()),
+        false if path.ends_with("etcd") || path.ends_with("etcdutl") => Err(format!(
+            "cannot find {}: install it from an etcd release",
+            path.display()
+        )),
         false => Err(format!(
             "cannot find {}: install quorate and quorateutl next to quorate-sim, or build them \
              with `cargo build --release`",

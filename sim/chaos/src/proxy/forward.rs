@@ -120,9 +120,16 @@ impl Upstream {
 
 impl ClientSide {
     async fn unary(self, request: Request<Incoming>) -> Result<Response<Body>, Error> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let body = Limited::new(body, MESSAGE_BYTES_MAX).collect().await?;
-        let request = Request::from_parts(head, body.to_bytes());
+        let mut body = body.to_bytes();
+        if let Some(ttl) = self.0.upstream.injector.plan.lease_ttl_max
+            && let Some(shortened) = self.0.codec.shorten_lease(&body, ttl)
+        {
+            head.headers.remove(http::header::CONTENT_LENGTH);
+            body = shortened;
+        }
+        let request = Request::from_parts(head, body);
         let response = match self.0.codec.method {
             // A write that has left the client can commit after the client has given up.
             Method::Put | Method::Delete | Method::Txn => {

@@ -4,13 +4,14 @@
 mod forward;
 mod wire;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use quorate_net::tls::ServerTls;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 use tokio::net::{TcpStream, UnixStream};
 
 use self::forward::Upstream;
@@ -40,6 +41,21 @@ pub(crate) async fn serve(
                 tokio::spawn(connection(injector.clone(), client, member, tls.clone()));
             }
         }
+    }
+}
+
+/// Forwards the connections on `port` to a member's `socket`, without recording or delaying them.
+pub(crate) async fn serve_direct(mut port: Port, socket: PathBuf, tls: Option<ServerTls>) {
+    loop {
+        let (mut client, socket, tls) = (port.accept().await, socket.clone(), tls.clone());
+        tokio::spawn(async move {
+            let mut member = UnixStream::connect(socket).await.ok()?;
+            let Some(tls) = tls else {
+                return copy_bidirectional(&mut client, &mut member).await.ok();
+            };
+            let mut client = tls.accept(client, None).await.ok()?.stream;
+            copy_bidirectional(&mut client, &mut member).await.ok()
+        });
     }
 }
 

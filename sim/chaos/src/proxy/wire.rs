@@ -1,8 +1,9 @@
 //! Splits HTTP bodies into messages and decodes them, for gRPC and for the JSON gateway. The proxy
-//! always forwards the original bytes.
+//! forwards the original bytes, except for lease grants under `--max-lease-ttl`.
 
 use std::io::Read as _;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -37,6 +38,8 @@ pub(super) enum Method {
     KeepAlive,
     Lock,
     Campaign,
+    /// An unlock or a resignation. Their responses have the same fields.
+    Release,
     Login,
     /// Another method whose response is a stream.
     OtherStream,
@@ -71,6 +74,7 @@ impl Codec {
             "leasekeepalive" | "keepalive" => Method::KeepAlive,
             "lock" => Method::Lock,
             "campaign" => Method::Campaign,
+            "unlock" | "resign" => Method::Release,
             "authenticate" => Method::Login,
             "observe" | "snapshot" | "serverreflectioninfo" => Method::OtherStream,
             _ => Method::Other,
@@ -149,9 +153,27 @@ impl Codec {
                 Request::Lock(request.name, request.lease)
             }
             Method::Login => Request::Login,
-            Method::Other | Method::OtherStream => self.other(),
+            Method::Release | Method::Other | Method::OtherStream => self.other(),
         };
         Some(Sent::Request(request))
+    }
+
+    /// If `bytes` requests a lease for longer than `ttl`, returns the request for `ttl` instead.
+    pub(super) fn shorten_lease(&self, bytes: &[u8], ttl: Duration) -> Option<Bytes> {
+        if self.method != Method::LeaseGrant {
+            return None;
+        }
+        let grant: pb::LeaseGrantRequest = self.decode("etcdserverpb.LeaseGrantRequest", bytes)?;
+        let (id, ttl) = (grant.id, ttl.as_secs().max(1) as i64);
+        if grant.ttl <= ttl {
+            return None;
+        }
+        if !self.is_grpc {
+            return Some(format!(r#"{{"ID": "{id}", "TTL": {ttl}}}"#).into());
+        }
+        let message = pb::LeaseGrantRequest { id, ttl }.encode_to_vec();
+        let length = (message.len() as u32).to_be_bytes();
+        Some([&[0][..], &length, &message].concat().into())
     }
 
     /// Returns the request that stands for a message which is not decoded.
@@ -195,7 +217,11 @@ impl Codec {
             Method::Range => {
                 let response = decode!(etcdserverpb, RangeResponse);
                 let text = summary::range_response(&response);
-                Reply::ok(response.header?.revision, text)
+                let last = response.kvs.last().filter(|_| response.more);
+                Reply {
+                    truncated_at: last.map(|kv| Bytes::copy_from_slice(&kv.key)),
+                    ..Reply::ok(response.header?.revision, text)
+                }
             }
             Method::Put => Reply {
                 wrote: true,
@@ -230,6 +256,7 @@ impl Codec {
                 ttl => Reply::ok(0, format!("renewed, TTL {ttl} s")),
             },
             Method::Lock => reply(&decode!(v3lockpb, LockResponse).header, "acquired"),
+            Method::Release => reply(&decode!(v3lockpb, UnlockResponse).header, "released"),
             Method::Campaign => reply(&decode!(v3electionpb, CampaignResponse).header, "elected"),
             _ => return None,
         }))

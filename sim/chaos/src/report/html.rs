@@ -18,6 +18,7 @@ use crate::verdict::Severity;
 
 /// Connections and watches share this many lanes each, so that the diagram stays readable.
 const LANES_MAX: usize = 12;
+const OUTPUT_LINES_MAX: usize = 200;
 
 /// The events of a run in any order. Each is flagged if it is evidence.
 #[derive(Default)]
@@ -41,10 +42,10 @@ pub(super) fn write(report: &Report, path: &Path, scenario: String) -> io::Resul
             it.verdict.fix(),
         ),
         None => (
-            format!("The command failed ({})", outcome.exit),
-            "The command exits with status 0",
+            format!("The run failed ({})", outcome.exit),
+            "Every command exits with status 0",
             last_lines(&outcome.output).join("\n"),
-            "See output.log next to this report.",
+            "See the program's output below.",
         ),
     };
     let (at, calls) = finding.map_or((outcome.trace.end, &[][..]), |it| (it.at, &it.calls));
@@ -81,7 +82,7 @@ pub(super) fn write(report: &Report, path: &Path, scenario: String) -> io::Resul
         moments,
         members: Vec::new(),
     };
-    let planned = report.plan.faults.iter().map(|it| format!("{it}\n"));
+    let planned = report.due_faults().map(|it| format!("{it}\n"));
     let page = HtmlReport {
         title: &format!("chaos, seed {}", report.plan.seed),
         command: &report.reproduce,
@@ -90,7 +91,14 @@ pub(super) fn write(report: &Report, path: &Path, scenario: String) -> io::Resul
         failure: Some(&failure),
         findings: analysis(report, scenario),
     };
-    page::write_with_evidence(path, &page, &headline, evidence)
+    let mut lines: Vec<_> = outcome.output.lines().collect();
+    if lines.len() > OUTPUT_LINES_MAX {
+        lines.splice(
+            ..lines.len() - OUTPUT_LINES_MAX,
+            ["(see output.log for earlier lines)"],
+        );
+    }
+    page::write_with_output(path, &page, &headline, evidence, &lines.join("\n"))
 }
 
 fn analysis(report: &Report, scenario: String) -> Findings<'static> {

@@ -14,6 +14,10 @@ impl Report {
             let faults = self.needed_faults();
             faults.iter().map(ToString::to_string).collect::<Vec<_>>()
         });
+        let exercised = outcome
+            .exercised
+            .iter()
+            .filter(|(_, is_exercised)| *is_exercised);
         json!({
             "seed": self.plan.seed,
             "result": if outcome.has_failed() { "fail" } else { "pass" },
@@ -28,6 +32,8 @@ impl Report {
             "truncated": outcome.trace.truncated.is_some(),
             "findings": findings(&outcome.findings),
             "faults": faults(&outcome.trace),
+            "exercised": exercised.map(|(it, _)| it.id()).collect::<Vec<_>>(),
+            "restarts": outcome.restarts,
             "needs": needs,
             "report": self.page.as_ref().map(|path| path.to_string_lossy()),
             "reproduce": self.reproduce,

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use quorate_sim::scenario::chaos;
 
-pub(crate) use self::seed::{Report, no_requests};
+pub(crate) use self::seed::{Report, no_requests, not_ready};
 pub(crate) use self::summary::Summary;
 
 impl Report {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use quorate_sim::scenario::chaos::Fault;
+use quorate_sim::scenario::chaos::{Fault, Trigger};
 
 use crate::command::Exit;
 use crate::outcome::{Failure, Outcome};
@@ -51,6 +51,17 @@ impl Report {
         needed
             .map(|index| self.plan.faults[index].clone())
             .collect()
+    }
+
+    /// Returns the first planned fault, and the others whose time came before the run ended.
+    pub(super) fn due_faults(&self) -> impl Iterator<Item = &Fault> {
+        let start = |fault: &Fault| match fault.trigger {
+            Trigger::At(time) => time,
+            _ => fault.since,
+        };
+        let mut faults = self.plan.faults.iter();
+        let first = faults.next().into_iter();
+        first.chain(faults.filter(move |it| start(it) <= self.outcome.trace.end))
     }
 
     /// Returns a label and a description of the faults behind the result.
@@ -109,6 +120,10 @@ impl Report {
         if !self.outcome.exit.is_success() {
             lines.extend(last_lines(&self.outcome.output));
         }
+        if self.outcome.restarts > 0 {
+            let times = count(self.outcome.restarts, "time");
+            lines.push(format!("The command was restarted {times}."));
+        }
         if let Some(time) = trace.truncated {
             lines.push(format!(
                 "The verdicts cover only the first {time:.0?}: the trace is full."
@@ -120,7 +135,7 @@ impl Report {
             let errors = findings.iter().filter(|it| it.severity == Severity::Error);
             lines.extend(errors.map(|it| format!("Fix: {}", it.verdict.fix())));
         } else if trace.faults.is_empty() {
-            let waiting = self.plan.faults.iter().take(LISTED_FAULTS_MAX);
+            let waiting = self.due_faults().take(LISTED_FAULTS_MAX);
             lines.extend(waiting.map(|it| format!("Not reached: {it}.")));
         } else {
             let failed = trace.faults.iter().filter(|it| it.error.is_some());
@@ -154,10 +169,19 @@ pub(crate) fn no_requests(outcome: &Outcome) -> String {
         0 => "Make it connect to the URLs in $ETCD_ENDPOINTS, or pass {endpoints} as an argument.",
         _ => "It did connect, so check that it uses TLS exactly if you pass --tls.",
     };
-    let lines = last_lines(&outcome.output).into_iter();
-    let output: String = lines.map(|it| format!("\n  {}", printable(&it))).collect();
-    let exit = outcome.exit;
+    let (exit, output) = (outcome.exit, quoted_output(outcome));
     format!("the command sent no request to the cluster ({exit}). {advice}{output}")
+}
+
+/// Explains a run in which the readiness probe never succeeded.
+pub(crate) fn not_ready(outcome: &Outcome) -> String {
+    let (exit, output) = (outcome.exit, quoted_output(outcome));
+    format!("the command never became ready ({exit}). Check --ready, or raise --timeout.{output}")
+}
+
+fn quoted_output(outcome: &Outcome) -> String {
+    let lines = last_lines(&outcome.output).into_iter();
+    lines.map(|it| format!("\n  {}", printable(&it))).collect()
 }
 
 pub(super) fn count(number: usize, noun: &str) -> String {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::seed::{Report, count, printable};
+use crate::verdict::Verdict;
 
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
@@ -15,6 +16,8 @@ pub(crate) struct Summary {
     skipped: usize,
     /// The number of injected faults of each kind.
     faults: BTreeMap<&'static str, usize>,
+    /// The number of seeds that exercised each verdict. Ignored verdicts are absent.
+    exercised: BTreeMap<Verdict, usize>,
     /// The JUnit test case of each seed.
     cases: BTreeMap<u64, String>,
 }
@@ -24,6 +27,9 @@ impl Summary {
         let (outcome, seed) = (&report.outcome, report.plan.seed);
         for injection in outcome.trace.injected() {
             *self.faults.entry(injection.fault.kind.name()).or_default() += 1;
+        }
+        for &(verdict, is_exercised) in &outcome.exercised {
+            *self.exercised.entry(verdict).or_default() += usize::from(is_exercised);
         }
         let text = escape(&report.text());
         let body = if outcome.has_failed() {
@@ -62,16 +68,35 @@ impl Summary {
             false => "No fault was injected, so no failure handling was tested.".to_owned(),
         };
         let (total, passed) = (count(seeds, "seed"), seeds - failed);
-        format!("{total}: {passed} passed{warned}, {failed} failed.\n{faults}")
+        let coverage = self.coverage();
+        format!("{total}: {passed} passed{warned}, {failed} failed.\n{faults}\n{coverage}")
+    }
+
+    /// Lists the verdicts that the seeds exercised, and how to exercise the others.
+    fn coverage(&self) -> String {
+        let (mut tested, mut untested) = (Vec::new(), String::new());
+        for (verdict, &seeds) in &self.exercised {
+            let id = verdict.id();
+            match seeds {
+                0 => untested += &format!("\nNot tested: {id}. {}", verdict.how_to_exercise()),
+                _ => tested.push(format!("{id} ({})", count(seeds, "seed"))),
+            }
+        }
+        match tested.is_empty() {
+            true => format!("Tested: no verdict.{untested}"),
+            false => format!("Tested: {}.{untested}", tested.join(", ")),
+        }
     }
 
     pub(crate) fn json(&self) -> Value {
+        let exercised = self.exercised.iter().map(|(it, seeds)| (it.id(), *seeds));
         json!({"summary": {
             "seeds": self.cases.len(),
             "failed": self.failed,
             "warned": self.warned,
             "without_faults": self.skipped,
             "faults": self.faults,
+            "exercised": Value::from_iter(exercised),
         }})
     }
 

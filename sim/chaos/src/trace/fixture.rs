@@ -55,6 +55,7 @@ impl Run {
             connection: Some(member),
             began: self.now,
             ended: Some(self.now + ms(duration_ms)),
+            revoked: None,
             error: None,
         });
     }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_sim::scenario::chaos::{Fault, Kind};
 
-pub(crate) use self::request::{Keys, Request};
+pub(crate) use self::request::{Keys, Request, directory};
 
 /// The size at which a trace stops growing. It holds about 400,000 small requests.
 const BYTES_MAX: usize = 256 << 20;
@@ -88,6 +88,8 @@ pub(crate) struct Reply {
     pub(crate) wrote: bool,
     /// Whether a transaction took its `else` branch.
     pub(crate) compare_failed: bool,
+    /// The last key of a range response that its limit cut short.
+    pub(crate) truncated_at: Option<Bytes>,
     /// The ID of a newly granted lease.
     pub(crate) lease: Option<i64>,
     pub(crate) text: String,
@@ -130,6 +132,8 @@ pub(crate) struct Injection {
     pub(crate) connection: Option<usize>,
     pub(crate) began: Time,
     pub(crate) ended: Option<Time>,
+    /// The lease that the fault revoked before its TTL had passed.
+    pub(crate) revoked: Option<i64>,
     /// The reason that the fault could not take effect.
     pub(crate) error: Option<String>,
 }
@@ -205,6 +209,19 @@ impl Trace {
         calls.any(|call| call.request == Request::LeaseRevoke(lease))
     }
 
+    /// Returns whether a fault revoked `lease`. A client cannot infer that from its own clock.
+    pub(crate) fn is_revoked_by_fault(&self, lease: i64) -> bool {
+        self.faults.iter().any(|it| it.revoked == Some(lease))
+    }
+
+    /// Returns those of `calls` that were sent after the previous one had ended. Requests that are
+    /// in flight together are one attempt, because the client has not seen any of them fail.
+    pub(crate) fn attempts(&self, calls: &[usize]) -> Vec<&Call> {
+        let mut attempts: Vec<_> = calls.iter().map(|index| &self.calls[*index]).collect();
+        attempts.dedup_by(|next, previous| !next.follows(previous));
+        attempts
+    }
+
     /// Returns the lease that the client was granted last.
     pub(crate) fn last_lease(&self) -> Option<i64> {
         self.calls
@@ -250,6 +267,16 @@ impl Call {
     /// Returns whether the call has ended without a successful response.
     pub(crate) fn has_failed(&self) -> bool {
         self.ended.is_some() && self.success().is_none()
+    }
+
+    /// Returns whether the call was sent after `earlier` had ended.
+    pub(crate) fn follows(&self, earlier: &Self) -> bool {
+        earlier.ended.is_some_and(|ended| ended <= self.sent)
+    }
+
+    /// Returns whether the request committed without the client being told.
+    pub(crate) fn is_unacknowledged(&self) -> bool {
+        self.committed().is_some() && self.has_failed()
     }
 
     /// Returns the revision that the request created, whether or not the client was told.
@@ -300,6 +327,9 @@ impl fmt::Display for Injection {
         write!(f, "{}", self.fault)?;
         if self.fault.kind.targets_member() {
             write!(f, " (m{})", self.member + 1)?;
+        }
+        if self.fault.kind == Kind::LeaseExpiry && self.revoked.is_some() {
+            write!(f, " (revoked, because the TTL is long)")?;
         }
         match &self.error {
             Some(error) => write!(f, ", not injected: {error}"),

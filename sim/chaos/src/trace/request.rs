@@ -33,14 +33,35 @@ pub(crate) struct Keys<'a>(pub(crate) &'a [u8], pub(crate) &'a [u8]);
 impl Request {
     /// Returns the keys that the request reads, in either branch of a transaction.
     pub(crate) fn reads(&self) -> Vec<Keys<'_>> {
+        let ranges = self.ranges().into_iter();
+        ranges.map(|it| Keys(&it.key, &it.range_end)).collect()
+    }
+
+    /// Returns the range requests, in either branch of a transaction.
+    pub(crate) fn ranges(&self) -> Vec<&pb::RangeRequest> {
         if let Self::Range(range) = self {
-            return vec![Keys(&range.key, &range.range_end)];
+            return vec![range];
         }
         let ranges = self.operations().into_iter().filter_map(|it| match it {
-            Operation::RequestRange(range) => Some(Keys(&range.key, &range.range_end)),
+            Operation::RequestRange(range) => Some(range),
             _ => None,
         });
         ranges.collect()
+    }
+
+    /// Returns whether the response holds a value that the request itself then overwrites.
+    pub(crate) fn is_swap(&self) -> bool {
+        let mut read = Vec::new();
+        for operation in self.operations() {
+            match operation {
+                Operation::RequestRange(it) => read.push(Keys(&it.key, &it.range_end)),
+                Operation::RequestPut(put) if read.iter().any(|it| it.contains(&put.key)) => {
+                    return true;
+                }
+                _ => {}
+            }
+        }
+        self.puts().iter().any(|put| put.prev_kv)
     }
 
     /// Returns the puts of the request, in either branch of a transaction.
@@ -183,4 +204,10 @@ impl fmt::Display for Request {
             Self::Other(path) => f.write_str(path),
         }
     }
+}
+
+/// Returns the key up to and including its last slash.
+pub(crate) fn directory(key: &[u8]) -> &[u8] {
+    let slash = key.iter().rposition(|byte| *byte == b'/');
+    &key[..slash.map_or(0, |position| position + 1)]
 }

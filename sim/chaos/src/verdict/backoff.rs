@@ -1,4 +1,8 @@
 //! Retries without backoff.
+//!
+//! An error needs a long series of identical requests, each sent right after the previous one
+//! failed. Different requests may be a batch that retries nothing, overlapping ones come from
+//! several callers, and a short series may be a bounded retry. Those are warnings.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,6 +37,11 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
     requests.collect()
 }
 
+pub(super) fn is_exercised(trace: &Trace) -> bool {
+    let is_rejected = |it: &Call| it.error().is_some() && !matches!(it.request, Request::Other(_));
+    !trace.faults.is_empty() && trace.calls.iter().any(is_rejected)
+}
+
 /// Checks calls that have the same keys and failed with the same error.
 fn requests(trace: &Trace, indexes: &[usize]) -> Option<Finding> {
     let calls: Vec<&Call> = indexes.iter().map(|it| &trace.calls[*it]).collect();
@@ -43,10 +52,16 @@ fn requests(trace: &Trace, indexes: &[usize]) -> Option<Finding> {
     let waits = calls
         .windows(2)
         .map(|it| it[1].sent.checked_sub(it[0].ended?));
-    let waits: Option<Vec<_>> = waits.collect();
+    let waits: Vec<_> = waits.collect();
     let immediate = waits.iter().flatten().filter(|wait| **wait < IMMEDIATE);
-    let is_proven = immediate.count() * 10 >= calls.len() * 7;
-    if !is_proven && calls.len() < FAILURES_MAX {
+    let is_tight = immediate.count() * 10 >= calls.len() * 7;
+    let is_proven = is_tight
+        && calls.len() >= FAILURES_MAX
+        && waits.iter().all(Option::is_some)
+        && calls
+            .iter()
+            .all(|it| it.request.fingerprint() == calls[0].request.fingerprint());
+    if !is_tight && calls.len() < FAILURES_MAX {
         return None;
     }
     let message = format!(
@@ -96,11 +111,19 @@ mod tests {
             let mut run = Run::new();
             run.fault(Kind::NoSpace, 0, 5000);
             for attempt in 0..300 {
-                let request = put("k", &attempt.to_string());
+                let request = put("k", "v");
                 run.at(attempt * interval_ms).fail(request, "no space");
             }
             let severity = check(&run.finish()).first().map(|it| it.severity);
             assert_eq!(severity, expected, "{interval_ms}");
         }
+    }
+
+    #[test]
+    fn a_batch_of_different_writes_only_warns() {
+        let mut run = Run::new();
+        run.fault(Kind::NoSpace, 0, 5000);
+        (0..300).for_each(|it| run.at(it).fail(put("k", &it.to_string()), "no space"));
+        assert_eq!(check(&run.finish())[0].severity, Warning);
     }
 }

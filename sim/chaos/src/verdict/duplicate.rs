@@ -2,6 +2,14 @@
 //!
 //! Repeating a plain put is harmless, and so is repeating a transaction that can recognize its own
 //! earlier success. Neither is reported.
+//!
+//! An error needs two commits of one operation. The second request must follow the failure of the
+//! first, and carry the same value although the client's values are otherwise unique, so that the
+//! value identifies the operation. The second commit must also have a visible effect: a swap
+//! returns its own value instead of the old one, or a collection gains a second copy.
+//!
+//! A compare-and-swap that is sent twice commits once. The second may come from a rival that read
+//! the same state, or from a client that verifies the result, so it is only a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,12 +20,16 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_sim::record::summary::truncate;
 
 use super::finding::{Finding, Verdict};
-use crate::trace::{Call, Keys, Request, Revision, Trace};
+use crate::trace::{Call, Change, Keys, Request, Revision, Trace, directory};
 
 /// The number of items that must be unique before a repeated item counts as a duplicate.
-const UNIQUE_ITEMS_MIN: usize = 3;
+const UNIQUE_ITEMS_MIN: usize = 4;
 /// An item that is added again after this long is not a retry.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// The number of fields of an item that are compared. This bounds the cost of large values.
+const FIELDS_MAX: usize = 64;
+/// The number of later items that are compared by field. More would often match by chance.
+const SIMILAR_ITEMS_MAX: usize = 16;
 
 pub(super) fn check(trace: &Trace) -> Vec<Finding> {
     let mut identical: BTreeMap<Vec<u8>, Vec<usize>> = BTreeMap::new();
@@ -27,8 +39,18 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
             identical.entry(fingerprint).or_default().push(index);
         }
     }
-    let resent = identical.values().filter_map(|calls| resent(trace, calls));
-    resent.chain(repeated_items(trace, &identical)).collect()
+    let mut findings = repeated_items(trace);
+    for calls in identical.values() {
+        let lost = calls
+            .iter()
+            .filter(|it| trace.calls[**it].is_unacknowledged());
+        findings.extend(lost.filter_map(|first| resent(trace, calls, *first)));
+    }
+    findings
+}
+
+pub(super) fn is_exercised(trace: &Trace) -> bool {
+    trace.calls.iter().any(Call::is_unacknowledged)
 }
 
 /// Returns whether the request creates a key only if it is absent, which makes it idempotent.
@@ -49,23 +71,26 @@ pub(super) fn creates_if_absent(request: &Request, key: &[u8]) -> bool {
     request.compares().iter().any(requires_absence)
 }
 
-/// Checks a sequence of identical writes.
-fn resent(trace: &Trace, calls: &[usize]) -> Option<Finding> {
-    let call = |index: &usize| &trace.calls[*index];
+/// Checks whether one of the identical writes `calls` repeats `first`, whose response was lost.
+fn resent(trace: &Trace, calls: &[usize], first: usize) -> Option<Finding> {
+    let original = &trace.calls[first];
+    let acknowledged = || {
+        calls
+            .iter()
+            .filter(|it| trace.calls[**it].success().is_some())
+    };
+    let last = *acknowledged().find(|it| **it > first && trace.calls[**it].follows(original))?;
     // A request that is also repeated after a response is routine, such as a heartbeat.
-    let (&last, earlier) = calls.split_last()?;
-    if earlier.iter().any(|it| call(it).success().is_some()) {
-        return None;
-    }
-    let (first, committed) = (earlier.iter()).find_map(|it| Some((*it, call(it).committed()?)))?;
-    let (original, retry) = (call(&first), call(&last));
+    let is_routine = acknowledged().count() > 1;
+    let (retry, committed) = (&trace.calls[last], original.committed()?);
     let (request, reply) = (&retry.request, retry.success()?);
-    if original.ended.is_none_or(|ended| reply.at < ended) {
-        return None;
-    }
     let (is_proven, consequence) = match retry.committed() {
-        Some(again) if returns_old_state(request) => {
-            (true, format!("it was applied again at revision {again}"))
+        Some(again) if request.is_swap() => {
+            let is_proven = !is_routine && has_unique_values(trace, request);
+            (
+                is_proven,
+                format!("it was applied again at revision {again}"),
+            )
         }
         Some(again) => {
             let overwritten = change_between(trace, request, committed, again)?;
@@ -76,23 +101,33 @@ fn resent(trace: &Trace, calls: &[usize]) -> Option<Finding> {
             && defeats_own_guard(request)
             && !can_recognize_itself(request) =>
         {
-            let text = "the client was told that its comparison failed";
-            (!may_be_verified(trace, last), text.to_owned())
+            (false, "its comparison failed".to_owned())
         }
         None => return None,
     };
     let message = format!(
-        "`{request}` committed at revision {committed}, but the response was lost. The client sent \
-         it again, and {consequence}"
+        "`{request}` committed at revision {committed}, but the response was lost. The same \
+         request was sent again, and {consequence}"
     );
     Some(Verdict::DuplicateWrite.found(is_proven, reply.at, &[first, last], message))
 }
 
-/// Returns whether the response depends on the state that the request itself overwrites.
-fn returns_old_state(request: &Request) -> bool {
-    let writes = request.writes();
-    let is_written = |read: &Keys<'_>| writes.iter().any(|write| write.overlaps(*read));
-    request.puts().iter().any(|put| put.prev_kv) || request.reads().iter().any(is_written)
+/// Returns whether the acknowledged puts to one of the request's keys never repeat a value.
+fn has_unique_values(trace: &Trace, request: &Request) -> bool {
+    request.puts().iter().any(|put| {
+        let calls = trace
+            .calls
+            .iter()
+            .filter(|it| it.success().is_some_and(|reply| reply.wrote));
+        let puts = calls.flat_map(|it| it.request.puts());
+        are_unique(puts.filter(|it| it.key == put.key).map(|it| &*it.value))
+    })
+}
+
+/// Returns whether `values` are all different, and are enough to show that this is no accident.
+fn are_unique<'a>(mut values: impl Iterator<Item = &'a [u8]>) -> bool {
+    let mut seen = BTreeSet::new();
+    values.all(|value| seen.insert(value)) && seen.len() >= UNIQUE_ITEMS_MIN
 }
 
 /// Returns a revision strictly between `first` and `last` that changed a key that `request` writes.
@@ -139,72 +174,113 @@ fn can_recognize_itself(request: &Request) -> bool {
     has_marker || only_deletes || !txn.failure.is_empty()
 }
 
-/// Returns whether the client could still find out that its write had committed: the value is more
-/// than a number, so it may identify the operation, and the client reads the key again.
-fn may_be_verified(trace: &Trace, index: usize) -> bool {
-    let is_number = |value: &[u8]| value.iter().all(u8::is_ascii_digit);
-    let puts = trace.calls[index].request.puts();
-    let mut identifying = puts.iter().filter(|put| !is_number(&put.value));
-    identifying.any(|put| {
-        let reads_key = |it: &Call| it.request.reads().iter().any(|it| it.contains(&put.key));
-        let later = &trace.calls[index + 1..];
-        later.is_empty() || later.iter().any(reads_key)
-    })
+/// An addition to a collection: a piece of a value that grows, or a new key in a directory.
+struct Item<'t> {
+    revision: Revision,
+    change: &'t Change,
+    text: &'t [u8],
+    /// The index of the call that added the item.
+    call: usize,
 }
 
-/// Finds an item that was added to a list or a queue twice, by different requests. A list is a
-/// value that grows, and a queue is a directory of keys.
-fn repeated_items(trace: &Trace, identical: &BTreeMap<Vec<u8>, Vec<usize>>) -> Vec<Finding> {
-    let (mut writers, mut acknowledged) = (BTreeMap::new(), BTreeSet::new());
-    for calls in identical.values() {
-        let has_succeeded = calls.iter().any(|it| trace.calls[*it].success().is_some());
-        for &index in calls {
-            let revision = trace.calls[index].committed();
-            writers.extend(revision.map(|revision| (revision, index)));
-            acknowledged.extend(revision.filter(|_| has_succeeded));
-        }
-    }
-    let is_acknowledged = |revision: &Revision| acknowledged.contains(revision);
+/// Finds the items that were added again after a lost response.
+fn repeated_items(trace: &Trace) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (collection, items) in collections(trace) {
-        let repeated = items.iter().filter(|(_, revisions)| revisions.len() > 1);
-        let repeated: Vec<_> = repeated.collect();
-        let is_routine = |revisions: &[Revision]| {
-            let time = |position: usize| trace.history[&revisions[position]].at;
-            revisions.iter().filter(|it| is_acknowledged(it)).count() > 1
-                || time(1) > time(0) + RETRY_DELAY_MAX
-        };
-        if items.len() - repeated.len() < UNIQUE_ITEMS_MIN
-            || repeated.iter().any(|(_, revisions)| is_routine(revisions))
-        {
-            continue;
-        }
-        findings.extend(repeated.iter().map(|(item, revisions)| {
-            let (first, second) = (revisions[0], revisions[1]);
-            let calls = [first, second].map(|it| writers.get(&it).copied());
-            let calls: Vec<_> = calls.into_iter().flatten().collect();
-            let message = format!(
-                "the client added \"{}\" to {} at revision {first} and again at revision {second}, \
-                 because a response was lost",
-                truncate(item),
-                Keys(collection, &[])
-            );
-            Verdict::DuplicateWrite.found(true, trace.history[&second].at, &calls, message)
-        }));
+        let (lost, acknowledged): (Vec<_>, Vec<_>) = items
+            .iter()
+            .partition(|it| trace.calls[it.call].success().is_none());
+        let check = |first: &&Item<'_>| repeated_item(trace, collection, first, &acknowledged);
+        findings.extend(lost.iter().filter_map(check));
     }
     findings
 }
 
-type Items<'t> = BTreeMap<&'t [u8], Vec<Revision>>;
+/// Checks whether one of the `acknowledged` items repeats `first`, whose response was lost.
+fn repeated_item(
+    trace: &Trace,
+    collection: &[u8],
+    first: &Item<'_>,
+    acknowledged: &[&Item<'_>],
+) -> Option<Finding> {
+    let original = &trace.calls[first.call];
+    // A client that completes the same request later has not added a new item for it.
+    let completes =
+        |it: &Call| it.success().is_some_and(|it| it.wrote) && it.request == original.request;
+    if trace.calls[first.call..].iter().any(completes) {
+        return None;
+    }
+    let mut retries = acknowledged.iter().filter(|it| {
+        let call = &trace.calls[it.call];
+        it.revision > first.revision
+            && it.change.lease == first.change.lease
+            && call.follows(original)
+            && call.sent <= original.sent + RETRY_DELAY_MAX
+    });
+    let texts = || acknowledged.iter().map(|it| it.text);
+    let second = match texts().filter(|text| *text == first.text).count() {
+        0 => {
+            // A retry can have a new timestamp, but keeps the field that identifies the item.
+            let identifies = |(position, id): &(usize, &[u8])| {
+                let values = Vec::from_iter(texts().filter_map(|text| fields(text).nth(*position)));
+                let distinct = BTreeSet::from_iter(&values).len();
+                distinct >= UNIQUE_ITEMS_MIN.max(values.len() * 3 / 4)
+                    && values.iter().filter(|it| *it == id).count() == 1
+            };
+            let ids: Vec<_> = fields(first.text).enumerate().filter(identifies).collect();
+            retries.take(SIMILAR_ITEMS_MAX).find(|it| {
+                ids.iter()
+                    .any(|(at, id)| fields(it.text).nth(*at) == Some(*id))
+            })?
+        }
+        1 => retries.find(|it| it.text == first.text)?,
+        // The client also repeats this item when no response is lost.
+        _ => return None,
+    };
+    let is_deleted = |item: &Item<'_>| {
+        let mut changes = trace
+            .history
+            .range(item.revision..)
+            .flat_map(|it| &it.1.changes);
+        changes.any(|it| it.key == item.change.key && it.value.is_none())
+    };
+    // A client may clean up one of the copies, or leave that to a lease.
+    let may_be_repaired = is_deleted(first) != is_deleted(second) || first.change.lease != 0;
+    let is_proven = first.text == second.text && are_unique(texts()) && !may_be_repaired;
+    let again = match first.text == second.text {
+        true => "again".to_owned(),
+        false => format!("the similar \"{}\"", truncate(second.text)),
+    };
+    let message = format!(
+        "the client added \"{}\" to {} at revision {} and {again} at revision {}, because a \
+         response was lost",
+        truncate(first.text),
+        Keys(collection, &[]),
+        first.revision,
+        second.revision
+    );
+    let at = trace.history[&second.revision].at;
+    Some(Verdict::DuplicateWrite.found(is_proven, at, &[first.call, second.call], message))
+}
 
-/// Returns the items of each list and queue, with the revisions that added them.
-fn collections(trace: &Trace) -> BTreeMap<&[u8], Items<'_>> {
+/// Splits an item into its words and numbers.
+fn fields(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let fields = text.split(|byte| !byte.is_ascii_alphanumeric());
+    fields.filter(|it| !it.is_empty()).take(FIELDS_MAX)
+}
+
+/// Returns the items that the client added to each collection.
+fn collections(trace: &Trace) -> BTreeMap<&[u8], Vec<Item<'_>>> {
+    let calls = trace.calls.iter().enumerate();
+    let writers: BTreeMap<_, _> = calls
+        .filter_map(|(index, it)| Some((it.committed()?, index)))
+        .collect();
     let mut values: BTreeMap<&[u8], &Bytes> = BTreeMap::new();
     let mut seen_keys = BTreeSet::new();
-    let mut collections: BTreeMap<_, Items<'_>> = BTreeMap::new();
+    let mut collections: BTreeMap<_, Vec<_>> = BTreeMap::new();
     // After a restore, a client is right to add its items again.
     for (revision, commit) in trace.history.iter().take_while(|(it, _)| it.restores == 0) {
-        for change in commit.changes.iter().filter(|change| change.lease == 0) {
+        for change in &commit.changes {
             let Some(value) = &change.value else {
                 values.remove(&*change.key);
                 continue;
@@ -214,12 +290,15 @@ fn collections(trace: &Trace) -> BTreeMap<&[u8], Items<'_>> {
                 None if seen_keys.insert(&change.key) => Some((directory(&change.key), &**value)),
                 None => None,
             };
-            if let Some((collection, item)) = added.filter(|(_, item)| !item.is_empty()) {
-                let revisions = collections.entry(collection).or_default();
-                let revisions = revisions.entry(item).or_default();
-                if revisions.last() != Some(revision) {
-                    revisions.push(*revision);
-                }
+            if let Some((collection, text)) = added.filter(|(_, item)| !item.is_empty())
+                && let Some(&call) = writers.get(revision)
+            {
+                collections.entry(collection).or_default().push(Item {
+                    revision: *revision,
+                    change,
+                    text,
+                    call,
+                });
             }
         }
     }
@@ -233,12 +312,6 @@ fn inserted<'a>(old: &[u8], new: &'a [u8]) -> Option<&'a [u8]> {
     let item = new[common..][..length].trim_ascii();
     let item = item.strip_prefix(b",").unwrap_or(item);
     new.ends_with(&old[common..]).then_some(item)
-}
-
-/// Returns the key up to and including its last slash.
-pub(super) fn directory(key: &[u8]) -> &[u8] {
-    let slash = key.iter().rposition(|byte| *byte == b'/');
-    &key[..slash.map_or(0, |position| position + 1)]
 }
 
 #[cfg(test)]
@@ -261,14 +334,50 @@ mod tests {
     }
 
     #[test]
-    fn a_resent_compare_and_swap_is_reported_as_failed_although_it_committed() {
-        assert_eq!(severities(resend_after_commit(&cas("k", 7, "8"))), [Error]);
+    fn a_repeated_compare_and_swap_may_be_verified_or_come_from_a_rival() {
+        assert_eq!(
+            severities(resend_after_commit(&cas("k", 7, "8"))),
+            [Warning]
+        );
     }
 
     #[test]
-    fn a_value_that_may_identify_the_operation_only_warns() {
-        let run = resend_after_commit(&cas("k", 7, "8 by a"));
-        assert_eq!(severities(run), [Warning]);
+    fn a_swap_that_commits_twice_is_an_error_if_its_value_identifies_it() {
+        for (earlier, read_position, expected) in [
+            (["a", "b", "c"], 0, vec![Error]),
+            (["a", "b", "a"], 0, vec![Warning]),
+            (["a", "b", "d"], 0, vec![Warning]),
+            (["a", "b", "c"], 1, vec![]),
+        ] {
+            let swap = |value| {
+                let Request::Txn(mut txn) = cas("k", 0, value) else {
+                    unreachable!()
+                };
+                txn.compare.clear();
+                txn.success.insert(read_position, get_operation("k"));
+                Request::Txn(txn)
+            };
+            let mut run = Run::new();
+            earlier.into_iter().for_each(|it| run.call(swap(it)));
+            run.lose_response(swap("d"));
+            run.call(swap("d"));
+            assert_eq!(severities(run), expected, "{earlier:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_timestamp_does_not_hide_a_repeated_item() {
+        for (jobs, expected) in [([1, 2, 2, 3, 4], vec![Warning]), ([1, 2, 3, 4, 5], vec![])] {
+            let mut run = Run::new();
+            for (time, job) in jobs.into_iter().enumerate() {
+                let add = put(&format!("q/{time}"), &format!("job {job} at 12:0{time}"));
+                match time {
+                    1 => run.lose_response(add),
+                    _ => run.call(add),
+                }
+            }
+            assert_eq!(severities(run), expected);
+        }
     }
 
     #[test]
@@ -310,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_that_is_added_twice_is_a_duplicate_unless_items_often_repeat() {
+    fn an_item_that_is_added_twice_is_an_error_unless_other_items_repeat() {
         let queue =
             |position: usize, items: &[&str]| put(&format!("q/{position}"), items[position]);
         let list =
@@ -319,7 +428,7 @@ mod tests {
             for (items, expected) in [
                 (["a", "b", "c", "d", "e", "e", "f", "g"], vec![Error]),
                 (["a", "b", "c", "d", "e", "f", "g", "h"], vec![]),
-                (["a", "b", "c", "d", "e", "e", "f", "f"], vec![]),
+                (["a", "b", "c", "d", "e", "e", "f", "f"], vec![Warning]),
             ] {
                 let mut run = Run::new();
                 for position in 0..items.len() {
@@ -331,5 +440,15 @@ mod tests {
                 assert_eq!(severities(run), expected, "{items:?}");
             }
         }
+    }
+
+    #[test]
+    fn an_item_that_is_resent_under_its_key_is_not_added_twice() {
+        let mut run = Run::new();
+        run.lose_response(put("q/0", "a"));
+        for (position, item) in ["a", "a", "b", "c", "d"].into_iter().enumerate() {
+            run.call(put(&format!("q/{position}"), item));
+        }
+        assert_eq!(severities(run), []);
     }
 }

@@ -1,8 +1,10 @@
 //! No failover: the client stays with a faulty member although two others are healthy.
 //!
-//! This is an error only if the member itself kept reporting that it had no leader. Otherwise, a
-//! client with longer timeouts would look the same.
+//! This is always a warning. An outage lasts seconds, and a correct client with a longer timeout, a
+//! higher failure threshold or a single endpoint sends the same traffic. Requests are judged in
+//! groups, so that one part of a program that fails over does not hide another that does not.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use quorate_sim::scenario::chaos::Kind;
 
 use super::finding::{Finding, Verdict};
 use super::watch::changes_from;
-use crate::trace::{Call, Injection, Request, Time, Trace, Watch};
+use crate::trace::{Call, Injection, Request, Time, Trace, Watch, directory};
 
 /// An outage must last this long before the client is expected to leave the member.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
@@ -18,9 +20,6 @@ const OUTAGE_MIN: Duration = Duration::from_secs(2);
 const BLACKHOLE_MIN: Duration = Duration::from_secs(30);
 /// The request that triggers a fault arrives at most this long before the fault begins.
 const TRIGGER_DELAY: Duration = Duration::from_millis(2);
-/// An election in this cluster takes less than two election timeouts.
-const REJECTION_MIN: Duration = Duration::from_millis(600);
-const NO_LEADER: &str = "etcdserver: no leader";
 /// A single failed attempt is no evidence: the client may still be waiting for its timeout.
 const ATTEMPTS_MIN: usize = 2;
 
@@ -44,20 +43,22 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
         findings.extend(stayed.map(|(calls, behavior)| {
             let member = fault.member + 1;
             let message = format!("m{member} was {state} for {duration:.1?}, but {behavior}");
-            let is_proven = is_rejected_repeatedly(trace, fault.member, &outage);
-            Verdict::NoFailover.found(is_proven, outage.end, &calls, message)
+            Verdict::NoFailover.found(false, outage.end, &calls, message)
         }));
     }
     findings
 }
 
-/// Returns whether the member was the only one in use, and rejected at least three requests with
-/// "no leader" for longer than an election takes.
-fn is_rejected_repeatedly(trace: &Trace, member: usize, outage: &Range<Time>) -> bool {
-    let calls = || calls_during(trace, outage).map(|(_, call)| call);
-    let rejected: Vec<_> = calls().filter(|it| it.error() == Some(NO_LEADER)).collect();
-    calls().all(|call| call.member == member)
-        && matches!(rejected[..], [first, _, .., last] if last.sent >= first.sent + REJECTION_MIN)
+pub(super) fn is_exercised(trace: &Trace) -> bool {
+    trace.injected().any(|it| {
+        let ended = it.ended.unwrap_or(trace.end).min(trace.end);
+        let period = it.began.saturating_sub(OUTAGE_MIN)..ended;
+        matches!(
+            it.fault.kind,
+            Kind::Crash | Kind::Partition | Kind::Blackhole
+        ) && ended >= it.began + OUTAGE_MIN
+            && calls_during(trace, &period).any(|(_, call)| call.member == it.member)
+    })
 }
 
 fn calls_during<'t>(
@@ -71,13 +72,34 @@ fn calls_during<'t>(
     calls.take_while(move |(_, call)| call.sent < end)
 }
 
-/// Checks whether the client kept using the faulty member, and never used another.
+/// Checks the requests on each directory, and then all requests together.
 fn stuck_requests(
     trace: &Trace,
     fault: &Injection,
     outage: &Range<Time>,
 ) -> Option<(Vec<usize>, String)> {
-    let calls: Vec<_> = calls_during(trace, outage).collect();
+    let all: Vec<_> = calls_during(trace, outage).collect();
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for &(index, call) in &all {
+        let keys = call.request.keys();
+        groups
+            .entry(keys.first().map(|it| directory(it.0)))
+            .or_default()
+            .push((index, call));
+    }
+    groups
+        .values()
+        .chain([&all])
+        .find_map(|calls| stuck_group(trace, fault, outage, calls))
+}
+
+/// Checks whether `calls` kept going to the faulty member, and never to another.
+fn stuck_group(
+    trace: &Trace,
+    fault: &Injection,
+    outage: &Range<Time>,
+    calls: &[(usize, &Call)],
+) -> Option<(Vec<usize>, String)> {
     let on = |is_faulty: bool| {
         let calls = calls.iter();
         calls.filter(move |(_, call)| (call.member == fault.member) == is_faulty)
@@ -104,10 +126,10 @@ fn stuck_requests(
     if on(false).next().is_some() {
         return None;
     }
-    if failed.len() >= ATTEMPTS_MIN {
+    if trace.attempts(&failed).len() >= ATTEMPTS_MIN {
         let count = failed.len();
         let behavior =
-            format!("the client sent it {count} failing requests and used no other member");
+            format!("the client sent it {count} failing requests and tried them nowhere else");
         return Some((vec![failed[0], failed[count - 1]], behavior));
     }
     let hangs = |call: &Call| {
@@ -170,7 +192,7 @@ mod tests {
     use super::*;
     use crate::trace::WatchEnd;
     use crate::trace::fixture::{Run, list, put};
-    use crate::verdict::finding::Severity::{Error, Warning};
+    use crate::verdict::finding::Severity::Warning;
 
     #[test]
     fn repeated_failures_on_one_member_warn_unless_another_is_tried() {
@@ -216,18 +238,19 @@ mod tests {
     }
 
     #[test]
-    fn only_repeated_rejections_by_the_member_are_an_error() {
-        for (error, expected) in [
-            (NO_LEADER, Error),
-            ("etcdserver: request timed out", Warning),
-        ] {
+    fn rejections_warn_despite_unrelated_traffic_unless_they_arrive_together() {
+        for (is_one_stream_error, expected) in [(false, Some(Warning)), (true, None)] {
             let mut run = Run::new();
             run.fault(Kind::Partition, 0, 2500);
             for time_ms in [500, 1000, 1500] {
-                run.at(time_ms).fail(put("k", "v"), error);
+                run.at(time_ms).fail(Request::KeepAlive(7), "no leader");
             }
+            if is_one_stream_error {
+                run.trace.calls[0].ended = Some(OUTAGE_MIN);
+            }
+            run.on(1).call(put("/other/k", "v"));
             run.at(5000);
-            assert_eq!(check(&run.finish())[0].severity, expected);
+            assert_eq!(check(&run.finish()).first().map(|it| it.severity), expected);
         }
     }
 

@@ -1,18 +1,21 @@
 //! Unfenced writes: a write to a key that a lock protects commits after the lock has expired.
 //!
 //! A lock is a key with a lease that the client creates only if it is absent, or acquires from the
-//! lock or election service. The trace does not say what a lock protects. A key counts as protected
-//! if, until the lock expired, the client wrote it only while the lock was held. A finding is an
-//! error only if the writes also visibly paused while nobody held the lock.
+//! lock or election service. The trace does not say what a lock protects.
+//!
+//! An error needs three facts. The key is a mutex, because it comes from the lock or election
+//! service or recipe. The write depends on it, because the client sent such writes only after
+//! acquiring it, and visibly paused while nobody held it. The lease ran out, so the write was late
+//! by the client's own clock too. If one of them is missing, the finding is a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_sim::scenario::chaos::Kind;
 
-use super::duplicate::{creates_if_absent, directory};
+use super::duplicate::creates_if_absent;
 use super::finding::{Finding, Verdict};
-use crate::trace::{Call, Keys, Request, Revision, Trace};
+use crate::trace::{Call, Keys, Request, Revision, Trace, directory};
 
 /// A shorter pause in the writes could be an accident of scheduling.
 const PAUSE_MIN: Duration = Duration::from_millis(400);
@@ -73,23 +76,47 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
         groups.entry(group).or_default().extend(calls);
     }
     groups.values_mut().for_each(|calls| calls.sort_unstable());
-    let grants = trace
-        .calls
-        .iter()
-        .filter(|it| it.request == Request::LeaseGrant);
-    let grants: Vec<_> = grants.collect();
     let mut findings = Vec::new();
     for (name, lock) in &locks {
-        // A client that fences some writes with this lock leaves the others unfenced on purpose.
-        if !lock.keys.iter().any(|key| fences.contains(&**key)) {
-            let expired = lock.tenures.iter().map(|it| has_expired(trace, it));
-            let expired: Vec<_> = expired.collect();
-            let check =
-                |calls: &Vec<usize>| check_group(trace, name, lock, &expired, &grants, calls);
-            findings.extend(groups.values().filter_map(check));
+        // A client that fences some writes with this lock may leave others unfenced on purpose.
+        let is_mutex = lock.is_exclusive && !lock.keys.iter().any(|key| fences.contains(&**key));
+        let expired: Vec<_> = lock
+            .tenures
+            .iter()
+            .map(|it| has_expired(trace, lock, it))
+            .collect();
+        if !expired.contains(&true) {
+            continue;
         }
+        let dependent = groups
+            .values()
+            .filter(|calls| !is_independent(trace, lock, calls));
+        findings.extend(
+            dependent.filter_map(|calls| check_group(trace, name, lock, &expired, is_mutex, calls)),
+        );
     }
     findings
+}
+
+pub(super) fn is_exercised(trace: &Trace) -> bool {
+    let is_lost = |lock: &Lock| lock.tenures.iter().any(|it| has_expired(trace, lock, it));
+    locks(trace).values().any(is_lost)
+}
+
+/// Returns whether the client kept sending the writes `calls` while it first waited for the lock.
+fn is_independent(trace: &Trace, lock: &Lock, calls: &[usize]) -> bool {
+    let Some(tenure) = lock.tenures.first() else {
+        return true;
+    };
+    let grants = |it: &&Call| {
+        it.success()
+            .is_some_and(|it| it.lease == Some(tenure.lease))
+    };
+    let Some(grant) = trace.calls.iter().find(grants) else {
+        return false;
+    };
+    let mut calls = calls.iter().map(|it| &trace.calls[*it]);
+    calls.any(|it| it.sent > grant.sent + PAUSE_MIN / 2 && !it.follows(grant))
 }
 
 /// Checks the unguarded writes to one key. `expired` has an element for each tenure.
@@ -98,16 +125,19 @@ fn check_group(
     name: &[u8],
     lock: &Lock,
     expired: &[bool],
-    grants: &[&Call],
+    is_mutex: bool,
     calls: &[usize],
 ) -> Option<Finding> {
-    let (mut protected_write, mut finding, mut is_deliberate) = (None, None, false);
+    let (mut protected_write, mut late_write, mut is_deliberate) = (None, None, false);
     for &index in calls {
         let call = &trace.calls[index];
         let committed = call.committed()?;
         // The sender cannot have known about a tenure that began after the call's head.
         let begun = lock.tenures.partition_point(|it| it.acquired <= call.head);
-        let position = begun.checked_sub(1)?;
+        let Some(position) = begun.checked_sub(1) else {
+            is_deliberate = true;
+            continue;
+        };
         let tenure = &lock.tenures[position];
         let Some(released) = tenure.released.filter(|released| *released < committed) else {
             protected_write = Some(index);
@@ -116,28 +146,35 @@ fn check_group(
         if !expired[position] {
             // The client writes this key after unlocking too. Only a write that it had given up
             // on says nothing about its intent.
-            call.has_failed().then_some(())?;
+            is_deliberate |= !call.has_failed();
             continue;
         }
         // A client that writes while it waits for a new lease knows that it has no lock.
-        let next = grants.partition_point(|grant| grant.sent <= call.sent);
-        let grant = grants[..next].last().filter(|_| call.head >= released);
-        is_deliberate |= grant.is_some_and(|it| it.ended.is_none_or(|it| call.sent < it));
-        finding.get_or_insert_with(|| {
-            let message = format!(
-                "`{}` committed at revision {committed}, but the lock {} had expired with lease {} \
-                 at revision {released}",
-                call.request,
-                Keys(name, &[]),
-                tenure.lease
-            );
-            let is_proven = lock.is_exclusive && pauses_without_lock(trace, lock, calls);
-            let calls: Vec<_> = protected_write.into_iter().chain([index]).collect();
-            let at = call.reply.as_ref().map_or(call.sent, |reply| reply.at);
-            Verdict::UnfencedWrite.found(is_proven, at, &calls, message)
-        });
+        let mut earlier = trace.calls[..index].iter().rev();
+        is_deliberate = is_deliberate
+            || call.head >= released
+                && earlier
+                    .find(|it| it.request == Request::LeaseGrant)
+                    .is_some_and(|grant| !call.follows(grant));
+        late_write.get_or_insert((protected_write, index, tenure.lease, released));
     }
-    finding.filter(|_| !is_deliberate)
+    let (protected_write, index, lease, released) = late_write?;
+    let call = &trace.calls[index];
+    let message = format!(
+        "`{}` committed at revision {}, but the lock {} had expired with lease {lease} at revision \
+         {released}",
+        call.request,
+        call.committed()?,
+        Keys(name, &[])
+    );
+    let is_proven = is_mutex
+        && !is_deliberate
+        && protected_write.is_some()
+        && !trace.is_revoked_by_fault(lease)
+        && pauses_without_lock(trace, lock, calls);
+    let evidence: Vec<_> = protected_write.into_iter().chain([index]).collect();
+    let at = call.reply.as_ref()?.at;
+    Some(Verdict::UnfencedWrite.found(is_proven, at, &evidence, message))
 }
 
 /// Returns whether there was a period without a holder in which the client would have sent one of
@@ -163,15 +200,21 @@ fn pauses_without_lock(trace: &Trace, lock: &Lock, calls: &[usize]) -> bool {
 }
 
 /// Returns whether a tenure ended without the client asking for that.
-fn has_expired(trace: &Trace, tenure: &Tenure) -> bool {
+fn has_expired(trace: &Trace, lock: &Lock, tenure: &Tenure) -> bool {
     let Some(released) = tenure.released else {
         return false;
     };
     let releases = |call: &Call| match &call.request {
         Request::LeaseRevoke(lease) => *lease == tenure.lease,
-        Request::Other(path) => ["nlock", "esign"].iter().any(|it| path.ends_with(it)),
+        Request::Other(path) => {
+            ["nlock", "esign"].iter().any(|it| path.ends_with(it))
+                && call.success().is_none_or(|it| it.revision >= released)
+        }
         // If the member did not respond, the request may be the one that deleted the key.
-        Request::Delete(_) if call.reply.is_none() => true,
+        request if call.reply.is_none() && request.puts().is_empty() => {
+            let is_lock = |keys: &Keys<'_>| lock.keys.iter().any(|key| keys.contains(key));
+            request.writes().iter().any(is_lock)
+        }
         _ => call.committed() == Some(released),
     };
     let first = trace.calls.partition_point(|it| it.head < tenure.acquired);
@@ -199,8 +242,7 @@ fn locks(trace: &Trace) -> BTreeMap<Vec<u8>, Lock> {
             let has_queue = key.ends_with(format!("/{lease:x}").as_bytes());
             let name = if has_queue { directory(&key) } else { &key };
             let lock = locks.entry(name.to_vec()).or_default();
-            let is_contended = call.success().is_some_and(|reply| reply.compare_failed);
-            lock.is_exclusive |= has_queue || is_contended;
+            lock.is_exclusive |= has_queue;
             names.insert(key.clone(), name.to_vec());
             lock.keys.insert(key);
         }
@@ -288,25 +330,25 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_also_written_without_the_lock_is_not_protected() {
+    fn a_key_that_is_also_written_without_the_lock_may_be_unprotected() {
         let mut run = holding("lock/a");
         run.call(delete("lock/a"));
         run.call(put("data", "2"));
         run.call(acquire("lock/a", 0xa));
         run.expire("lock/a");
         run.call(put("data", "3"));
-        assert_eq!(severities(run), []);
+        assert_eq!(severities(run), [Warning]);
     }
 
     #[test]
-    fn a_key_that_is_written_while_the_lease_is_replaced_is_not_protected() {
+    fn a_key_that_is_written_while_the_lease_is_replaced_may_be_unprotected() {
         let mut run = holding("lock/a");
         run.expire("lock/a");
         run.call(put("data", "2"));
         run.at(700).call(Request::LeaseGrant);
         run.trace.calls.last_mut().unwrap().ended = None;
         run.at(800).call(put("data", "3"));
-        assert_eq!(severities(run), []);
+        assert_eq!(severities(run), [Warning]);
     }
 
     #[test]
@@ -319,6 +361,36 @@ mod tests {
         run.call(Request::Txn(fenced));
         run.expire("lock/a");
         run.call(put("data", "2"));
-        assert_eq!(severities(run), []);
+        assert_eq!(severities(run), [Warning]);
+    }
+
+    #[test]
+    fn an_initial_value_does_not_hide_a_late_write_but_an_independent_writer_is_ignored() {
+        for (first_write_ms, expected) in [(0, vec![Warning]), (300, vec![])] {
+            let mut run = Run::new();
+            run.fault(Kind::LeaseExpiry, 0, 1000);
+            run.call(Request::LeaseGrant);
+            let grant = &mut run.trace.calls[0];
+            grant.ended = Some(Duration::from_millis(600));
+            grant.reply.as_mut().unwrap().lease = Some(0xa);
+            run.at(first_write_ms).call(put("data", "0"));
+            run.at(600).call(acquire("lock/a", 0xa));
+            run.expire("lock/a");
+            run.call(put("data", "1"));
+            assert_eq!(severities(run), expected);
+        }
+    }
+
+    #[test]
+    fn releasing_something_else_does_not_hide_an_expiry() {
+        for (revoked, expected) in [(None, Error), (Some(0xa), Warning)] {
+            let mut run = holding("lock/a");
+            run.trace.faults[0].revoked = revoked;
+            run.lose_request(delete("other"));
+            run.call(Request::Other("/v3/lock/unlock".to_owned()));
+            run.expire("lock/a");
+            run.call(put("data", "2"));
+            assert_eq!(severities(run), [expected]);
+        }
     }
 }

@@ -95,6 +95,28 @@ impl Verdict {
         self.texts()[3]
     }
 
+    /// Returns why no run exercised the verdict, and how to change that.
+    pub(crate) fn how_to_exercise(self) -> &'static str {
+        match self {
+            Self::MissedEvents => {
+                "No watch was interrupted while its keys changed. Change them with --workload."
+            }
+            Self::DuplicateWrite => {
+                "No write lost its response. Make the command write, under lost-response."
+            }
+            Self::UnfencedWrite => {
+                "No lock expired. Hold one under lease-expiry, or pass --max-lease-ttl."
+            }
+            Self::NoRecovery => {
+                "No watch, lease or token in use was lost. Run longer, or pass --auth."
+            }
+            Self::NoBackoff => "No request was rejected. Make the command write, under no-space.",
+            Self::NoFailover => {
+                "No member in use was faulty for 2 seconds. Run longer, under partition."
+            }
+        }
+    }
+
     /// Creates a finding, which is an error if `is_proven` and a warning otherwise.
     pub(crate) fn found(
         self,

@@ -1,22 +1,29 @@
 //! No recovery: the client does not replace something that a fault took away.
 //!
-//! Repeating a request that can never succeed again is an error. Doing nothing is only a warning,
-//! because the client may have a long backoff, or may no longer need what it lost.
+//! An error needs a request that can never succeed again, which the client keeps repeating after
+//! being told so, until the run ends and without asking for a replacement. A client that stops may
+//! have bounded retries, and one that does nothing may have a long backoff or no longer need what
+//! it lost. Both are warnings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_sim::scenario::chaos::Kind;
 
 use super::finding::{Finding, Verdict};
-use super::watch::changes_from;
+use super::watch::{changes_from, interrupted_at};
 use crate::trace::exchange::{COMPACTED, LEASE_NOT_FOUND};
-use crate::trace::{Call, Keys, Request, Time, Trace, Watch, WatchEnd};
+use crate::trace::{
+    Call, Injection, Keys, Request, Revision, Time, Trace, Watch, WatchEnd, directory,
+};
 
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 /// A client is stuck if it repeats a hopeless request this often, over at least `STUCK_TIME`.
 const STUCK_ATTEMPTS: usize = 3;
 const STUCK_TIME: Duration = Duration::from_secs(1);
+/// The same limits for an error.
+const PROOF_ATTEMPTS: usize = 5;
+const PROOF_TIME: Duration = Duration::from_secs(2);
 /// The time without faults after which a client is expected to have recovered.
 const RECOVERY_TIME: Duration = Duration::from_millis(1500);
 
@@ -25,7 +32,8 @@ const RECOVERY_TIME: Duration = Duration::from_millis(1500);
 enum Loss<'t> {
     Lease(i64),
     Revision(Keys<'t>, i64),
-    Token,
+    /// A token, identified by the number of expiries so far.
+    Token(usize),
 }
 
 pub(super) fn check(trace: &Trace) -> Vec<Finding> {
@@ -34,7 +42,7 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
     };
     let mut attempts = BTreeMap::<_, Vec<usize>>::new();
     for (index, call) in trace.calls.iter().enumerate() {
-        if let Some(loss) = loss(call).filter(|_| call.ended >= Some(first_fault.began)) {
+        if let Some(loss) = loss(trace, call).filter(|_| call.ended >= Some(first_fault.began)) {
             attempts.entry(loss).or_default().push(index);
         }
     }
@@ -49,14 +57,39 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
             .find_map(|it| abandoned_watch(trace, it)),
     );
     findings.extend(abandoned_lease(trace));
+    findings.extend(abandoned_key(trace));
     findings.extend(silence(trace));
     findings
 }
 
-fn loss(call: &Call) -> Option<Loss<'_>> {
+pub(super) fn is_exercised(trace: &Trace) -> bool {
+    let is_lost = |it: &Call| loss(trace, it).is_some() && could_recover(trace, it.sent, trace.end);
+    let is_expired = |it: &Injection| {
+        it.fault.kind == Kind::LeaseExpiry
+            && it.revoked.is_none()
+            && it
+                .ended
+                .is_some_and(|lost| could_recover(trace, lost, trace.end))
+    };
+    trace.calls.iter().any(is_lost)
+        || trace.injected().any(is_expired)
+        || trace
+            .watches
+            .iter()
+            .any(|it| late_change(trace, it).is_some())
+}
+
+fn loss<'t>(trace: &Trace, call: &'t Call) -> Option<Loss<'t>> {
     let (error, request) = (call.error()?, &call.request);
     match request {
-        _ if error.ends_with(INVALID_TOKEN) => Some(Loss::Token),
+        _ if error.ends_with(INVALID_TOKEN) => {
+            let expiries = trace
+                .injected()
+                .filter(|it| it.fault.kind == Kind::TokenExpiry);
+            Some(Loss::Token(
+                expiries.filter(|it| Some(it.began) <= call.ended).count(),
+            ))
+        }
         Request::KeepAlive(lease) | Request::Lock(_, lease) if error == LEASE_NOT_FOUND => {
             Some(Loss::Lease(*lease))
         }
@@ -80,7 +113,7 @@ fn stuck_on(trace: &Trace, loss: Loss<'_>, attempts: &[usize]) -> Option<Finding
     let (first, last) = (&trace.calls[attempts[0]], &trace.calls[*attempts.last()?]);
     let duration = last.sent.checked_sub(first.ended?)?;
     let replaces = |call: &Call| match (loss, &call.request) {
-        (Loss::Lease(_), Request::LeaseGrant) | (Loss::Token, Request::Login) => true,
+        (Loss::Lease(_), Request::LeaseGrant) | (Loss::Token(_), Request::Login) => true,
         (Loss::Revision(keys, lost), Request::Watch(watch)) => {
             keys.overlaps(Keys(&watch.key, &watch.range_end)) && watch.start_revision != lost
         }
@@ -91,33 +124,31 @@ fn stuck_on(trace: &Trace, loss: Loss<'_>, attempts: &[usize]) -> Option<Finding
         }
         _ => false,
     };
-    // Requests that were already in flight do not show that the client ignored the error.
-    let (mut rounds, mut told) = (0, None);
-    for call in attempts.iter().map(|index| &trace.calls[*index]) {
-        if told <= Some(call.sent) {
-            (rounds, told) = (rounds + 1, call.ended);
-        }
-    }
-    if rounds < STUCK_ATTEMPTS
-        || duration < STUCK_TIME
-        || trace.calls[attempts[0]..].iter().any(replaces)
-    {
+    let is_stuck = |attempts: &[usize], count_min: usize, time_min: Duration| {
+        let rounds = trace.attempts(attempts);
+        rounds.len() >= count_min && rounds[0].ended.is_some_and(|it| it + time_min <= last.sent)
+    };
+    // A replacement may belong to another part of the program, so the attempts must end with it.
+    let replaced = (attempts[0]..trace.calls.len()).find(|it| replaces(&trace.calls[*it]));
+    let remaining = &attempts[attempts.partition_point(|it| Some(*it) < replaced)..];
+    if !is_stuck(remaining, STUCK_ATTEMPTS, STUCK_TIME) {
         return None;
     }
-    let (lost, remedy) = match loss {
-        Loss::Lease(lease) => (format!("expired lease {lease}"), "requested a new lease"),
-        Loss::Revision(keys, revision) => (
-            format!("compacted revision {revision} of {keys}"),
-            "moved to a later revision",
-        ),
-        Loss::Token => ("its expired token".to_owned(), "logged in again"),
+    // The next keep-alive, which is where clients handle a lost lease, may not be due yet.
+    let is_early = matches!(loss, Loss::Lease(lease) if trace.is_revoked_by_fault(lease));
+    let is_proven = replaced.is_none()
+        && !is_early
+        && is_stuck(attempts, PROOF_ATTEMPTS, PROOF_TIME)
+        && !could_recover(trace, last.sent, trace.end);
+    let lost = match loss {
+        Loss::Lease(lease) => format!("expired lease {lease}"),
+        Loss::Revision(keys, revision) => format!("compacted revision {revision} of {keys}"),
+        Loss::Token(_) => "its expired token".to_owned(),
     };
-    let message = format!(
-        "the client used {lost} {} times over {duration:.1?}, and never {remedy}",
-        attempts.len()
-    );
+    let count = attempts.len();
+    let message = format!("the client used {lost} {count} times over {duration:.1?}");
     let calls = [attempts[0], attempts[1], *attempts.last()?];
-    Some(Verdict::NoRecovery.found(true, last.sent, &calls, message))
+    Some(Verdict::NoRecovery.found(is_proven, last.sent, &calls, message))
 }
 
 /// Returns whether the client had enough time to recover between `from` and `to`. Faults that
@@ -127,24 +158,25 @@ fn could_recover(trace: &Trace, from: Time, to: Time) -> bool {
     trace.time_without(from, to, hides_attempts) >= RECOVERY_TIME
 }
 
-fn abandoned_watch(trace: &Trace, watch: &Watch) -> Option<Finding> {
+/// Returns the last change to the keys of a broken watch, if the client had time to resume by then.
+fn late_change(trace: &Trace, watch: &Watch) -> Option<Revision> {
     let (ended, _) = watch.ended.filter(|(_, end)| *end != WatchEnd::Closed)?;
-    let follows = |call: &Call| match &call.request {
-        Request::Watch(it) => watch.keys().overlaps(Keys(&it.key, &it.range_end)),
-        _ => false,
-    };
-    let later = &trace.calls[watch.call + 1..];
-    if later.iter().any(follows) {
-        return None;
-    }
-    let (last_change, _) = changes_from(trace, watch, watch.next, None).last()?;
+    let (last, _) = changes_from(trace, watch, watch.next, None).last()?;
+    could_recover(trace, ended, trace.history[&last].at).then_some(last)
+}
+
+fn abandoned_watch(trace: &Trace, watch: &Watch) -> Option<Finding> {
+    let (interrupted, last_change) = (interrupted_at(trace, watch)?, late_change(trace, watch)?);
     let until = trace.history[&last_change].at;
-    // A client can fall back to polling, or find what it was waiting for in a list.
-    let lists = |call: &Call| {
-        let reads = call.request.reads();
-        (ended..until).contains(&call.sent) && reads.contains(&watch.keys())
+    let replaces = |call: &Call| match &call.request {
+        Request::Watch(it) => Keys(&it.key, &it.range_end).contains(watch.keys().0),
+        // A client can fall back to polling, or find what it was waiting for in a list.
+        request => request.ranges().iter().any(|it| {
+            call.sent < until && !it.count_only && Keys(&it.key, &it.range_end) == watch.keys()
+        }),
     };
-    if !could_recover(trace, ended, until) || later.iter().any(lists) {
+    let mut later = trace.calls[watch.call + 1..].iter();
+    if later.any(|it| it.sent >= interrupted && replaces(it)) {
         return None;
     }
     let message = format!(
@@ -173,6 +205,45 @@ fn abandoned_lease(trace: &Trace) -> Option<Finding> {
     Some(Verdict::NoRecovery.found(false, until, &[grant], message))
 }
 
+/// Checks that the client replaced the keys of an expired lease. A new lease alone does not.
+fn abandoned_key(trace: &Trace) -> Option<Finding> {
+    let until = connected_until(trace);
+    let leased = |call: &Call, lease| call.request.puts().iter().any(|put| put.lease == lease);
+    let mut seen = BTreeSet::new();
+    trace.calls.iter().find_map(|call| {
+        let Loss::Lease(lease) = loss(trace, call)? else {
+            return None;
+        };
+        if !seen.insert(lease) || !could_recover(trace, call.ended?, until) {
+            return None;
+        }
+        let index = trace
+            .calls
+            .iter()
+            .position(|it| it.committed().is_some() && leased(it, lease))?;
+        let key = &trace.calls[index]
+            .request
+            .puts()
+            .into_iter()
+            .find(|it| it.lease == lease)?
+            .key;
+        let replaces = |it: &Call| {
+            !leased(it, lease)
+                && it
+                    .request
+                    .writes()
+                    .iter()
+                    .any(|keys| directory(keys.0) == directory(key))
+        };
+        let message = format!(
+            "the client lost {} with lease {lease}, and never wrote it again",
+            Keys(key, &[])
+        );
+        let is_abandoned = !trace.calls[index..].iter().any(replaces);
+        is_abandoned.then(|| Verdict::NoRecovery.found(false, until, &[index], message))
+    })
+}
+
 /// Checks that a client whose last requests failed did not just stop.
 fn silence(trace: &Trace) -> Option<Finding> {
     let is_kv = |call: &&Call| !matches!(call.request, Request::KeepAlive(_) | Request::Watch(_));
@@ -183,9 +254,8 @@ fn silence(trace: &Trace) -> Option<Finding> {
     if matches!(last.request, Request::Lock(..) | Request::Other(_)) {
         return None;
     }
-    let since = calls
-        .find_map(|(_, call)| call.success())
-        .map_or(last.sent, |it| it.at);
+    let failed = calls.take_while(|(_, call)| call.success().is_none());
+    let since = failed.last().map_or(last.sent, |(_, call)| call.sent);
     let until = connected_until(trace);
     let healthy = trace.time_without(since, until, |_| true);
     let message = format!("no request succeeded in the last {healthy:.1?} without faults");
@@ -205,7 +275,7 @@ fn connected_until(trace: &Trace) -> Time {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trace::fixture::{Run, ms, put};
+    use crate::trace::fixture::{Run, acquire, ms, put};
     use crate::verdict::finding::Severity::{self, Error, Warning};
 
     fn severities(run: Run) -> Vec<Severity> {
@@ -220,13 +290,14 @@ mod tests {
             (put("k", "v"), INVALID_TOKEN, Request::Login),
         ] {
             for (interval_ms, recovers, expected) in [
-                (400, false, vec![Error]),
-                (400, true, vec![]),
+                (600, false, vec![Error]),
+                (400, false, vec![Warning]),
+                (600, true, vec![]),
                 (100, false, vec![]),
             ] {
                 let mut run = Run::new();
                 run.fault(Kind::TokenExpiry, 0, 0);
-                for attempt in 0..4 {
+                for attempt in 0..5 {
                     run.at(attempt * interval_ms).fail(request.clone(), error);
                 }
                 if recovers {
@@ -252,7 +323,7 @@ mod tests {
     fn rewatching_a_compacted_revision_is_an_error() {
         let mut run = Run::new();
         run.fault(Kind::Compact, 0, 0);
-        for attempt in 0..3 {
+        for attempt in 0..5 {
             let mut stream = run.at(attempt * 600).watch("/a/", 1);
             run.cancel_as_compacted(&mut stream);
         }
@@ -292,5 +363,42 @@ mod tests {
         run.lose_request(put("k", "v"));
         run.at(4000);
         assert_eq!(severities(run), [Warning]);
+    }
+
+    #[test]
+    fn an_unrelated_grant_or_giving_up_leaves_a_warning() {
+        for (other, end_ms) in [(Request::LeaseGrant, 3000), (put("k", "v"), 9000)] {
+            let mut run = Run::new();
+            run.fault(Kind::Reset, 0, 0);
+            for attempt in 0..6 {
+                run.at(attempt * 600)
+                    .fail(Request::KeepAlive(7), LEASE_NOT_FOUND);
+                run.call(other.clone());
+            }
+            run.at(end_ms);
+            assert_eq!(severities(run), [Warning]);
+        }
+    }
+
+    #[test]
+    fn a_new_lease_does_not_replace_the_keys_of_the_old_one() {
+        for (key, expected) in [("/nodes/a", vec![]), ("/other/a", vec![Warning])] {
+            let mut run = Run::new();
+            run.call(acquire("/nodes/a", 7));
+            run.fault(Kind::LeaseExpiry, 0, 0);
+            run.fail(Request::KeepAlive(7), LEASE_NOT_FOUND);
+            run.call(Request::LeaseGrant);
+            run.at(4000).call(acquire(key, 8));
+            assert_eq!(severities(run), expected);
+        }
+    }
+
+    #[test]
+    fn idle_time_before_a_failure_does_not_count() {
+        let mut run = Run::new();
+        run.call(put("k", "v"));
+        run.at(9000).fault(Kind::LostRequest, 0, 0);
+        run.lose_request(put("k", "v"));
+        assert_eq!(severities(run), []);
     }
 }

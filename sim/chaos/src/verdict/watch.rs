@@ -1,9 +1,15 @@
 //! Missed watch events: committed changes that fall into the gap between a watch and the watch that
 //! resumes it, or between a list and the watch that follows it.
+//!
+//! The proxy sees every response. A gap is an error if no watch delivered a change, and no read in
+//! the rest of the run could have returned it: the client follows the range, but cannot know that
+//! change. A prompt list of the range closes the gap. Any other read or watch may be a periodic
+//! resync, or may belong to another part of the program, and leaves a warning.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_proto::etcdserverpb as pb;
 use quorate_sim::scenario::chaos::Kind;
 
 use super::finding::{Finding, Verdict};
@@ -34,6 +40,24 @@ pub(super) fn check(trace: &Trace) -> Vec<Finding> {
         resumes.take(FINDINGS_MAX).chain(lists.take(FINDINGS_MAX))
     });
     per_range.collect()
+}
+
+pub(super) fn is_exercised(trace: &Trace) -> bool {
+    trace.watches.iter().enumerate().any(|(index, old)| {
+        interrupted_at(trace, old).is_some_and(|interrupted| {
+            let mut later = trace.watches[index + 1..].iter();
+            let new = later.find(|it| it.keys() == old.keys() && it.created >= interrupted);
+            let until = new.and_then(|it| trace.calls[it.call].reply.as_ref());
+            changes_from(
+                trace,
+                old,
+                old.next,
+                until.map(|it| it.revision.successor()),
+            )
+            .next()
+            .is_some()
+        })
+    })
 }
 
 /// Returns the time from which the client had a reason to replace `watch`, or `None` if the watch
@@ -83,7 +107,16 @@ impl Gaps<'_> {
         }
         let (first_missed, _) = changes_from(trace, old, old.next, None).next()?;
         let later = || (index + 1..watches.len()).map(|position| (position, watches[position]));
-        if later().any(|(_, it)| it.start <= first_missed) {
+        // Each watcher that was interrupted before the change needs its own replacement.
+        let is_behind = |it: &&&Watch| {
+            it.created <= ended
+                && it.next <= first_missed
+                && it.ended.is_some_and(|(at, _)| at >= ended)
+                && interrupted_at(trace, it).is_some()
+        };
+        let resumes = |it: &Watch| it.start <= first_missed && it.created >= interrupted;
+        if later().filter(|(_, it)| resumes(it)).count() >= watches.iter().filter(is_behind).count()
+        {
             return None;
         }
         let (_, new) = later().find(|(position, new)| {
@@ -97,18 +130,19 @@ impl Gaps<'_> {
                     && (changes_from(trace, other, other.next, Some(new.start)).next()).is_none()
             };
             interrupted <= sent
+                && new.start > first_missed
                 && ended <= sent + LIST_GRACE
                 && trace.time_without(ended, sent, |_| true) <= RESUME_MAX
                 && new.request.filters == old.request.filters
                 && !watches[..*position].iter().any(continues)
         })?;
-        let missed = self.unread(new, old.next, trace.calls[old.call].sent)?;
+        let (missed, is_proven) = self.unread(new, old.next, trace.calls[old.call].sent)?;
         let message = format!(
             "the client resumed its watch on {} at revision {} and never saw {missed}",
             new.keys(),
             new.start
         );
-        Some(self.finding(new, old.call, message))
+        Some(self.finding(new, old.call, is_proven, message))
     }
 
     /// Checks a watch "from now" that follows a read of the same range.
@@ -129,49 +163,57 @@ impl Gaps<'_> {
             read.request.reads().contains(&watch.keys())
                 && read.success().is_some_and(|reply| reply.at <= call.sent)
         })?;
-        let missed = self.unread(watch, raced, call.sent)?;
+        let (missed, is_proven) = self.unread(watch, raced, call.sent)?;
         let message = format!(
             "the client read {} at revision {}, then watched it without a start revision and never \
              saw {missed}",
             watch.keys(),
             list.success()?.revision
         );
-        Some(self.finding(watch, *index, message))
+        Some(self.finding(watch, *index, is_proven, message))
     }
 
-    /// Describes the changes from revision `from` up to the start of `watch` that no read between
-    /// `since` and the end of the grace period made up for. Returns `None` if there are none.
-    fn unread(&self, watch: &Watch, from: Revision, since: Time) -> Option<String> {
+    /// Describes the changes from revision `from` up to the start of `watch` that no prompt list
+    /// after `since` made up for, and returns whether the client cannot know one of them at all.
+    fn unread(&self, watch: &Watch, from: Revision, since: Time) -> Option<(String, bool)> {
         let first = self.reads.partition_point(|(_, read)| read.sent < since);
-        let reads = self.reads[first..].iter().map(|(_, read)| *read);
-        let reads = reads.take_while(|read| self.is_within_grace(watch, read.sent));
-        let mut latest: BTreeMap<Keys<'_>, Revision> = BTreeMap::new();
-        for read in reads {
-            // A list that was attempted after the watch is presumably retried until it succeeds.
-            let revision = match read.success() {
-                _ if read.sent >= watch.created => watch.start,
-                Some(reply) if reply.revision.number > 0 => reply.revision,
-                Some(_) => watch.start,
-                None => continue,
+        let calls = self.reads[first..].iter().map(|(_, call)| *call);
+        let reads = calls.flat_map(|call| {
+            call.request
+                .ranges()
+                .into_iter()
+                .map(move |range| Read { call, range })
+        });
+        let reads: Vec<_> = reads
+            .filter(|it| it.keys().overlaps(watch.keys()))
+            .collect();
+        let prompt =
+            &reads[..reads.partition_point(|it| self.is_within_grace(watch, it.call.sent))];
+        let is_listed = |&(revision, change): &(Revision, &Change)| {
+            prompt
+                .iter()
+                .any(|it| it.may_return(watch, revision, change) && it.lists(watch, change))
+        };
+        let may_be_known = |&(revision, change): &(Revision, &Change)| {
+            let delivers = |it: &Watch| {
+                it.selects(change)
+                    && it.start <= revision
+                    && (revision < it.next || it.ended.is_none())
             };
-            for keys in read.request.reads() {
-                let known = latest.entry(keys).or_default();
-                *known = revision.max(*known);
-            }
-        }
-        latest.retain(|keys, revision| *revision >= from && keys.overlaps(watch.keys()));
-        let is_read = |(revision, change): &(Revision, &Change)| {
-            let mut reads = latest.iter();
-            reads.any(|(keys, read)| read >= revision && keys.contains(&change.key))
+            reads
+                .iter()
+                .any(|it| it.may_return(watch, revision, change))
+                || self.trace.watches.iter().any(delivers)
         };
         let changes = changes_from(self.trace, watch, from, Some(watch.start));
-        let mut missed = changes.filter(|change| !is_read(change));
-        let (first, change) = missed.next()?;
+        let missed: Vec<_> = changes.filter(|it| !is_listed(it)).collect();
+        let ((first, change), (last, _)) = (missed.first()?, missed.last()?);
         let key = Keys(&change.key, &[]);
-        Some(match missed.last().filter(|(last, _)| *last != first) {
-            None => format!("revision {first}, which changed {key}"),
-            Some((last, _)) => format!("revisions {first}-{last}, starting with {key}"),
-        })
+        let text = match first == last {
+            true => format!("revision {first}, which changed {key}"),
+            false => format!("revisions {first}-{last}, starting with {key}"),
+        };
+        Some((text, !missed.iter().all(may_be_known)))
     }
 
     /// Time does not count while a member is unreachable, because a list may be stuck connecting.
@@ -180,11 +222,56 @@ impl Gaps<'_> {
         self.trace.time_without(watch.created, time, hides_requests) <= LIST_GRACE
     }
 
-    fn finding(&self, watch: &Watch, earlier_call: usize, message: String) -> Finding {
+    fn finding(
+        &self,
+        watch: &Watch,
+        earlier_call: usize,
+        is_proven: bool,
+        message: String,
+    ) -> Finding {
         let trace = self.trace;
-        let is_proven = !trace.has_opaque_reads && !self.is_within_grace(watch, trace.end);
+        let is_proven =
+            is_proven && !trace.has_opaque_reads && !self.is_within_grace(watch, trace.end);
         let calls = [earlier_call, watch.call];
         Verdict::MissedEvents.found(is_proven, watch.created, &calls, message)
+    }
+}
+
+/// A range request, alone or in a transaction.
+struct Read<'t> {
+    call: &'t Call,
+    range: &'t pb::RangeRequest,
+}
+
+impl Read<'_> {
+    fn keys(&self) -> Keys<'_> {
+        Keys(&self.range.key, &self.range.range_end)
+    }
+
+    /// Returns whether the response could reflect `change`, which precedes `watch`.
+    fn may_return(&self, watch: &Watch, revision: Revision, change: &Change) -> bool {
+        let read_at = match self.call.success() {
+            _ if self.range.revision > 0 => self.call.head.with_number(self.range.revision),
+            Some(reply) if reply.revision.number > 0 => reply.revision,
+            // A list that was attempted after the watch is presumably retried until it succeeds.
+            None if self.call.sent < watch.created => return false,
+            _ => watch.start,
+        };
+        // A count reveals nothing about any one key, unless the range has only that key.
+        let is_count = self.range.count_only && !self.range.range_end.is_empty();
+        !is_count && read_at >= revision && self.keys().contains(&change.key)
+    }
+
+    /// Returns whether this is a list of the watched range, or the page of one that has `change`.
+    fn lists(&self, watch: &Watch, change: &Change) -> bool {
+        let range = self.range;
+        let is_in_key_order = range.sort_target() == pb::range_request::SortTarget::Key
+            && range.sort_order() != pb::range_request::SortOrder::Descend;
+        let last = self.call.success().and_then(|it| it.truncated_at.as_ref());
+        let has_values = !range.keys_only && !range.count_only;
+        (has_values || change.value.is_none())
+            && (!range.range_end.is_empty() || watch.request.range_end.is_empty())
+            && last.is_none_or(|last| is_in_key_order && change.key <= *last)
     }
 }
 
@@ -192,6 +279,7 @@ impl Gaps<'_> {
 mod tests {
     use super::*;
     use crate::plan;
+    use crate::trace::Request;
     use crate::trace::fixture::{Run, list, put};
     use crate::verdict::finding::Severity::{self, Error, Warning};
 
@@ -217,7 +305,7 @@ mod tests {
     fn resuming_from_now_misses_events() {
         let mut run = broken_watch();
         run.watch("/a/", 0);
-        run.at(5000).call(list("/a/"));
+        run.at(5000);
         let findings = check(&run.finish());
         let expected = "the client resumed its watch on /a/* at revision 5 and never saw revisions \
                         3-4, starting with /a/2";
@@ -229,7 +317,8 @@ mod tests {
 
     #[test]
     fn every_generated_reset_of_a_new_watch_can_prove_a_gap() {
-        let resets = (0..100).flat_map(|seed| plan::generate(seed, &[Kind::WatchReset]));
+        let resets =
+            (0..100).flat_map(|seed| plan::generate(seed, &[Kind::WatchReset], Duration::ZERO));
         let shortest = resets.map(|fault| fault.duration).min().unwrap();
         let mut run = Run::new();
         let mut stream = run.watch("/a/", 0);
@@ -327,5 +416,46 @@ mod tests {
         run.watch("/a/", 3);
         run.call(put("/a/new", "v"));
         assert_eq!(severities(run), [Error]);
+    }
+
+    #[test]
+    fn only_a_prompt_and_complete_list_closes_a_gap() {
+        let Request::Range(all) = list("/a/") else {
+            unreachable!()
+        };
+        let with = |change: fn(&mut pb::RangeRequest)| {
+            let mut range = all.clone();
+            change(&mut range);
+            Request::Range(range)
+        };
+        for (read, time_ms, last_key, expected) in [
+            (with(|it| it.count_only = true), 600, None, Error),
+            (with(|it| it.revision = 2), 600, None, Error),
+            (with(|it| it.keys_only = true), 600, None, Warning),
+            (with(|it| it.limit = 1), 600, Some("/a/1"), Warning),
+            (list("/a/"), 4000, None, Warning),
+        ] {
+            let mut run = broken_watch();
+            run.watch("/a/", 0);
+            run.at(time_ms).call(read.clone());
+            let reply = run.trace.calls.last_mut().unwrap().reply.as_mut();
+            reply.unwrap().truncated_at = last_key.map(Into::into);
+            assert_eq!(severities(run), [expected], "{read:?}");
+        }
+    }
+
+    #[test]
+    fn a_second_watcher_that_resumes_correctly_does_not_hide_a_gap() {
+        for (start, expected) in [(0, Some(&Warning)), (2, None)] {
+            let mut run = Run::new();
+            let streams = [run.watch("/a/", 2), run.watch("/a/", 2)];
+            for mut stream in streams {
+                run.at(500).end(&mut stream, WatchEnd::Broken);
+            }
+            run.call(put("/a/1", "v"));
+            run.at(600).watch("/a/", 2);
+            run.watch("/a/", start);
+            assert_eq!(severities(run).first(), expected);
+        }
     }
 }

@@ -366,3 +366,30 @@ fn the_api_rejects_invalid_faults_and_web_pages() {
     }
     assert_eq!(served.status()["faults"], json!([]));
 }
+
+#[tokio::test]
+async fn only_leases_above_the_limit_are_shortened() {
+    let served = Served::start(&["--max-lease-ttl=5s"]);
+    let client = served.client(0);
+    for (ttl, expected) in [(600, 5), (3, 3)] {
+        let grant = async || {
+            client
+                .lease_grant(pb::LeaseGrantRequest { id: 0, ttl })
+                .await
+                .ok()
+        };
+        assert_eq!(wait_for("a grant", grant).await.ttl, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_trigger_counts_messages_only_after_its_start_time() {
+    let served = Served::start(&[]);
+    for (kind, since) in [("reset", "1h"), ("delay", "1ms")] {
+        served.inject(json!({"do": kind, "from": {"after": "put", "since": since}}));
+    }
+    while served.status()["faults"] == json!([]) {
+        served.put(0, "k").await;
+    }
+    assert_eq!(served.status()["faults"][0]["kind"], "delay");
+}
