@@ -97,12 +97,13 @@ fn newest_five_snap_files_are_retained() {
 
 #[test]
 fn batched_rows_have_no_gaps_or_duplicates() {
-    let all: Vec<_> = (2..5_000).map(row).collect();
-    let slice = |from: (i64, i64)| {
-        let start = all.partition_point(|row| (row.main, row.sub) < from);
-        Some(all[start..].iter().take(100).cloned().collect())
-    };
-    assert_eq!(rows(slice).collect::<Result<Vec<_>, _>>().unwrap(), all);
+    let mut store = Store::new();
+    for _ in 2..5_000 {
+        put(&mut store, "key");
+    }
+    let job = Job::new(contents(11), &store.view());
+    let revisions: Vec<_> = job.rows().map(|row| row.unwrap().main).collect();
+    assert_eq!(revisions, Vec::from_iter(2..5_000));
 }
 
 #[test]

@@ -140,7 +140,7 @@ fn a_single_member_reports_the_keys_and_entries_that_it_cannot_verify() {
     damage(source.checkpoint.as_mut().unwrap(), 5);
     damage(&mut source.segments[0], 35);
     let Salvaged { state, doubts } = run(&[source]).unwrap();
-    let doubt = |index| Doubt::Value {
+    let doubt = |index: i64| Doubt::Value {
         key: format!("k{index}").into(),
         revision: index + 1,
     };

@@ -137,7 +137,10 @@ fn catch_up_batches_are_limited_to_1000_revisions() {
     let taken = rows.iter().take_while(|row| {
         let fits = batch.accepts(row.main);
         if fits {
-            batch.add(row.main, events::to_event((*row).clone()));
+            batch.add(
+                row.main,
+                events::to_event(&view, (*row).clone(), false).unwrap(),
+            );
         }
         fits
     });
