@@ -11,8 +11,6 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use tokio::time::{Instant, timeout};
 
-use crate::rt::TcpStream;
-
 /// A request body that records when the connection last consumed a chunk.
 #[derive(Debug)]
 pub struct Upload {
@@ -92,21 +90,6 @@ impl Progress {
     }
 }
 
-/// Makes writes to `stream` follow the network's progress (`TCP_NOTSENT_LOWAT`). Otherwise the
-/// kernel accepts megabytes at once and then blocks the writer until a third of them have drained,
-/// so a slow link looks stalled. The number of bytes in flight is not limited.
-#[cfg(all(target_os = "linux", not(madsim)))]
-pub fn limit_unsent_bytes(stream: &TcpStream) {
-    /// Two of the largest segments that the kernel passes to a network device.
-    const UNSENT_BYTES_MAX: u32 = 128 << 10;
-    // Some sandboxes lack the option. The connection still works there.
-    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-}
-
-/// Does nothing, because this platform lacks the socket option.
-#[cfg(not(all(target_os = "linux", not(madsim))))]
-pub fn limit_unsent_bytes(_: &TcpStream) {}
-
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt as _;
@@ -117,7 +100,7 @@ mod tests {
     #[tokio::test]
     async fn peer_connections_limit_their_unsent_bytes() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let stream = TcpStream::connect(listener.local_addr().unwrap())
+        let stream = crate::rt::TcpStream::connect(listener.local_addr().unwrap())
             .await
             .unwrap();
         let socket = socket2::SockRef::from(&stream).try_clone().unwrap();

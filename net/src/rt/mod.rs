@@ -34,7 +34,9 @@ pub use self::simulated::{Executor, JoinSet, TcpListener, TcpStream, Timer, dial
 pub(crate) use self::socket::BoxedStream;
 #[cfg(not(madsim))]
 pub use self::socket::SocketFile;
-pub use self::socket::{Bound, Detached, Listener, Remote, Stream, attach, detach};
+pub use self::socket::{
+    Bound, Detached, Listener, Remote, Stream, attach, detach, limit_unsent_bytes,
+};
 #[cfg(not(madsim))]
 pub use crate::compat::rt::*;
 #[cfg(not(madsim))]

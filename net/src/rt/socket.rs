@@ -16,6 +16,21 @@ use tokio::net::{UnixListener, UnixStream};
 
 use super::{TcpListener, TcpStream};
 
+/// Makes writes to `stream` follow the network's progress (`TCP_NOTSENT_LOWAT`). Otherwise the
+/// kernel accepts megabytes at once and then blocks the writer until a third of them have drained,
+/// so a slow link looks stalled. The number of bytes in flight is not limited.
+#[cfg(all(target_os = "linux", not(madsim)))]
+pub fn limit_unsent_bytes(stream: &TcpStream) {
+    /// Two of the largest segments that the kernel passes to a network device.
+    const UNSENT_BYTES_MAX: u32 = 128 << 10;
+    // Some sandboxes lack the option. The connection still works there.
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+}
+
+/// Does nothing, because this platform lacks the socket option.
+#[cfg(not(all(target_os = "linux", not(madsim))))]
+pub fn limit_unsent_bytes(_: &TcpStream) {}
+
 /// A TCP or Unix socket connection.
 #[derive(Debug)]
 pub enum Stream {
@@ -246,7 +261,7 @@ impl Stream {
     /// timeout sees the progress of a slow link.
     pub(crate) fn set_peer_options(&self) -> io::Result<()> {
         match self {
-            Self::Tcp(stream) => crate::upload::limit_unsent_bytes(stream),
+            Self::Tcp(stream) => limit_unsent_bytes(stream),
             #[cfg(not(madsim))]
             Self::Unix(_) => {}
         }

@@ -16,7 +16,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quorate_net::tls::ClientTls;
-use quorate_net::upload::{Upload, limit_unsent_bytes};
+use quorate_net::upload::Upload;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
 use url::{Position, Url};
@@ -144,7 +144,7 @@ impl HttpClient {
         let stream = timeout(CONNECT_TIMEOUT, connecting).await;
         let stream = stream.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
         let stream = stream.map_err(|error| Failure::transient(error).context(&server))?;
-        limit_unsent_bytes(&stream);
+        quorate_net::rt::limit_unsent_bytes(&stream);
         match url.scheme() {
             "https" => self.start_tls(url, Box::new(stream)).await,
             _ => Ok(Box::new(stream)),
