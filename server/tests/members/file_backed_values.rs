@@ -76,13 +76,13 @@ async fn a_member_that_the_quorum_needs_fetches_damaged_values_despite_a_frozen_
     let mut members = Cluster::temporary(3).with_args(&flags).started();
     let mut value = vec![0_u8; VALUE_BYTES];
     SmallRng::seed_from_u64(1).fill(&mut value[..]);
-    for number in 0..45 {
+    for number in 0..56 {
         members[0].put(&number.to_string(), &value).await;
     }
     let leader = members.leader().await;
     members[(leader + 1) % 3].signal(Signal::STOP);
     let member = &members[(leader + 2) % 3];
-    assert!(member.has_key("44").await);
+    assert!(member.has_key("55").await);
     member.defragment().await;
     // The oldest values move to the file in the background. Until one has, undo the damage.
     let path = member.data_dir.join("member/snap/db");
@@ -97,6 +97,7 @@ async fn a_member_that_the_quorum_needs_fetches_damaged_values_despite_a_frozen_
     .await;
     member.wait_for_log("repaired a damaged file");
     let revision = member.put("other", "value").await;
+    assert!(members[leader].has_key("other").await);
     let expected = members[leader].hash_kv(revision).await;
     assert_eq!(member.hash_kv(revision).await, expected);
 }
