@@ -37,8 +37,8 @@ expect() {
 }
 checks=0
 
-cargo fmt --check --manifest-path sim/chaos/programs/rust/Cargo.toml
-JETCD_VERSIONS=0.8.6 sim/chaos/programs/build.sh go java node python "$@"
+cargo fmt --check --manifest-path e2e/chaos/programs/rust/Cargo.toml
+JETCD_VERSIONS=0.8.6 e2e/chaos/programs/build.sh go java node python "$@"
 
 while read -r name verdict options; do
     read -ra options <<<"$options"

@@ -108,7 +108,7 @@ else
             quoratectl) folder=ctl ;;
             quorateutl) folder=utl ;;
             quorate-sim) folder=sim ;;
-            quorate-sim-chaos) folder=sim/chaos ;;
+            quorate-sim-chaos) folder=e2e/chaos ;;
         esac
         mv "$folder/release-crates.json" "$output/$program.cdx.json"
         release crates "$stage/$program" "$output/$program.cdx.json"
@@ -120,7 +120,7 @@ name=quorate-v$version-linux-$architecture
 mkdir "$work/$name"
 cp "${programs[@]/#/$stage/}" README.md CHANGELOG.md SECURITY.md LICENSE "$work/$name"
 # The manual, and the pages that it links to.
-cp -r --parents docs {bench,lib/backup,scenarios,sim/chaos}/README.md CONTRIBUTING.md core/tests/etcd-bugs.md \
+cp -r --parents docs {bench,lib/backup,scenarios,e2e/chaos}/README.md CONTRIBUTING.md core/tests/etcd-bugs.md \
     .github/workflows/simulation.yml "$work/$name"
 ln -s quorate "$work/$name/etcd"
 ln -s quoratectl "$work/$name/etcdctl"

@@ -36,8 +36,8 @@ fn all_pages() -> Vec<PathBuf> {
         "bench/README.md",
         "core/tests/etcd-bugs.md",
         "lib/backup/README.md",
-        "sim/chaos/README.md",
-        "sim/chaos/programs/README.md",
+        "e2e/chaos/README.md",
+        "e2e/chaos/programs/README.md",
         "CONTRIBUTING.md",
         "SECURITY.md",
         "scenarios/README.md",
@@ -82,7 +82,7 @@ fn every_link_resolves() {
 
 #[test]
 fn every_source_path_exists() {
-    let directories = "bench ci core ctl docs net proto scenarios server sim tools";
+    let directories = "bench ci core ctl docs e2e net proto scenarios server sim tools";
     let mut checked = 0;
     for page in all_pages() {
         for quoted in read(&page).split('`').skip(1).step_by(2) {

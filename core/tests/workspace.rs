@@ -20,8 +20,8 @@ fn root() -> PathBuf {
 /// The command-line tools share `lib/etcd-cli`.
 ///
 /// `quorate-sim-clients` holds the simulator's socket-based clients, and depends on `sim`. The
-/// clients are used by `sim/shell`, which simulates whole servers, and by `sim/real`, which runs
-/// real server processes. `bench` also uses the clients and `sim/real`.
+/// clients are used by `sim/shell`, which simulates whole servers, and by `e2e/real`, which runs
+/// real server processes. `bench` also uses the clients and `e2e/real`.
 ///
 /// Only `sim/shell` and `quorateutl` depend on the server. `quorateutl` reuses the server's disk
 /// and configuration code.

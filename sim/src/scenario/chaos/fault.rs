@@ -23,7 +23,7 @@ pub struct Fault {
     pub compact: bool,
 }
 
-/// A kind of fault. `sim/chaos/README.md` describes each one.
+/// A kind of fault. `e2e/chaos/README.md` describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Kind {
