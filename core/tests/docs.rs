@@ -33,7 +33,7 @@ fn manual() -> Vec<PathBuf> {
 fn all_pages() -> Vec<PathBuf> {
     let others = [
         "CHANGELOG.md",
-        "bench/README.md",
+        "e2e/bench/README.md",
         "core/tests/etcd-bugs.md",
         "lib/backup/README.md",
         "e2e/chaos/README.md",
@@ -82,7 +82,7 @@ fn every_link_resolves() {
 
 #[test]
 fn every_source_path_exists() {
-    let directories = "bench ci core ctl docs e2e net proto scenarios server sim tools";
+    let directories = "ci core ctl docs e2e net proto scenarios server sim tools";
     let mut checked = 0;
     for page in all_pages() {
         for quoted in read(&page).split('`').skip(1).step_by(2) {

@@ -6,7 +6,7 @@ use std::process::Command;
 
 #[test]
 fn every_documented_subcommand_exists() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let directories = [
         "docs",
         "docs/guides",
