@@ -71,6 +71,8 @@ pub mod corruption;
 pub mod disk;
 pub mod error;
 pub mod lease;
+#[doc(hidden)]
+pub mod lifecycle;
 pub mod member;
 #[doc(hidden)]
 pub mod museum;
