@@ -88,6 +88,8 @@ mod request_ids;
 mod response;
 pub mod scrub;
 #[doc(hidden)]
+pub mod sizes;
+#[doc(hidden)]
 pub mod sync;
 #[doc(hidden)]
 pub mod testing;

@@ -50,12 +50,14 @@ use transfer::TransferState;
 
 use crate::boundary::{Config, Output};
 use crate::museum::failpoint;
+use crate::sizes::Size;
 use crate::types::{Index, MemberId, Term};
 
 /// The maximum number of pipelined appends to one follower, as in etcd.
-const APPENDS_IN_FLIGHT_MAX: usize = 512;
+const APPENDS_IN_FLIGHT_MAX: Size = Size::new("consensus appends in flight", 512);
 /// The size limit for the committed entries that one call to [`Consensus::step`] returns.
-const COMMITTED_BYTES_PER_STEP_MAX: u64 = 16 << 20;
+const COMMITTED_BYTES_PER_STEP_MAX: Size =
+    Size::new("consensus committed bytes per step", 16 << 20);
 
 /// The reason that a `ConfChangeV2` entry cannot be applied.
 pub(crate) const JOINT_CONSENSUS_UNSUPPORTED: &str =
@@ -159,7 +161,7 @@ impl Consensus {
             heartbeat_tick: 1,
             applied,
             max_size_per_msg: config.append_bytes_max,
-            max_inflight_msgs: APPENDS_IN_FLIGHT_MAX,
+            max_inflight_msgs: APPENDS_IN_FLIGHT_MAX.get(),
             check_quorum: true,
             pre_vote: config.pre_vote,
             read_only_option: ReadOnlyOption::Safe,
@@ -168,7 +170,7 @@ impl Consensus {
             batch_append: false,
             skip_bcast_commit: true,
             max_uncommitted_size: raft::NO_LIMIT,
-            max_committed_size_per_ready: COMMITTED_BYTES_PER_STEP_MAX,
+            max_committed_size_per_ready: COMMITTED_BYTES_PER_STEP_MAX.get() as u64,
             ..raft::Config::default()
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());

@@ -2,10 +2,11 @@
 
 use std::task::Poll;
 
+use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 
 /// The number of rows after which a scan releases the store's lock.
-const BATCH_ROWS_MAX: usize = if SMALL_SIZES { 4 } else { 128 };
+const BATCH_ROWS_MAX: Size = Size::new("budget batch rows", if SMALL_SIZES { 4 } else { 128 });
 
 /// Decompressing this many bytes takes about as long as deleting or scanning a few rows.
 const BYTES_PER_ROW: usize = 1024;
@@ -43,7 +44,7 @@ impl Budget {
     /// Returns how many rows to visit under one acquisition of the store's lock. The result is
     /// never zero, so that every batch makes progress.
     pub(crate) fn batch_rows(self) -> usize {
-        self.rows.clamp(1, BATCH_ROWS_MAX)
+        self.rows.clamp(1, BATCH_ROWS_MAX.get())
     }
 
     pub(crate) fn spend(&mut self, rows: usize) {

@@ -25,11 +25,12 @@ use super::state::{CompactionHash, Shared, State};
 use super::store::Store;
 use crate::error::RequestError;
 use crate::museum::failpoint;
+use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 use crate::types::Revision;
 
 /// The number of rows that compaction marks or moves under one acquisition of the store's lock.
-const BATCH_ROWS: usize = if SMALL_SIZES { 3 } else { 64 };
+const BATCH_ROWS: Size = Size::new("compact batch rows", if SMALL_SIZES { 3 } else { 64 });
 /// The store keeps the hashes of this many of the most recent compactions, as etcd does.
 const HASHES_MAX: usize = 10;
 
@@ -286,7 +287,9 @@ impl HashState {
 /// Runs the mark phase on the next rows, starting at the (main, sub) revision `next`.
 fn mark_batch(state: &mut State, compacted: i64, next: (i64, i64)) -> (usize, Phase) {
     let State { history, arena, .. } = &*state;
-    let rows = history.iter(history.seek(arena, next)).take(BATCH_ROWS);
+    let rows = history
+        .iter(history.seek(arena, next))
+        .take(BATCH_ROWS.get());
     let rows: Vec<_> = rows.filter(|row| arena.main(*row) <= compacted).collect();
     let Some((main, sub)) = rows.last().map(|last| arena.revision(*last)) else {
         state.marked = compacted;
@@ -369,9 +372,9 @@ fn evacuate(
             return (0, Phase::Done);
         };
         let (next_chunk, rows) = (chunk + 1, state.arena.rows_to_evacuate(chunk, compacted));
-        return (BATCH_ROWS, Phase::Evacuate { next_chunk, rows });
+        return (BATCH_ROWS.get(), Phase::Evacuate { next_chunk, rows });
     }
-    let batch = rows.len().min(BATCH_ROWS);
+    let batch = rows.len().min(BATCH_ROWS.get());
     for old in rows.drain(..batch) {
         // The mark phase has unlinked all older versions, so the copy needs no link.
         let revision = state.arena.revision(old);

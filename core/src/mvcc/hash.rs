@@ -75,7 +75,7 @@ fn hash_pinned(
     let mut next = Some((0, 0));
     while let Some(from) = next.filter(|(main, _)| *main <= revision) {
         let rows;
-        (rows, next) = pin.read_batch(from, PIN_BATCH_ROWS)?;
+        (rows, next) = pin.read_batch(from, PIN_BATCH_ROWS.get())?;
         // The hasher uses the stored checksums of large values, which would hide damage.
         if let Some(value) = rows.damaged_values().first() {
             pin.find_damaged_value();
@@ -108,7 +108,9 @@ fn find_superseded(
             return None;
         }
         let State { history, arena, .. } = &*state;
-        let rows = history.iter(history.seek(arena, from)).take(PIN_BATCH_ROWS);
+        let rows = history
+            .iter(history.seek(arena, from))
+            .take(PIN_BATCH_ROWS.get());
         for row in rows.take_while(|row| arena.main(*row) <= revision) {
             let (main, sub) = arena.revision(row);
             next = Some((main, sub + 1));

@@ -3,10 +3,14 @@
 use super::arena::batch::BatchRow;
 use super::arena::{Arena, Location};
 use super::checksum;
+use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 
 /// The size of the largest record that [`Hasher::add_all`] copies.
-const CONCATENATED_BYTES_MAX: usize = if SMALL_SIZES { 32 } else { 1 << 10 };
+const CONCATENATED_BYTES_MAX: Size = Size::new(
+    "hasher concatenated bytes",
+    if SMALL_SIZES { 32 } else { 1 << 10 },
+);
 
 /// An incremental CRC-32C of rows. It covers the same bytes that a checkpoint stores for each row
 /// in its `key` bucket. The default value covers no bytes.
@@ -47,7 +51,7 @@ impl Hasher {
         for row in rows {
             let (key, key_len) = bolt_key((row.main, row.sub), row.location.is_tombstone());
             pending.extend_from_slice(&key[..key_len]);
-            if row.base.is_none() && row.stored.len() <= CONCATENATED_BYTES_MAX {
+            if row.base.is_none() && row.stored.len() <= CONCATENATED_BYTES_MAX.get() {
                 pending.extend_from_slice(row.stored);
                 continue;
             }

@@ -12,10 +12,12 @@ use std::ops::Range;
 
 use super::abbreviated_keys::{self, AbbreviatedKeys};
 use super::arena::{Arena, Location};
+use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 
 /// The maximum number of keys in a leaf.
-const LEAF_KEYS_MAX: usize = if SMALL_SIZES { 8 } else { 512 };
+const LEAF_KEYS_MAX: Size =
+    Size::new("index leaf keys", if SMALL_SIZES { 8 } else { 512 }).at_least(2);
 const LEAF_GROWTH: usize = 32;
 
 /// The number of keys that are prefetched together. A CPU can have about this many memory loads
@@ -112,7 +114,7 @@ impl Index {
     /// key bytes after that prefix.
     pub(super) fn build(arena: &Arena, rows: &[SortableRow], prefix_len: usize) -> Self {
         let mut index = Self::new();
-        for (number, part) in rows.chunks(LEAF_KEYS_MAX * 15 / 16).enumerate() {
+        for (number, part) in rows.chunks(LEAF_KEYS_MAX.get() * 15 / 16).enumerate() {
             let leaf = Leaf::from_sorted(arena, part, prefix_len);
             let live = count_live(&leaf.rows);
             if number == 0 {
@@ -243,7 +245,7 @@ impl Index {
         key: &[u8],
         row: Location,
     ) {
-        if self.leaves[position.leaf].rows.len() == LEAF_KEYS_MAX {
+        if self.leaves[position.leaf].rows.len() == LEAF_KEYS_MAX.get() {
             position = self.split(arena, position, key);
         }
         self.leaves[position.leaf].insert(arena, position.row, key, row);
@@ -303,7 +305,7 @@ impl Index {
             return;
         }
         let [left, right] = [leaf - 1, leaf].map(|it| self.leaves[it].rows.len());
-        if left > 0 && right > 0 && left + right > LEAF_KEYS_MAX / 2 {
+        if left > 0 && right > 0 && left + right > LEAF_KEYS_MAX.get() / 2 {
             return;
         }
         self.separators.remove(leaf - 1);
@@ -387,7 +389,7 @@ impl Index {
     /// Splits a full leaf, and returns the new insertion position for `key`.
     fn split(&mut self, arena: &Arena, position: IndexPosition, key: &[u8]) -> IndexPosition {
         let IndexPosition { leaf, row } = position;
-        let at_end = leaf + 1 == self.leaves.len() && row == LEAF_KEYS_MAX;
+        let at_end = leaf + 1 == self.leaves.len() && row == LEAF_KEYS_MAX.get();
         if at_end {
             // The new key sorts after all others, so start an empty leaf instead of splitting the
             // full leaf in half. When keys are inserted in ascending order, every leaf except the
@@ -401,7 +403,7 @@ impl Index {
                 row: 0,
             };
         }
-        let middle = LEAF_KEYS_MAX / 2;
+        let middle = LEAF_KEYS_MAX.get() / 2;
         let right = self.leaves[leaf].rows.split_off(middle);
         let left = std::mem::take(&mut self.leaves[leaf].rows);
         self.insert_separator(leaf + 1, arena.key(right[0]));

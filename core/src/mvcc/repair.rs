@@ -56,7 +56,9 @@ fn find(shared: &Shared, id: ValueId) -> Option<(RwLockReadGuard<'_, State>, Loc
     loop {
         let state = shared.read();
         let State { history, arena, .. } = &*state;
-        let rows = history.iter(history.seek(arena, from)).take(PIN_BATCH_ROWS);
+        let rows = history
+            .iter(history.seek(arena, from))
+            .take(PIN_BATCH_ROWS.get());
         let rows: Vec<_> = rows.filter(|row| arena.main(*row) == id.revision).collect();
         from.1 = arena.revision(*rows.last()?).1 + 1;
         let is_match = |row: &Location| {

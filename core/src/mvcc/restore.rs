@@ -20,16 +20,18 @@ use super::state::State;
 use super::store::Store;
 use super::stored_record::StoredRecord;
 use crate::museum::failpoint;
+use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 use crate::types::{LeaseId, Revision};
 
 /// The maximum number of radix sort passes. Each pass sorts by the next 16 bytes of the key. Keys
 /// that are still tied after the last pass are compared in full.
-const RADIX_PASSES_MAX: usize = if SMALL_SIZES { 3 } else { 12 };
+const RADIX_PASSES_MAX: Size = Size::new("restore radix passes", if SMALL_SIZES { 3 } else { 12 });
 
 /// The radix sort stops splitting a group of key versions once the group has at most this many. A
 /// group this small fits in the CPU cache, so it is sorted by comparing full keys instead.
-const COMPARED_ROWS_MAX: usize = if SMALL_SIZES { 2 } else { 16 };
+const COMPARED_ROWS_MAX: Size =
+    Size::new("restore compared rows", if SMALL_SIZES { 2 } else { 16 });
 
 /// An error in restoring a store from a checkpoint's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -218,7 +220,7 @@ fn link_versions(
     first_dead: &mut i64,
 ) -> Vec<SortableRow> {
     let State { arena, samples, .. } = state;
-    sort(arena, &mut rows, prefix_len, RADIX_PASSES_MAX);
+    sort(arena, &mut rows, prefix_len, RADIX_PASSES_MAX.get());
     // After sorting, the rows (versions) of each key are adjacent and in revision order. Link each
     // row to its predecessor, and keep only the key's newest row in `rows`.
     rows.dedup_by(|next, last| {
@@ -246,7 +248,10 @@ fn sort(arena: &Arena, rows: &mut [SortableRow], offset: usize, passes_left: usi
     let key = |sortable: &SortableRow| arena.key(sortable.row);
     let next = offset + size_of::<u128>();
     for equal in rows.chunk_by_mut(|one, other| one.abbrev == other.abbrev) {
-        if equal.len() <= COMPARED_ROWS_MAX || passes_left == 1 || key(&equal[0]).len() <= next {
+        if equal.len() <= COMPARED_ROWS_MAX.get()
+            || passes_left == 1
+            || key(&equal[0]).len() <= next
+        {
             equal.sort_by(|one, other| key(one).cmp(key(other)));
             continue;
         }

@@ -21,6 +21,7 @@ use super::stored_record::StoredRecord;
 use super::view::View;
 use super::{compare, compressor, record};
 use crate::error::RequestError;
+use crate::sizes::Size;
 use crate::sync::{SMALL_SIZES, race};
 use crate::types::{Index, LeaseId, Revision};
 
@@ -28,7 +29,8 @@ use crate::types::{Index, LeaseId, Revision};
 const CHECKPOINT_BYTES_MIN: u64 = 20 << 10;
 
 /// The number of changes after which a transaction briefly releases the store's lock.
-const LOCKED_CHANGES_MAX: i64 = if SMALL_SIZES { 4 } else { 128 };
+const LOCKED_CHANGES_MAX: Size =
+    Size::new("store locked changes", if SMALL_SIZES { 4 } else { 128 });
 
 /// The write handle of the MVCC store. Other threads read through a [`View`].
 #[derive(Debug)]
@@ -411,7 +413,7 @@ impl<'a> WriteTxn<'a> {
 
     fn state(&mut self) -> &mut State {
         // Let readers in between batches. They ignore uncommitted rows.
-        if self.changes - self.changes_at_lock >= LOCKED_CHANGES_MAX {
+        if self.changes - self.changes_at_lock >= LOCKED_CHANGES_MAX.get() as i64 {
             race!(EarlyPublish => self.guard.iter_mut().for_each(|it| it.revision = self.start_revision + 1));
             self.guard = None;
         }

@@ -22,6 +22,7 @@ use super::View;
 use super::listing::{Listing, Projection};
 use super::state::Shared;
 use super::stored_record::StoredRecord;
+use crate::sizes::Size;
 use crate::sync::{RwLock, SMALL_SIZES};
 
 /// The limit on the compacted values that one range response copies to memory right away, in bytes.
@@ -49,7 +50,7 @@ const PASS_TICKS: u32 = 20;
 /// The `Relocator` moves the unsent values of a range response out of old files. It processes at
 /// most this many key-value pairs per step, which bounds how long the response and the store are
 /// locked.
-const STEP_ROWS: usize = if SMALL_SIZES { 4 } else { 64 };
+const STEP_ROWS: Size = Size::new("streaming step rows", if SMALL_SIZES { 4 } else { 64 });
 
 /// The result of a range read (a [`Listing`]) that is being sent to a client, as fast as the client
 /// reads it.
@@ -270,7 +271,7 @@ impl OpenResponse {
             let guard = lock(&rows);
             let listing = guard.as_ref()?;
             let unsent = listing.rows.as_slice().iter().rev().enumerate();
-            let next = unsent.skip(pass.visited).take(STEP_ROWS);
+            let next = unsent.skip(pass.visited).take(STEP_ROWS.get());
             if next.len() == 0 {
                 return self.end_pass(&pass, copy_bytes_max);
             }
@@ -278,7 +279,7 @@ impl OpenResponse {
             let next: Vec<_> = next.map(|(at, row)| (at, row.clone())).collect();
             (listing.projection, next)
         };
-        pass.visited += STEP_ROWS;
+        pass.visited += STEP_ROWS.get();
         for (from_end, row) in &file_backed {
             let Some(relocated) = relocate(shared, row, projection, pass.should_copy) else {
                 pass.compacted_bytes += row.record_len();

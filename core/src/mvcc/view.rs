@@ -20,11 +20,13 @@ use super::stored_record::StoredRecord;
 use super::{HashKv, Row, compare, hash};
 use crate::error::RequestError;
 use crate::repair::FileDamage;
+use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 use crate::types::Revision;
 
 /// The maximum number of rows that a [`Pin`] reads under one acquisition of the store's lock.
-pub(super) const PIN_BATCH_ROWS: usize = if SMALL_SIZES { 4 } else { 512 };
+pub(super) const PIN_BATCH_ROWS: Size =
+    Size::new("view pin batch rows", if SMALL_SIZES { 4 } else { 512 });
 
 /// Rows of the history, and the (main, sub) revision after them.
 type PinnedBatch = (RowBatch, Option<(i64, i64)>);
@@ -340,7 +342,8 @@ impl Pin {
         let (mut rows, mut next) = (Vec::new(), Some(from));
         while let Some(from) = next {
             let batch;
-            (batch, next) = self.read_batch(from, (limit - rows.len()).min(PIN_BATCH_ROWS))?;
+            (batch, next) =
+                self.read_batch(from, (limit - rows.len()).min(PIN_BATCH_ROWS.get()))?;
             rows.extend(batch.rows().map(|row| StoredRow {
                 main: row.main,
                 sub: row.sub,
@@ -359,7 +362,7 @@ impl Pin {
         let mut next = Some((0, 0));
         while let Some(from) = next {
             let batch;
-            (batch, next) = self.read_batch(from, PIN_BATCH_ROWS)?;
+            (batch, next) = self.read_batch(from, PIN_BATCH_ROWS.get())?;
             hasher.add_all(batch.rows());
         }
         Some(hasher.sum())
@@ -370,7 +373,7 @@ impl Pin {
         let (mut next, mut first) = (Some((0, 0)), None);
         while let Some(from) = next {
             let batch;
-            (batch, next) = self.read_batch(from, PIN_BATCH_ROWS)?;
+            (batch, next) = self.read_batch(from, PIN_BATCH_ROWS.get())?;
             for value in batch.damaged_values() {
                 self.view.shared.damage.add(&value);
                 first.get_or_insert(value.damage);

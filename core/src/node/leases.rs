@@ -19,11 +19,12 @@ use crate::boundary::Response;
 use crate::error::RequestError;
 use crate::lease::Renewal;
 use crate::museum::failpoint;
+use crate::sizes::Size;
 use crate::types::{LeaseId, Term, Ticket, Time};
 
 /// The maximum number of lease revocations that one call to `Node::flush` proposes. The lessor also
 /// limits the rate of revocations.
-const REVOKES_PER_FLUSH: usize = 500;
+const REVOKES_PER_FLUSH: Size = Size::new("leases revokes per flush", 500);
 
 /// Starts lease expiry when this member becomes leader, and stops it when the member steps down.
 /// Also holds the pending lease renewals.
@@ -93,7 +94,7 @@ impl Leases {
         if cx.now < cx.state.lessor.deadline() {
             return;
         }
-        for id in cx.state.lessor.expired(cx.now, REVOKES_PER_FLUSH) {
+        for id in cx.state.lessor.expired(cx.now, REVOKES_PER_FLUSH.get()) {
             cx.metrics.counts.leases_expired += 1;
             let revoke = pb::LeaseRevokeRequest { id: id.0 };
             cx.propose_internal(|request| request.lease_revoke = Some(revoke));

@@ -13,6 +13,7 @@ use crate::apply::v2;
 use crate::boundary::Response;
 use crate::checkpoint::MemberRecord;
 use crate::consensus::Proposal;
+use crate::sizes::Size;
 use crate::types::{Revision, Ticket, Time};
 
 /// How long the node waits for one of its own proposals to take effect before it retries the
@@ -20,7 +21,7 @@ use crate::types::{Revision, Ticket, Time};
 pub(super) const PROPOSAL_RETRY: Duration = Duration::from_secs(2);
 /// The number of rows (key revisions) that one compaction step visits. A step of this size takes
 /// about a millisecond.
-const COMPACT_ROWS_PER_FLUSH: usize = 2000;
+const COMPACT_ROWS_PER_FLUSH: Size = Size::new("upkeep compact rows per flush", 2000);
 /// The interval between compaction steps on an idle node. A step takes about half of the interval,
 /// so other threads can run during the other half.
 pub(super) const COMPACT_INTERVAL: Duration = Duration::from_millis(2);
@@ -126,7 +127,7 @@ impl Upkeep {
 
     pub(super) fn run_compaction_step(&mut self, cx: &mut Context) {
         if cx.state.store.is_compacting() {
-            cx.state.store.compact_step(COMPACT_ROWS_PER_FLUSH);
+            cx.state.store.compact_step(COMPACT_ROWS_PER_FLUSH.get());
             self.reply_to_finished_compactions(cx);
         }
     }

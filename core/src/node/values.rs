@@ -17,10 +17,11 @@ use crate::error::RequestError;
 use crate::member::quorum;
 use crate::mvcc::DamagedValue;
 use crate::repair::{Cause, DamagedData, FileDamage, ValueCopy, ValueId, ValueQuery};
+use crate::sizes::Size;
 use crate::types::{MemberId, Time};
 
 /// The limit on concurrent queries, each of which holds one value per member in memory.
-const QUERIES_MAX: usize = 16;
+const QUERIES_MAX: Size = Size::new("values queries", 16);
 
 /// The schedule of the queries for damaged values.
 #[derive(Debug, Default)]
@@ -46,7 +47,7 @@ impl ValueRepairs {
                 .pop()
                 .or_else(|| self.retries.pop_front_if(|_| is_retry_due))
         };
-        let ids = std::iter::from_fn(next).take(QUERIES_MAX - self.in_flight);
+        let ids = std::iter::from_fn(next).take(QUERIES_MAX.get() - self.in_flight);
         let query = |id| {
             let new = damage.get(id).filter(|_| !self.missing.contains_key(&id));
             ValueQuery {

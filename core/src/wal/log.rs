@@ -9,12 +9,13 @@
 //! - As in Raft, appending an entry at an existing log index truncates the log from there.
 //! - A snapshot record resets the log if the snapshot is ahead of the log or conflicts with it.
 
+use crate::sizes::Size;
 use crate::types::{Index, Term};
 
 /// The size in bytes at which a [`Span`] stops growing. A span is a run of consecutive entries, and
 /// only the WAL position of its first entry is stored. A read starts at that position, so this
 /// limit bounds how much the read decodes before it reaches the requested entry.
-const SPAN_BYTES_MAX: u64 = 64 * 1024;
+const SPAN_BYTES_MAX: Size = Size::new("log span bytes", 64 * 1024);
 
 /// The position of a frame (one length-prefixed record) in the WAL. The position includes the
 /// running CRC, so that decoding can start at that frame.
@@ -249,7 +250,7 @@ impl Span {
     fn can_extend(&self, term: Term, position: Position) -> bool {
         self.term == term
             && self.position.sequence == position.sequence
-            && position.offset - self.position.offset < SPAN_BYTES_MAX
+            && position.offset - self.position.offset < SPAN_BYTES_MAX.get() as u64
     }
 }
 

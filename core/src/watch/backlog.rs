@@ -11,19 +11,21 @@ use super::batch::Batch;
 use super::events;
 use crate::museum::failpoint;
 use crate::mvcc::{StoredRow, View};
+use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 
 /// The credit of a new watcher: enough to find out whether its events are dense.
 const CREDIT_INITIAL: usize = if SMALL_SIZES { 3 } else { 32 };
 /// The rows that a watcher may read by itself per event. Skipping this many rows costs about as
 /// much as seeking to one row that the shared scan has found.
-const CREDIT_PER_EVENT: usize = if SMALL_SIZES { 2 } else { 8 };
+const CREDIT_PER_EVENT: Size =
+    Size::new("backlog credit per event", if SMALL_SIZES { 2 } else { 8 });
 /// The number of rows that a search reads at once. It bounds the reads that are wasted when
 /// the response fills up.
-const CHUNK_ROWS_MAX: usize = 256;
+const CHUNK_ROWS_MAX: Size = Size::new("backlog chunk rows", 256);
 /// The number of spans at which a watcher leaves the shared scan. One step of the scan fills this
 /// many only for a watcher whose events are dense enough to read them by itself.
-const SPANS_MAX: usize = if SMALL_SIZES { 4 } else { 2048 };
+const SPANS_MAX: Size = Size::new("backlog spans", if SMALL_SIZES { 4 } else { 2048 });
 
 /// The part of the history that a watcher has yet to send.
 #[derive(Debug)]
@@ -65,7 +67,7 @@ impl Backlog {
         Box::new(Self {
             spans: VecDeque::new(),
             scanned: next,
-            credit: CREDIT_INITIAL + events * CREDIT_PER_EVENT,
+            credit: CREDIT_INITIAL + events * CREDIT_PER_EVENT.get(),
             membership: Membership::Detached,
         })
     }
@@ -101,7 +103,7 @@ impl Backlog {
 
     /// Allows the next read to be of full size.
     pub(super) fn grant_full_credit(&mut self) {
-        self.credit = PULL_ROWS_MAX;
+        self.credit = PULL_ROWS_MAX.get();
     }
 
     /// Notes that the shared scan is at revision `cursor`.
@@ -126,7 +128,7 @@ impl Backlog {
 
     /// Returns whether no further revision may be recorded. A revision is always recorded whole.
     pub(super) fn is_full(&self) -> bool {
-        self.spans.len() >= SPANS_MAX
+        self.spans.len() >= SPANS_MAX.get()
     }
 
     /// Records the position of an event that the shared scan has found.
@@ -161,7 +163,7 @@ impl Backlog {
         } else {
             self.read_spans(view, last.min(self.scanned - 1), batch, source)
         };
-        self.credit = self.credit.min(PULL_ROWS_MAX);
+        self.credit = self.credit.min(PULL_ROWS_MAX.get());
         rows
     }
 
@@ -178,16 +180,16 @@ impl Backlog {
             && batch.accepts(main)
         {
             self.spans.pop_front();
-            for sub in (start..end).step_by(PULL_ROWS_MAX) {
+            for sub in (start..end).step_by(PULL_ROWS_MAX.get()) {
                 let count = usize::try_from(end - sub).unwrap_or(usize::MAX);
-                let mut rows = events::read(view, (main, sub), count.min(PULL_ROWS_MAX));
+                let mut rows = events::read(view, (main, sub), count.min(PULL_ROWS_MAX.get()));
                 rows_read += rows.len();
                 // The read returns later rows instead if compaction has removed the span.
                 rows.retain(|row| row.main == main);
                 source.decode(view, &mut rows, batch);
             }
         }
-        self.credit += rows_read * CREDIT_PER_EVENT;
+        self.credit += rows_read * CREDIT_PER_EVENT.get();
         rows_read
     }
 
@@ -213,7 +215,8 @@ impl Backlog {
             } else {
                 rows_max - rows_read
             };
-            let (rows, next) = events::read_until(view, from, last, count.min(CHUNK_ROWS_MAX));
+            let (rows, next) =
+                events::read_until(view, from, last, count.min(CHUNK_ROWS_MAX.get()));
             rows_read += rows.len();
             for row in rows {
                 if row.main > self.scanned {
@@ -227,7 +230,7 @@ impl Backlog {
                     if !batch.accepts(row.main) {
                         return rows_read;
                     }
-                    self.credit += CREDIT_PER_EVENT;
+                    self.credit += CREDIT_PER_EVENT.get();
                     matches.push(row);
                 }
                 self.credit = self.credit.saturating_sub(1);

@@ -14,7 +14,7 @@ impl Hub {
     /// remain. In that case, [`Hub::ready`] reports the stream as ready again, possibly only after
     /// the calls to [`Hub::advance`] that [`Hub::deadline`] requests.
     pub fn next(&mut self, id: StreamId, view: &View) -> Option<pb::WatchResponse> {
-        let mut rows_left = PULL_ROWS_MAX;
+        let mut rows_left = PULL_ROWS_MAX.get();
         loop {
             let stream = self.streams.get_mut(&id)?;
             if let Some(fragment) = stream.fragments.pop_front() {
@@ -64,7 +64,7 @@ impl Hub {
         failpoint!(hook watch::mishandle_snapshot(self));
         let first = self.revision + 1;
         let from = (first, self.next_sub);
-        let (rows, next) = events::read_until(view, from, target, ADVANCE_ROWS_MAX);
+        let (rows, next) = events::read_until(view, from, target, ADVANCE_ROWS_MAX.get());
         let pinned = self
             .pin
             .as_ref()
@@ -165,7 +165,7 @@ impl Hub {
             found.clear();
         }
         let cache_bytes = CACHE_RESPONSES.saturating_mul(self.config.response_bytes_max);
-        let bytes_max = CACHE_BYTES_MAX.min(cache_bytes);
+        let bytes_max = CACHE_BYTES_MAX.get().min(cache_bytes);
         for it in matched {
             // A row without recipients keeps its sequence number, with an empty event.
             let decoded = match it.recipients {
@@ -202,7 +202,7 @@ impl Hub {
             let WatchState::Live(pending) = &mut watcher.state else {
                 panic!("an indexed watcher is live")
             };
-            if pending.len() < PENDING_MAX {
+            if pending.len() < PENDING_MAX.get() {
                 pending.push_back(PendingEvent { main, number });
                 self.pending += 1;
                 recipients += 1;

@@ -50,6 +50,7 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use crate::error::{DAMAGED_VALUE, RequestError};
 use crate::museum::failpoint;
 use crate::mvcc::{Pin, StoredRow, View, header};
+use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 use crate::types::Time;
 
@@ -74,19 +75,20 @@ pub const QUEUED_RESPONSES_MAX: usize = 128;
 pub const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The maximum number of unsent events that a live (synced) watcher buffers. If more events arrive,
 /// the watcher drops its unsent events and later reads them from the MVCC history instead.
-const PENDING_MAX: usize = if SMALL_SIZES { 4 } else { 256 };
+const PENDING_MAX: Size = Size::new("watch pending", if SMALL_SIZES { 4 } else { 256 });
 /// The maximum size in bytes of the cache of decoded events. The cache is shared by all synced
 /// watchers, which are those that have caught up with the store.
-const CACHE_BYTES_MAX: usize = 16 << 20;
+const CACHE_BYTES_MAX: Size = Size::new("watch cache bytes", 16 << 20);
 /// The size limit for the cache of decoded events, as a multiple of the maximum size of a watch
 /// response. The effective limit is the smaller of this limit and `CACHE_BYTES_MAX`.
 const CACHE_RESPONSES: usize = 8;
 /// The number of MVCC rows (versions of keys) that one [`Hub::advance`] call scans before it yields
 /// to other work.
-const ADVANCE_ROWS_MAX: usize = if SMALL_SIZES { 8 } else { 16_384 };
+const ADVANCE_ROWS_MAX: Size =
+    Size::new("watch advance rows", if SMALL_SIZES { 8 } else { 16_384 });
 /// The maximum number of MVCC rows (versions of keys) that are scanned to build the next response
 /// of a watch stream ([`Hub::next`]). At this limit, the call returns so that other work can run.
-const PULL_ROWS_MAX: usize = if SMALL_SIZES { 3 } else { 2048 };
+const PULL_ROWS_MAX: Size = Size::new("watch pull rows", if SMALL_SIZES { 3 } else { 2048 });
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -358,7 +360,10 @@ impl Hub {
                     let is_listed = stream.live.contains(&(watcher.progress_min, *key));
                     assert!(is_listed, "stream_knows_its_live_watchers");
                     pending += events.len();
-                    assert!(events.len() <= PENDING_MAX, "pending_events_are_bounded");
+                    assert!(
+                        events.len() <= PENDING_MAX.get(),
+                        "pending_events_are_bounded"
+                    );
                     let dispatched = events.iter().all(|event| {
                         event.main >= watcher.first_revision && event.main <= self.horizon()
                     });

@@ -7,12 +7,14 @@
 //! starve. The scan must never wait for a client or hold back compaction.
 
 use super::*;
+use crate::sizes::Size;
 
 /// The number of rows after which one step yields to other work. A step must read as much as live
 /// dispatch does, or a pass might never end on a busy store.
-const STEP_ROWS_MAX: usize = ADVANCE_ROWS_MAX;
+const STEP_ROWS_MAX: Size = Size::new("scan step rows", if SMALL_SIZES { 8 } else { 16_384 });
 /// The number of (row, watcher) matches after which one step yields to other work.
-const STEP_MATCHES_MAX: usize = if SMALL_SIZES { 12 } else { 65_536 };
+const STEP_MATCHES_MAX: Size =
+    Size::new("scan step matches", if SMALL_SIZES { 12 } else { 65_536 });
 
 #[derive(Debug, Default)]
 pub(super) struct SharedScan {
@@ -88,7 +90,7 @@ impl Hub {
 
     /// Runs one bounded step of the scan, and queues the watchers for which it found events.
     pub(super) fn step_scan(&mut self, view: &View) {
-        let (mut rows_left, mut matches_left) = (STEP_ROWS_MAX, STEP_MATCHES_MAX);
+        let (mut rows_left, mut matches_left) = (STEP_ROWS_MAX.get(), STEP_MATCHES_MAX.get());
         while rows_left > 0 && matches_left > 0 && !self.scan.is_idle() {
             if self.scan.attached.is_empty() {
                 if self.scan.cursor == (0, 0) || self.scan.upcoming().is_none() {
@@ -98,7 +100,7 @@ impl Hub {
                 self.scan.cursor = (revision, 0);
                 self.attach(revision, key);
             }
-            let rows = self.scan_chunk(view, rows_left.min(PULL_ROWS_MAX), &mut matches_left);
+            let rows = self.scan_chunk(view, rows_left.min(PULL_ROWS_MAX.get()), &mut matches_left);
             rows_left = rows_left.saturating_sub(rows.max(1));
             self.announce_events();
             if self.scan.revision() > self.horizon() {

@@ -19,6 +19,7 @@ use crate::disk::{
 use crate::museum::failpoint;
 use crate::mvcc::{Pin, Row, View};
 use crate::repair::FileDamage;
+use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 use crate::types::{Index, Revision};
 
@@ -40,7 +41,7 @@ const SNAPS_KEPT: usize = 5;
 
 /// The number of MVCC rows (versions of keys) that a checkpoint job fetches from the store at a
 /// time.
-const BATCH_ROWS: usize = if SMALL_SIZES { 5 } else { 1024 };
+const BATCH_ROWS: Size = Size::new("job batch rows", if SMALL_SIZES { 5 } else { 1024 });
 
 /// A checkpoint to be written: a consistent view of all state at one applied index.
 #[derive(Debug)]
@@ -123,7 +124,7 @@ impl Job {
         let mut batch = Vec::new().into_iter();
         std::iter::from_fn(move || {
             if batch.len() == 0 {
-                let Some(next) = self.pin.stored_history(from, BATCH_ROWS) else {
+                let Some(next) = self.pin.stored_history(from, BATCH_ROWS.get()) else {
                     return Some(Err(CheckpointError::Superseded));
                 };
                 batch = next.into_iter();

@@ -56,7 +56,7 @@ impl Chunk {
 
     /// Returns whether the chunk can take another row of up to `len_max` bytes at revision `main`.
     pub(super) fn has_capacity(&self, len_max: usize, main: i64) -> bool {
-        self.bytes().len() + self.file_backed_bytes + len_max <= CHUNK_BYTES
+        self.bytes().len() + self.file_backed_bytes + len_max <= CHUNK_BYTES.get()
             && self.headers.len() < CHUNK_ROWS_MAX
             && self.relative(main).is_some()
     }

@@ -6,12 +6,16 @@ use std::collections::BTreeMap;
 
 use super::rewrite::FrozenChunk;
 use super::{Arena, Lane};
+use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 use crate::types::Index;
 
 /// The maximum number of memory chunks to search for incompressible values without releasing the
 /// store's lock.
-const SCAN_CHUNKS_MAX: usize = if SMALL_SIZES { 2 } else { 1024 };
+const SCAN_CHUNKS_MAX: Size = Size::new(
+    "incompressible scan chunks",
+    if SMALL_SIZES { 2 } else { 1024 },
+);
 
 /// The arena chunks that still hold incompressible values in memory, in Raft log order. To free
 /// that memory, the store later replaces each such value with a reference to its copy in a
@@ -89,7 +93,7 @@ impl Arena {
         }) {
             self.freeze_lane(Lane::Survivors);
         }
-        let end = self.chunks.len().min(from + SCAN_CHUNKS_MAX);
+        let end = self.chunks.len().min(from + SCAN_CHUNKS_MAX.get());
         let wanted = |number: usize| {
             let chunk = self.chunks[number]
                 .as_ref()

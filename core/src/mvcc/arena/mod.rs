@@ -28,12 +28,17 @@ use self::incompressible::OffloadQueue;
 use super::codec::{Base, Dictionary};
 use super::record::{self, Fields};
 use super::stored_record::{self, StoredRecord};
+use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 use crate::types::Index;
 
 /// The capacity of a chunk. When the next record does not fit, the chunk is *frozen*: it becomes
 /// immutable, and a new chunk is started.
-const CHUNK_BYTES: usize = if SMALL_SIZES { 2 << 10 } else { 256 << 10 };
+const CHUNK_BYTES: Size = Size::new(
+    "arena chunk bytes",
+    if SMALL_SIZES { 2 << 10 } else { 256 << 10 },
+)
+.at_least(256);
 /// A record of at least this size gets a chunk of its own. This limits the space that is wasted at
 /// the end of a shared chunk when the next record does not fit.
 pub(super) const LARGE_RECORD_BYTES: usize = if SMALL_SIZES { 256 } else { 32 << 10 };
@@ -425,7 +430,7 @@ impl Arena {
             }
             self.freeze_lane(lane);
         }
-        let data = Data::Filling(Vec::with_capacity(CHUNK_BYTES.max(len_max)));
+        let data = Data::Filling(Vec::with_capacity(CHUNK_BYTES.get().max(len_max)));
         let mut chunk = Chunk::new(data, main);
         // Each row (key version) in a chunk has a header. Reserve about as many headers as the
         // previous chunk had rows. Growing the `Vec` by doubling and shrinking it later would waste

@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use crate::checkpoint::{DATABASE, DIRECTORY, Lookup, snap};
 use crate::disk::Disk;
 use crate::mvcc::{BackingFile, ValueLocator};
+use crate::sizes::Size;
 use crate::types::Index;
 use crate::wal::{self, ClosedSegment};
 
@@ -21,7 +22,7 @@ use crate::wal::{self, ClosedSegment};
 /// key versions). The search looks for each value's copy on disk. In rare cases, the Raft entries
 /// that wrote the chunk span more segments than this. Only the newest of those segments are then
 /// searched.
-const SEGMENTS_MAX: usize = 4;
+const SEGMENTS_MAX: Size = Size::new("files segments", 4);
 
 /// The files from which the store can read values instead of keeping those values in memory. These
 /// files are the checkpoint and the WAL segments. This struct lists only the files that existed
@@ -169,7 +170,7 @@ impl<D: Disk> BackingFiles<D> {
         }
         let source = BackingFile::for_offloading(&closed.path, content);
         self.mapped.push((closed.last, Arc::clone(&source)));
-        if self.indexed.len() == SEGMENTS_MAX {
+        if self.indexed.len() == SEGMENTS_MAX.get() {
             self.indexed.pop_front();
         }
         self.indexed.push_back(IndexedSegment {
@@ -187,7 +188,12 @@ impl<D: Disk> ValueLocator for BackingFiles<D> {
         // those entries can be purged at any time.
         let first = first.max(self.checkpoint_index().map_or(first, Index::next));
         let overlaps = |it: &&ClosedSegment| first <= last && it.first <= last && it.last >= first;
-        let overlapping = self.closed.iter().rev().filter(overlaps).take(SEGMENTS_MAX);
+        let overlapping = self
+            .closed
+            .iter()
+            .rev()
+            .filter(overlaps)
+            .take(SEGMENTS_MAX.get());
         self.candidates = overlapping.cloned().collect();
     }
 

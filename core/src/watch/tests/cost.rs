@@ -258,7 +258,7 @@ fn dense_watcher_reads_the_history_once_in_full_responses() {
         );
         assert_eq!(
             (driver.events, driver.responses),
-            (3000, 3000 / PULL_ROWS_MAX)
+            (3000, 3000 / PULL_ROWS_MAX.get())
         );
         assert!(driver.rows <= 3000 + driver.responses);
     }
@@ -289,7 +289,7 @@ fn huge_revision_is_read_in_bounded_steps() {
         println!("huge from {start_revision}: {rows} rows, {call_rows_max} in one call");
         assert_eq!(driver.events, WATCHERS);
         // The small cache evicts some events of live watchers, which then need a second pass.
-        assert!(call_rows_max <= 4 * ADVANCE_ROWS_MAX && rows <= 3 * 3000);
+        assert!(call_rows_max <= 4 * ADVANCE_ROWS_MAX.get() && rows <= 3 * 3000);
     }
 }
 
@@ -297,11 +297,11 @@ fn huge_revision_is_read_in_bounded_steps() {
 fn events_are_not_decoded_for_a_watcher_that_they_overflow() {
     let mut world = World::new();
     world.create(watch("a", ""));
-    (0..ADVANCE_ROWS_MAX).for_each(|_| world.put("a", "x"));
+    (0..ADVANCE_ROWS_MAX.get()).for_each(|_| world.put("a", "x"));
     steps::take();
     world.advance();
     world.pull_all();
-    assert_eq!(steps::take().decoded, ADVANCE_ROWS_MAX);
+    assert_eq!(steps::take().decoded, ADVANCE_ROWS_MAX.get());
 }
 
 #[test]

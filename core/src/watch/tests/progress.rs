@@ -191,7 +191,7 @@ fn progress_is_dropped_instead_of_overtaking_a_watch_that_waits_for_the_scan() {
     world.advance();
     world.request_progress();
     // Both watchers fall behind after the notifications for revision 45 were queued.
-    for _ in 0..PENDING_MAX {
+    for _ in 0..PENDING_MAX.get() {
         world.txn(&[("a", Some("x")), ("b", Some("x"))]);
     }
     world.advance();
@@ -199,7 +199,7 @@ fn progress_is_dropped_instead_of_overtaking_a_watch_that_waits_for_the_scan() {
     let responses = world.pull_all();
     assert!(responses.iter().all(|it| !it.events.is_empty()));
     let events: usize = responses.iter().map(|it| it.events.len()).sum();
-    assert_eq!(events, 3 + 2 * PENDING_MAX);
+    assert_eq!(events, 3 + 2 * PENDING_MAX.get());
     world.request_progress();
     world.check(expect!["-1 rev 49"]);
 }
