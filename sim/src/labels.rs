@@ -32,6 +32,7 @@ const LABELS: &[(&str, &str, &str)] = &[
     ("replace-member", "member replacement", "targeting"),
     ("resize", "cluster resize", "starting with"),
     ("update-urls", "peer URL change", "on"),
+    ("scrub", "frequent scrubbing", "on"),
 ];
 
 /// Returns the display name of a kind of fault, and the preposition that reports put before the

@@ -19,7 +19,8 @@ pub fn describe(fault: &Fault) -> String {
         Trigger::When { predicate, .. } => format!("when {}", predicate.text),
     };
     let (label, preposition) = label_and_preposition(fault.kind_name());
-    match fault.kind.spec().targets_all {
+    match fault.spec().targets_all {
+        _ if fault.is_setting() => label.to_owned(),
         true => format!("{label} {from}"),
         false => format!("{label} {preposition} {target} {from}"),
     }

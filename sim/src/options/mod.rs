@@ -4,6 +4,8 @@
 //! cannot mask rare interactions among the remaining classes. Every setting is randomized, with a
 //! bias toward small values, because most bugs in distributed systems show up at small sizes.
 
+mod repair;
+mod suites;
 mod themes;
 
 use std::time::Duration;
@@ -14,8 +16,11 @@ use quorate_core::policy::Policies;
 use crate::decisions::RandomSources;
 use crate::load::Load;
 use crate::network::NetworkOptions;
+use crate::plan::action::Action;
 use crate::plan::{ALTERED, Alteration, Fault, Kind, Swarm, Target, Trigger};
 use crate::random::{Purpose, Stream};
+
+pub use suites::Suite;
 
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
@@ -352,6 +357,11 @@ impl Options {
             && self.quota_room_bytes.is_none()
             && self.crash_point.is_none()
             && self.plan.iter().all(is_transfer)
+    }
+
+    /// Returns the faults and settings in the plan.
+    pub(crate) fn actions(&self) -> impl Iterator<Item = Action> {
+        self.plan.iter().map(Fault::action)
     }
 
     /// Returns the election timeout.

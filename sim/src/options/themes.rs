@@ -14,8 +14,9 @@ use quorate_core::policy::Policies;
 
 use super::{MILLISECOND, Options, SECOND};
 use crate::load::{self, Group, SessionWork, WatchWork, Work};
-use crate::plan::extensions::{AfterEvent, FOREVER_NS, VOTERS_MAX};
-use crate::plan::{Direction, Fault, Kind, Shape, Target, Trigger, sample_kind};
+use crate::plan::action::Action;
+use crate::plan::extensions::{AfterEvent, FOREVER_NS};
+use crate::plan::{Direction, Fault, Kind, Shape, Target, Trigger, VOTERS_MAX, sample_kind};
 use crate::random::{Purpose, Stream};
 
 type Theme = fn(&mut Options, &mut Stream);
@@ -190,14 +191,21 @@ impl Options {
         }
     }
 
-    fn add_fault(&mut self, kind: Kind, target: Target, from: Trigger, length_ns: u64) {
-        self.plan.push(Fault {
-            name: format!("{}-{}", kind.name(), self.plan.len()),
-            kind,
-            target,
-            from,
-            until: Trigger::At(length_ns),
-        });
+    pub(super) fn add_fault(
+        &mut self,
+        action: impl Into<Action>,
+        target: Target,
+        from: Trigger,
+        length_ns: u64,
+    ) {
+        let action = action.into();
+        let id = format!("{}-{}", action.spec().name, self.plan.len());
+        self.plan
+            .push(Fault::new(id, action, target, from, Trigger::At(length_ns)));
+    }
+
+    pub(super) fn add_setting(&mut self, setting: Action) {
+        self.add_fault(setting, Target::Any, Trigger::At(0), 0);
     }
 
     /// Adds a fault that starts soon after the first election, which leaves time for its effects.
@@ -310,8 +318,7 @@ fn resizes(options: &mut Options, stream: &mut Stream) {
         let voters = *stream.pick(&[1, 1, 2, 2, 3, 3, 4, 4, 5, 6, VOTERS_MAX]);
         let from = Trigger::At(stream.between(options.election_ns(), options.safety_ns * 2 / 3));
         let target = stream.pick(&[Target::Any, Target::Leader]).clone();
-        let name = format!("resize-{}", options.plan.len());
-        options.plan.push(Fault::resize(name, voters, target, from));
+        options.add_fault(Action::Resize { voters }, target, from, 0);
     }
 }
 

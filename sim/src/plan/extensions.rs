@@ -1,20 +1,12 @@
-//! Cluster resizes and event triggers.
-//!
-//! [`Kind`] and [`Trigger`] are released exhaustive enums, so they cannot gain variants. Both
-//! features are therefore encoded in values that had no meaning before, and only this module knows
-//! the encoding. Code that copies, reorders or removes faults needs no special handling for them.
+//! Event triggers, and their conversion to and from the released [`Trigger`], which cannot gain
+//! variants.
 
-use super::kinds::{KindSpec, RESIZE};
-use super::{Comparison, Fault, Field, Kind, Predicate, Relation, Subject, Target, Term, Trigger};
+use super::{Comparison, Field, Predicate, Relation, Subject, Term, Trigger};
 use crate::points::{POINTS, Point};
-
-/// The largest cluster that a run starts with or grows to.
-pub(crate) const VOTERS_MAX: u64 = 7;
 
 /// A deadline that is later than the end of any run, for a trigger without a time limit.
 pub(crate) const FOREVER_NS: u64 = 30 * 24 * 3600 * super::SECOND;
 
-const VOTERS: (Subject, Field) = (Subject::Cluster, Field::Voters);
 /// The cluster as a whole has no snapshot count, so no condition can use this variable. It stands
 /// for the number of times that an event has occurred.
 const OCCURRENCES: (Subject, Field) = (Subject::Cluster, Field::Snapshots);
@@ -26,48 +18,6 @@ pub(crate) struct AfterEvent {
     pub(crate) point: &'static Point,
     /// The occurrence of the event that starts the fault, counting from 1.
     pub(crate) occurrence: u64,
-}
-
-impl Fault {
-    /// Creates a fault that adds or removes members until the cluster has `voters` voters. If the
-    /// cluster shrinks, `target` is removed first.
-    pub(crate) fn resize(name: String, voters: u64, target: Target, from: Trigger) -> Self {
-        // A replacement ignores `until`, because it is instantaneous.
-        let until = Trigger::When {
-            predicate: Predicate {
-                text: format!("cluster.voters == {voters}"),
-                comparisons: vec![compare(VOTERS, Relation::Equal, voters)],
-            },
-            at_most_ns: FOREVER_NS,
-        };
-        Self {
-            name,
-            kind: Kind::ReplaceMember,
-            target,
-            from,
-            until,
-        }
-    }
-
-    /// Returns the number of voters that this fault resizes the cluster to, or `None` if the fault
-    /// is not a resize. The [`kind`](Self::kind) of a resize is [`Kind::ReplaceMember`].
-    pub fn resizes_to(&self) -> Option<u64> {
-        let (_, voters) = bound(&self.until, VOTERS)?;
-        (self.kind == Kind::ReplaceMember).then_some(voters)
-    }
-
-    /// Returns the name of the fault's kind in scenario files. Unlike [`Kind::name`], this method
-    /// distinguishes a resize from a replacement.
-    pub fn kind_name(&self) -> &'static str {
-        self.spec().name
-    }
-
-    pub(crate) fn spec(&self) -> &'static KindSpec {
-        match self.resizes_to() {
-            Some(_) => &RESIZE,
-            None => self.kind.spec(),
-        }
-    }
 }
 
 impl AfterEvent {

@@ -1,10 +1,9 @@
 //! The table of fault kinds: each kind's name and parameters in scenario files, and its generator
 //! for random runs.
 //!
-//! To add a kind, add a variant to [`Kind`], an entry to this table, and its effect on the cluster
-//! in `world/faults`.
+//! [`Kind`] is closed. New kinds go in `action.rs`.
 
-use super::extensions::VOTERS_MAX;
+use super::VOTERS_MAX;
 use super::{Alteration, Direction, Kind, MILLISECOND, RotTarget, SECOND, Shape};
 use crate::random::Stream;
 use crate::units::{Number, Unit};
@@ -30,7 +29,7 @@ const CRASH_POINT_OPERATIONS_MAX: u64 = 30;
 #[derive(Debug)]
 pub(crate) struct KindSpec {
     pub(crate) name: &'static str,
-    matches: fn(&Kind) -> bool,
+    pub(super) matches: fn(&Kind) -> bool,
     /// The numeric parameters that a scenario can set.
     pub(crate) parameters: &'static [Parameter],
     pub(crate) extra_keys: ExtraKeys,
@@ -70,6 +69,8 @@ pub(crate) enum ExtraKeys {
 /// Describes how a kind of fault ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultDuration {
+    /// The entry is a setting that holds for the whole run. It is never injected.
+    Setting,
     /// The fault ends as soon as it is injected.
     Instant,
     /// The affected machines restart on their own, each after a random delay.
@@ -367,18 +368,10 @@ pub(crate) const KIND_SPECS: &[KindSpec] = &[
     },
 ];
 
-/// The specification of a resize, which shares its [`Kind`] with a replacement and is therefore not
-/// in [`KIND_SPECS`].
-pub(crate) const RESIZE: KindSpec = KindSpec {
-    parameters: &[Parameter {
-        key: "voters",
-        unit: Unit::Count(1, VOTERS_MAX as i64),
-        default: Number::Between(1, VOTERS_MAX as i64),
-        get: |_| None,
-    }],
-    changes_members: true,
-    ..plain!("resize", ReplaceMember, Instant, Never, false)
-};
+/// Returns the defaults for an entry of `ACTION_SPECS`, whose functions of [`Kind`] are never called.
+pub(super) const fn action_row(name: &'static str) -> KindSpec {
+    plain!(name, ReplaceMember, Instant, Never, false)
+}
 
 /// The names of the fault kinds that can be chosen at random for a run. The names are spelled as in
 /// scenario files.

@@ -5,6 +5,7 @@
 //! random number stream for those choices. Removing one fault therefore does not change the choices
 //! of the others, so faults can be removed to minimize a failing run.
 
+pub(crate) mod action;
 pub(crate) mod extensions;
 pub(crate) mod kinds;
 
@@ -20,10 +21,13 @@ use kinds::{Frequency, SampleContext};
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;
 
+/// The largest cluster that a run starts with or grows to.
+pub(crate) const VOTERS_MAX: u64 = 7;
+
 /// One planned fault.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fault {
-    /// The fault's name. Other faults use the name to refer to this fault's target.
+    /// The fault's [ID](Self::id), followed by its kind and parameters if [`Kind`] cannot hold them.
     pub name: String,
     /// The type of fault, with its parameters.
     pub kind: Kind,
@@ -32,7 +36,7 @@ pub struct Fault {
     /// The trigger that starts the fault.
     pub from: Trigger,
     /// The trigger that ends the fault. Its times are relative to the start of the fault.
-    /// Instantaneous faults ignore this field, except as described at [`Self::resizes_to`].
+    /// Instantaneous faults ignore this field.
     pub until: Trigger,
 }
 
@@ -428,14 +432,14 @@ impl fmt::Display for Trigger {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (kind, from, until) = (&self.kind, &self.from, &self.until);
-        write!(f, "{:<20} {}", self.name, fault_label(self.kind_name()))?;
-        let voters = self.resizes_to().map(|it| format!("to {it} voters"));
-        if let Some(parameters) = voters.or_else(|| parameters(kind)) {
+        let (from, until) = (&self.from, &self.until);
+        write!(f, "{:<20} {}", self.id(), fault_label(self.kind_name()))?;
+        if let Some(parameters) = self.details() {
             write!(f, " ({parameters})")?;
         }
         match self.target {
-            _ if kind.spec().targets_all => Ok(()),
+            _ if self.is_setting() => return Ok(()),
+            _ if self.spec().targets_all => Ok(()),
             Target::Any => f.write_str(" on a random member"),
             Target::Leader => f.write_str(" on the leader"),
             Target::Follower => f.write_str(" on a follower"),
@@ -448,7 +452,7 @@ impl fmt::Display for Fault {
             Trigger::When { .. } => write!(f, ", starts {from}"),
         }?;
         match until {
-            _ if kind.is_momentary() => Ok(()),
+            _ if self.is_momentary() => Ok(()),
             Trigger::At(_) => write!(f, ", lasts {until}"),
             Trigger::When { .. } => write!(f, ", ends {until}"),
         }

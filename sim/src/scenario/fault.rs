@@ -4,9 +4,9 @@ use super::sampler::Choice;
 use super::source::Parsed;
 use super::table::{Table, Value};
 use super::when::{self, Names};
-use crate::plan::extensions::VOTERS_MAX;
-use crate::plan::kinds::{ExtraKeys, FaultDuration, KIND_SPECS, KindSpec, RESIZE};
-use crate::plan::{Alteration, Direction, Predicate, RotTarget, Target};
+use crate::plan::action::ACTION_SPECS;
+use crate::plan::kinds::{ExtraKeys, FaultDuration, KIND_SPECS, KindSpec};
+use crate::plan::{Alteration, Direction, Predicate, RotTarget, Target, VOTERS_MAX};
 use crate::points::POINTS;
 use crate::units::{Number, Unit};
 
@@ -77,7 +77,7 @@ pub(super) struct FaultContext<'a> {
 impl FaultSpec {
     pub(super) fn read(mut table: Table<'_>, context: &FaultContext<'_>) -> Parsed<Self> {
         let kind = table.require("do", "the kind of fault")?;
-        let kind_specs = KIND_SPECS.iter().chain([&RESIZE]);
+        let kind_specs = KIND_SPECS.iter().chain(ACTION_SPECS);
         let kind_specs: Vec<_> = kind_specs.map(|it| (it.name, it)).collect();
         let kind_spec = kind.one_of(&kind_specs)?;
         let id = match table.take("id") {
@@ -100,7 +100,10 @@ impl FaultSpec {
             _ => None,
         };
         let node = read_node(&mut table, kind_spec, &context.names)?;
-        let from = read_from(&mut table, context)?;
+        let from = match kind_spec.duration {
+            FaultDuration::Setting => Start::At(Number::Fixed(0)),
+            _ => read_from(&mut table, context)?,
+        };
         // Add this fault's ID to the names that its `until` condition can use, because the
         // condition is allowed to refer to the fault itself. For example, `ID.target.last > 20`
         // tests the last log index of the member that the fault `ID` targets.

@@ -158,6 +158,11 @@ impl Scenario {
         }
     }
 
+    /// Returns whether the run for `seed` has a fault or setting that only this crate supports.
+    pub fn needs_engine(&self, seed: u64) -> bool {
+        self.options(seed).plan.iter().any(|it| it.needs_engine())
+    }
+
     /// Returns the run options for `seed`.
     pub fn options(&self, seed: u64) -> Options {
         self.concrete(seed).options

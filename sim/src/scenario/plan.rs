@@ -5,8 +5,9 @@ use super::fault::{FaultSpec, ShapeSpec, Start, Until};
 use super::sampler::{Choice, Sampler};
 use super::source::Parsed;
 use super::table::Table;
+use crate::plan::action::Action;
 use crate::plan::extensions::{AfterEvent, FOREVER_NS};
-use crate::plan::kinds::{RESIZE, ScenarioValues};
+use crate::plan::kinds::ScenarioValues;
 use crate::plan::{
     Alteration, Comparison, Direction, Fault, Field, KINDS, Predicate, Relation, RotTarget, Shape,
     Subject, Swarm, Target, Term, Trigger,
@@ -129,16 +130,13 @@ impl FaultSpec {
                 sampler,
                 name: &name,
             };
-            added.push(match self.kind_name() == RESIZE.name {
-                true => Fault::resize(id, values.number("voters") as u64, target, from),
-                false => Fault {
-                    name: id,
-                    kind: (self.kind_spec.from_scenario)(&values),
-                    target,
-                    from,
-                    until,
-                },
-            });
+            let numbers = self
+                .numbers
+                .iter()
+                .map(|(key, _)| values.number(key) as u64);
+            let action = Action::named(self.kind_name(), numbers);
+            let action = action.unwrap_or_else(|| (self.kind_spec.from_scenario)(&values).into());
+            added.push(Fault::new(id, action, target, from, until));
             shift_ns += sampler.number(&format!("{name}.every"), &self.every);
         }
         plan.extend(added);

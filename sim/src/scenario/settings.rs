@@ -20,7 +20,7 @@ use super::table::Table;
 use crate::load::Load;
 use crate::network::NetworkOptions;
 use crate::options::{ClockOptions, ComparisonOptions, DiskOptions, Options, StorageOptions};
-use crate::plan::extensions::VOTERS_MAX;
+use crate::plan::VOTERS_MAX;
 use crate::units::{Number, Unit};
 
 const MILLISECOND: u64 = 1_000_000;

@@ -128,13 +128,11 @@ fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> Str
     let kind_spec = fault.spec();
     let kind = kind_spec.name;
     let mut text = format!("\n[[fault]]\nid = \"{}\"\ndo = \"{kind}\"\n", ids[number]);
-    for parameter in kind_spec.parameters {
-        if let Some(number) = (parameter.get)(&fault.kind) {
-            text += &format!("{} = {}\n", parameter.key, parameter.unit.format(number));
-        }
+    for line in fault.action().parameter_lines() {
+        text += &format!("{line}\n");
     }
-    if let Some(voters) = fault.resizes_to() {
-        text += &format!("voters = {voters}\n");
+    if fault.is_setting() {
+        return text;
     }
     let node = match &fault.target {
         Target::Any => None,
@@ -172,7 +170,9 @@ fn fault(fault: &Fault, number: usize, ids: &[String], options: &Options) -> Str
     text += &format!("from = {}\n", format_trigger(&fault.from, ids));
     let lasts_to_the_end = fault.until == Trigger::At(options.safety_ns);
     let key = match (kind_spec.duration, &fault.until) {
-        (FaultDuration::Instant | FaultDuration::Outage, _) => return text,
+        (FaultDuration::Setting | FaultDuration::Instant | FaultDuration::Outage, _) => {
+            return text;
+        }
         (FaultDuration::Downtime, Trigger::At(_)) => "restart_after",
         (FaultDuration::Interval, Trigger::At(_))
             if lasts_to_the_end && kind != "rolling-restart" =>
@@ -237,7 +237,9 @@ mod tests {
             let (mut read, text) = round_trip(&case);
             let names = case.options.plan.iter().map(|fault| fault.name.clone());
             for (fault, name) in read.options.plan.iter_mut().zip(names) {
+                let action = fault.action();
                 fault.name = name;
+                assert_eq!(fault.action(), action);
             }
             let (read, case) = (format!("{read:#?}"), format!("{case:#?}"));
             assert_eq!(read, case, "seed {seed}\n{text}");

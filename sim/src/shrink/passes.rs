@@ -68,12 +68,13 @@ pub fn normalize(options: &mut Options) {
     let keeps: Vec<_> = options.plan.iter().map(is_valid).collect();
     options.plan = without_faults(&options.plan, |index| !keeps[index]);
     for fault in &mut options.plan {
-        if fault.kind.spec().targets_all {
+        if fault.spec().targets_all {
             fault.target = Target::Any;
         }
-        if fault.resizes_to().is_some() {
-            // `until` holds the size.
-        } else if !fault.kind.spec().duration.is_configurable() {
+        if fault.is_setting() {
+            fault.from = Trigger::At(0);
+        }
+        if !fault.spec().duration.is_configurable() {
             fault.until = Trigger::At(0);
         } else if fault.until == Trigger::At(0) {
             fault.until = Trigger::At(1);

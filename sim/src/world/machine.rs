@@ -20,6 +20,7 @@ use super::workload::client::PROBE;
 use crate::machine::{self, Settings};
 use crate::member_map::MemberMap;
 use crate::options::Options;
+use crate::plan::action::Action;
 use crate::random::{Purpose, Stream};
 
 /// Long enough that a restart or a WAL read often finds damage before the scrubber does.
@@ -181,6 +182,10 @@ impl Machine {
         // stream, so that different unsynced data survives in each run.
         let point = options.crash_point.map_or(0, |point| point.operation + 1);
         let disk_stream = Stream::new(seed, Purpose::Disk, number + (point << 8));
+        let scrub_interval = options.actions().find_map(|action| match action {
+            Action::Scrub { interval } => Some(Duration::from_nanos(interval)),
+            _ => None,
+        });
         let settings = Settings {
             seed,
             storage: options.storage.clone(),
@@ -188,7 +193,7 @@ impl Machine {
             clock_rate_ppm: options.clocks.rate_ppm,
             watch_response_bytes_max: options.load.watch_response_bytes_max,
             watch_progress_interval: progress_interval(options),
-            scrub_interval: SCRUB_INTERVAL,
+            scrub_interval: scrub_interval.unwrap_or(SCRUB_INTERVAL),
         };
         let machine = Self::new(id, number, settings, disk_stream);
         if let Some(point) = options.crash_point.filter(|it| it.member == number) {

@@ -246,6 +246,9 @@ impl World {
         for (number, at_ns) in self.faults.start_times().into_iter().enumerate() {
             self.schedule(at_ns, Event::FaultBegins(number));
         }
+        for setting in self.setup.options.plan.iter().filter(|it| it.is_setting()) {
+            self.checks.coverage.count(setting.kind_name());
+        }
         if self.setup.has_quota() {
             self.schedule(election_ns, Event::OperatorStep);
         }

@@ -204,6 +204,7 @@ fn check_group(group: &Group) -> Result<(), String> {
 /// Fails with the reason if `fault` cannot be injected into real processes.
 pub(super) fn check_fault(fault: &Fault) -> Result<(), String> {
     let reason = match fault.kind {
+        _ if fault.needs_engine() => "this fault requires the core simulator",
         _ if fault.resizes_to().is_some() => "resizes require the core simulator",
         Kind::Crash
         | Kind::PowerLoss

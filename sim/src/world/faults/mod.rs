@@ -22,6 +22,7 @@ use super::workload::call::Call;
 use crate::check::Violation;
 use crate::initial_members::name;
 use crate::network::LinkFault;
+use crate::plan::action::Action;
 use crate::plan::{Alteration, Direction, Kind, RotTarget, Shape};
 use crate::trace::line;
 use alteration::{alter_rows, replace_checkpoint};
@@ -46,20 +47,20 @@ impl World {
             return Ok(());
         };
         let fault = &mut self.faults.states[number];
-        let (kind, spec) = (fault.plan.kind.clone(), fault.plan.spec());
+        let (action, spec) = (fault.action.clone(), fault.action.spec());
         if !self.machines.is_running(member) && spec.needs_process {
             return Ok(()); // The target is down, so skip the fault.
         }
         fault.target = Some(member);
         fault.incarnation = self.machines[&member].incarnation;
         self.recorder.member_event(spec.name, member, number as u64);
-        if !kind.is_momentary() {
+        if !fault.plan.is_momentary() {
             let duration_ns = self.faults.activate(number);
             self.schedule_after(duration_ns, Event::FaultEnds(number));
         }
-        if self.inject(number, member, &kind)? {
+        if self.inject(number, member, &action)? {
             self.count(spec.name);
-        } else if matches!(kind, Kind::Alter(_)) {
+        } else if matches!(action, Action::Basic(Kind::Alter(_))) {
             // `Kind::Alter` corrupts a live (undeleted) key in the member's checkpoint. The member
             // has no checkpoint with such a key yet, so retry the fault later.
             self.faults.states[number].stage = FaultStage::Pending;
@@ -69,7 +70,26 @@ impl World {
     }
 
     /// Injects a fault into `member`. Returns `false` if the fault had no effect.
-    fn inject(&mut self, number: usize, member: MemberId, kind: &Kind) -> Result<bool, Violation> {
+    fn inject(
+        &mut self,
+        number: usize,
+        member: MemberId,
+        action: &Action,
+    ) -> Result<bool, Violation> {
+        match *action {
+            Action::Basic(ref kind) => return self.inject_basic(number, member, kind),
+            Action::Resize { voters } => self.begin_resize(voters, member),
+            Action::Scrub { .. } => unreachable!("a setting is never injected"),
+        }
+        Ok(true)
+    }
+
+    fn inject_basic(
+        &mut self,
+        number: usize,
+        member: MemberId,
+        kind: &Kind,
+    ) -> Result<bool, Violation> {
         let (fault, machine) = (&mut self.faults.states[number], &mut self.machines[&member]);
         match *kind {
             Kind::Crash | Kind::PowerLoss => {
@@ -91,10 +111,7 @@ impl World {
                 self.probe(member, Call::Transfer).expect(PROBES_PASS);
             }
             Kind::LostDisk => return Ok(self.begin_replacement(member, true)),
-            Kind::ReplaceMember => match fault.plan.resizes_to() {
-                Some(voters) => self.begin_resize(voters, member),
-                None => return Ok(self.begin_replacement(member, false)),
-            },
+            Kind::ReplaceMember => return Ok(self.begin_replacement(member, false)),
             Kind::UpdateUrls => self.change_urls(member)?,
             Kind::Alter(alteration) => return self.corrupt_checkpoint(number, member, alteration),
             Kind::LoseQuorum => {

@@ -3,6 +3,7 @@
 
 use quorate_core::types::MemberId;
 
+use crate::plan::action::Action;
 use crate::plan::extensions::AfterEvent;
 use crate::plan::{Fault, Target, Trigger};
 use crate::random::{Purpose, Stream};
@@ -22,6 +23,7 @@ pub(crate) struct Faults {
 pub(crate) struct FaultState {
     pub(super) number: usize,
     pub(super) plan: Fault,
+    pub(super) action: Action,
     /// Randomness for choices that are made when the fault is injected.
     pub(super) stream: Stream,
     /// The member that the fault was injected into.
@@ -54,10 +56,14 @@ impl Faults {
         let state = |(number, fault): (usize, &Fault)| FaultState {
             number,
             plan: fault.clone(),
+            action: fault.action(),
             stream: Stream::new(seed, Purpose::Faults, number as u64 + 1),
             target: None,
             incarnation: 0,
-            stage: FaultStage::Pending,
+            stage: match fault.is_setting() {
+                true => FaultStage::Ended,
+                false => FaultStage::Pending,
+            },
             steps: 0,
         };
         let event = |number: usize| Some((number, AfterEvent::of(&plan[number].from)?));
@@ -81,7 +87,8 @@ impl Faults {
     /// Returns whether at least one fault other than a membership change has started.
     pub(crate) fn has_injected_failure(&self) -> bool {
         let mut faults = self.states.iter();
-        faults.any(|it| it.stage != FaultStage::Pending && !it.plan.kind.spec().changes_members)
+        let is_failure = |it: &Fault| !it.is_setting() && !it.spec().changes_members;
+        faults.any(|it| it.stage != FaultStage::Pending && is_failure(&it.plan))
     }
 
     /// Marks fault `number` as ended, and stops evaluating its start or end condition. Returns

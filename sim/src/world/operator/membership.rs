@@ -17,7 +17,7 @@ use quorate_core::types::MemberId;
 use crate::check::Violation;
 use crate::check::members::Members;
 use crate::check::rejected_changes::LEARNERS_MAX;
-use crate::plan::extensions::VOTERS_MAX;
+use crate::plan::VOTERS_MAX;
 use crate::random::{Purpose, Stream};
 use crate::world::World;
 use crate::world::event::Event;

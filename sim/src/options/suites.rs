@@ -1,0 +1,39 @@
+//! The suites of random runs. All run on the same engine and face the same properties.
+
+use super::Case;
+
+/// A function from a seed to a test case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Suite {
+    /// Any mix of features and faults.
+    Random,
+    /// Like `Random`, but every run damages data that the members must repair by themselves.
+    Repair,
+}
+
+impl Suite {
+    /// All suites.
+    pub const ALL: &[Self] = &[Self::Random, Self::Repair];
+
+    /// Returns the suite's name on the command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Random => "random",
+            Self::Repair => "repair",
+        }
+    }
+
+    /// Returns the suite with this name.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|suite| suite.name() == name)
+    }
+
+    /// Generates the test case of `seed`.
+    pub fn case(self, seed: u64) -> Case {
+        match self {
+            Self::Random => Case::sample(seed),
+            Self::Repair => super::repair::case(seed),
+        }
+    }
+}
