@@ -41,13 +41,17 @@ fn dependencies_point_down() {
         ("ctl", "etcd-cli net proto"),
         ("utl", "server backup etcd-cli net core proto"),
         ("release", ""),
-        ("sim", "backup core proto"),
+        ("sim-search", ""),
+        ("sim", "sim-search backup core proto"),
         ("mutants", ""),
-        ("sim-threads", "core proto"),
+        ("sim-threads", "sim-search core proto"),
         ("sim-chaos", "sim testkit net core proto"),
         ("sim-clients", "sim net core proto"),
         ("sim-real", "sim-clients sim testkit net core proto"),
-        ("sim-shell", "sim-clients sim server net core proto"),
+        (
+            "sim-shell",
+            "sim-search sim-clients sim server net core proto",
+        ),
         ("bench", "sim-real sim-clients sim testkit net core proto"),
     ]);
     let packages = packages();

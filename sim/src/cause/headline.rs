@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use quorate_sim_search::{NOT_ANALYZED, Report};
+
 use super::{Attribution, Cause, Need, Origin, describe, fault_label};
 use crate::options::Options;
 use crate::record::{EventKind, Record};
@@ -17,8 +19,6 @@ const EVIDENCE_CHARS_MAX: usize = 220;
 /// message loss, that were enabled during the run (see [`background_faults`]). The analysis did not
 /// test whether the failure depends on each of these faults.
 const UNTESTED: &str = "Also enabled, and possibly needed";
-
-const NOT_ANALYZED: &str = "unknown, because this run was not analyzed";
 
 /// The five lines that start every failure report. `Display` prints them with their labels and
 /// without a final newline.
@@ -107,20 +107,27 @@ impl Headline {
 
     /// Returns each line as a (label, text) pair, in the order in which the lines are printed.
     pub fn lines(&self) -> [(&'static str, &str); 5] {
-        [
-            ("Anomaly", &self.anomaly),
-            ("Evidence", &self.evidence),
-            ("Faults needed", &self.faults),
-            ("Where to look", &self.hint),
-            ("Reproduce", &self.command),
-        ]
+        let texts = [
+            &self.anomaly,
+            &self.evidence,
+            &self.faults,
+            &self.hint,
+            &self.command,
+        ];
+        std::array::from_fn(|line| (Report::LABELS[line], texts[line].as_str()))
+    }
+
+    /// Starts the report of a failure in `suite` with these lines.
+    pub fn report(&self, suite: &str) -> Report {
+        Report::new(suite, &self.anomaly, &self.evidence, &self.command)
+            .faults(&self.faults)
+            .hint(&self.hint)
     }
 }
 
 impl fmt::Display for Headline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let line = |(label, text)| format!("{:<14} {text}", format!("{label}:"));
-        f.write_str(&self.lines().map(line).join("\n"))
+        f.write_str(&self.report("").headline())
     }
 }
 

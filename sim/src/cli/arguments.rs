@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_sim::scenario::{self, Scenario, ScenarioError};
+pub(crate) use quorate_sim_search::{parse_duration, parse_seeds};
 
 use super::case_source::CaseSource;
 
@@ -109,32 +110,6 @@ pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-pub(crate) fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
-    let bounds = text.split_once("..");
-    let (first, end) = bounds.ok_or("expected A..B, such as 0..1000")?;
-    let parse = |part: &str| part.parse().map_err(|error| format!("{part}: {error}"));
-    let seeds = parse(first)?..parse(end)?;
-    if seeds.is_empty() {
-        return Err("the range is empty: B must be greater than A".to_owned());
-    }
-    Ok(seeds)
-}
-
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || "expected a whole number followed by s, m or h, such as 90s or 10m".to_owned();
-    let (number, unit) = text
-        .split_at_checked(text.len().saturating_sub(1))
-        .ok_or_else(invalid)?;
-    let scale = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3600,
-        _ => return Err(invalid()),
-    };
-    let number = number.parse::<u32>().map_err(|_| invalid())?;
-    Ok(Duration::from_secs(u64::from(number) * scale))
-}
-
 /// Loads the single scenario at `path`. Without a path, returns [`CaseSource::Random`].
 pub(crate) fn find_one(path: Option<&str>) -> Result<CaseSource, ScenarioError> {
     let Some(path) = path else {
@@ -145,26 +120,4 @@ pub(crate) fn find_one(path: Option<&str>) -> Result<CaseSource, ScenarioError> 
     let only =
         only.ok_or_else(|| ScenarioError::for_file(path, "expected exactly one scenario"))?;
     Ok(CaseSource::Scenario(Box::new(only)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn seed_ranges_are_parsed_and_validated() {
-        assert_eq!(parse_seeds("3..9"), Ok(3..9));
-        for invalid in ["3", "9..3", "3..3", "a..b", "-1..4"] {
-            assert!(parse_seeds(invalid).is_err(), "{invalid}");
-        }
-    }
-
-    #[test]
-    fn durations_require_a_unit() {
-        assert_eq!(parse_duration("90s"), Ok(Duration::from_secs(90)));
-        assert_eq!(parse_duration("2h"), Ok(Duration::from_secs(7200)));
-        for invalid in ["90", "s", "", "1.5m", "-3s", "3é"] {
-            assert!(parse_duration(invalid).is_err(), "{invalid}");
-        }
-    }
 }

@@ -2,15 +2,10 @@
 //! Each run is single-threaded.
 
 use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quorate_sim::cause::Headline;
-use quorate_sim::record::Record;
-use quorate_sim::run::{Failure, SeedReport};
+use quorate_sim::run::SeedReport;
+use quorate_sim_search::{CpuTimer, Report, Search};
 
 use super::case_source::CaseSource;
 use super::disaster::Outcome;
@@ -21,45 +16,6 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(600);
 /// The same limit for a random run in an optimized build. Unlike a scenario's, its workload is
 /// bounded, and takes a few seconds at most.
 const RANDOM_HANG_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often the watchdog checks for hung runs.
-const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The run that each worker thread is executing, as (index into `Batch::sources`, seed, CPU timer).
-/// An idle thread's element is `None`.
-type Running = Mutex<Vec<Option<(usize, u64, CpuTimer)>>>;
-
-/// Measures the CPU time of a thread, so that other load on the machine cannot make a run appear
-/// hung. Falls back to wall-clock time if `/proc` is unavailable.
-struct CpuTimer {
-    /// The thread's directory in `/proc`.
-    thread: Option<PathBuf>,
-    cpu_time_at_start: Duration,
-    started_at: Instant,
-}
-
-impl CpuTimer {
-    /// Starts measuring the current thread.
-    fn start() -> Self {
-        let thread = std::fs::read_link("/proc/thread-self").ok();
-        let thread = thread.map(|thread| Path::new("/proc").join(thread));
-        let cpu_time_at_start = thread.as_deref().and_then(cpu_time);
-        Self {
-            thread: thread.filter(|_| cpu_time_at_start.is_some()),
-            cpu_time_at_start: cpu_time_at_start.unwrap_or_default(),
-            started_at: Instant::now(),
-        }
-    }
-
-    /// Returns the CPU time used since the start, or `None` if `/proc` is unavailable.
-    fn cpu_time(&self) -> Option<Duration> {
-        let now = cpu_time(self.thread.as_deref()?)?;
-        Some(now.saturating_sub(self.cpu_time_at_start))
-    }
-
-    fn elapsed(&self) -> Duration {
-        self.cpu_time().unwrap_or_else(|| self.started_at.elapsed())
-    }
-}
 
 /// A set of simulation runs: one run for each combination of a source and a seed. A source turns a
 /// seed into a test case. There are three kinds of source: a scenario file, a fully random
@@ -117,75 +73,41 @@ impl Batch<'_> {
     /// order of `sources`, but execute in parallel. Calls `on_result` for each run, in order of
     /// completion.
     pub(crate) fn run(&self, mut on_result: impl FnMut(FinishedRun)) {
-        let start = Instant::now();
-        let next = AtomicUsize::new(0);
-        let running: Running = Mutex::new((0..self.jobs).map(|_| None).collect());
-        let is_past_limit = || self.time_limit.is_some_and(|it| start.elapsed() >= it);
-        std::thread::scope(|scope| {
-            let (sender, receiver) = channel();
-            for job in 0..self.jobs {
-                let (sender, next, is_past_limit, running) =
-                    (sender.clone(), &next, &is_past_limit, &running);
-                scope.spawn(move || {
-                    loop {
-                        let number = next.fetch_add(1, Ordering::Relaxed);
-                        if number >= self.len() || is_past_limit() {
-                            break;
-                        }
-                        let (source, seed) = self.locate(number);
-                        let set_running = |current| lock(running)[job] = current;
-                        set_running(Some((source, seed, CpuTimer::start())));
-                        let finished = self.run_one(source, seed);
-                        set_running(None);
-                        if sender.send(finished).is_err() {
-                            break;
-                        }
-                    }
-                });
-            }
-            drop(sender);
-            loop {
-                self.exit_if_hung(&running);
-                match receiver.recv_timeout(WATCHDOG_INTERVAL) {
-                    Ok(finished) => {
-                        let has_failed = finished.report.failure.is_some()
-                            || finished.disaster.as_ref().is_some_and(Outcome::is_failure);
-                        let is_last = self.fail_fast && has_failed;
-                        on_result(finished);
-                        if is_last {
-                            break;
-                        }
-                    }
-                    Err(RecvTimeoutError::Timeout) => {}
-                    Err(RecvTimeoutError::Disconnected) => break,
-                }
-            }
-        });
+        let search = Search::new(self.jobs)
+            .time_limit(self.time_limit)
+            .fail_fast(self.fail_fast);
+        let run = |number| {
+            let (source, seed) = self.locate(number as usize);
+            self.run_one(source, seed)
+        };
+        let on_result = |finished: FinishedRun| {
+            let has_failed = finished.report.failure.is_some()
+                || finished.disaster.as_ref().is_some_and(Outcome::is_failure);
+            on_result(finished);
+            has_failed
+        };
+        search
+            .watchdog(&|number, cpu_time| self.exit_if_hung(number, cpu_time))
+            .run(self.len() as u64, run, on_result);
     }
 
     /// If a run has exceeded its time limit, reports it and exits the whole process, because a
     /// spinning thread cannot be canceled.
-    fn exit_if_hung(&self, running: &Running) {
-        let running = lock(running);
-        let mut runs = running.iter().flatten();
-        let timeout = |source: usize| match self.sources[source].scenario() {
+    fn exit_if_hung(&self, number: u64, cpu_time: Duration) {
+        let (source, seed) = self.locate(number as usize);
+        let source = &self.sources[source];
+        let timeout = match source.scenario() {
             None if !cfg!(debug_assertions) => RANDOM_HANG_TIMEOUT,
             _ => HANG_TIMEOUT,
         };
-        let Some(&(source, seed, _)) =
-            runs.find(|(source, _, timer)| timer.elapsed() > timeout(*source))
-        else {
+        if cpu_time <= timeout {
             return;
-        };
-        let (source, seconds) = (&self.sources[source], timeout(source).as_secs());
-        let name = source.describe(seed);
-        let failure = Failure {
-            checker: "Simulation hang".to_owned(),
-            message: format!("{name} is still running after {seconds} s of CPU time"),
-        };
-        let mut headline = Headline::new(&failure, &Record::default(), source.repro(seed));
-        headline.hint = "the end of the trace that the command below prints".to_owned();
-        eprintln!("{headline}\n\nTo reproduce:\n{}", headline.command);
+        }
+        let (name, command) = (source.describe(seed), source.repro(seed));
+        let evidence = format!("{name} is still running after {timeout:?} of CPU time");
+        let report = Report::new(source.name(), "Simulation hang", evidence, &command)
+            .hint("the end of the trace that the command below prints");
+        eprintln!("{report}\n\nTo reproduce:\n{command}");
         std::process::exit(1);
     }
 
@@ -207,46 +129,9 @@ impl Batch<'_> {
         FinishedRun {
             source,
             report,
-            wall: timer.started_at.elapsed(),
+            wall: timer.wall_time(),
             cpu_time: timer.cpu_time(),
             disaster: is_random.then(|| Outcome::accompanying(seed)).flatten(),
         }
-    }
-}
-
-fn lock(running: &Running) -> std::sync::MutexGuard<'_, Vec<Option<(usize, u64, CpuTimer)>>> {
-    running.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Returns the total CPU time of the thread whose `/proc` directory is `thread`.
-fn cpu_time(thread: &Path) -> Option<Duration> {
-    let text = std::fs::read_to_string(thread.join("schedstat")).ok()?;
-    let nanos = text.split_whitespace().next()?.parse().ok()?;
-    Some(Duration::from_nanos(nanos))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn blocked_thread_uses_no_cpu_time() {
-        let (ready_tx, ready_rx) = channel();
-        let (stop_tx, stop_rx) = channel::<()>();
-        let waiting = std::thread::spawn(move || {
-            let timer = CpuTimer::start();
-            ready_tx.send(()).unwrap();
-            stop_rx.recv().unwrap();
-            (timer.cpu_time(), timer.started_at.elapsed())
-        });
-        ready_rx.recv().unwrap();
-        let timer = CpuTimer::start();
-        while timer.elapsed() < Duration::from_millis(50) {}
-        stop_tx.send(()).unwrap();
-        let (used, waited) = waiting.join().unwrap();
-        assert!(
-            used.is_none_or(|used| used < waited / 2),
-            "{used:?} of {waited:?}"
-        );
     }
 }

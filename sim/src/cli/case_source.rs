@@ -4,6 +4,7 @@
 use quorate_sim::options::{Case, Options};
 use quorate_sim::run::{SeedReport, run_at_most};
 use quorate_sim::scenario::{ResolvedScenario, Scenario};
+use quorate_sim_search::output::shell_quote;
 
 /// The generator that turns a seed into a test case.
 #[derive(Clone, Debug)]
@@ -96,13 +97,13 @@ impl CaseSource {
 
     /// Returns the shell command that reproduces `seed` of the scenario in `file`.
     pub(crate) fn repro_file(seed: u64, file: &str) -> String {
-        cargo_run(&format!("repro {seed} {}", quoted(file)))
+        cargo_run(&format!("repro {seed} {}", shell_quote(file)))
     }
 
     /// Returns the shell command that runs `subcommand` on this scenario or configuration.
     pub(crate) fn command(&self, subcommand: &str) -> String {
         match self {
-            Self::Scenario(it) => cargo_run(&format!("{subcommand} {}", quoted(&it.file))),
+            Self::Scenario(it) => cargo_run(&format!("{subcommand} {}", shell_quote(&it.file))),
             _ => cargo_run(&format!("{subcommand}{}", self.argument())),
         }
     }
@@ -124,14 +125,4 @@ pub(crate) fn bug_argument() -> String {
     return quorate_sim::museum::argument();
     #[cfg(not(feature = "museum"))]
     String::new()
-}
-
-/// Quotes a path for a POSIX shell, if necessary.
-fn quoted(path: &str) -> String {
-    let is_plain =
-        |character: char| character.is_alphanumeric() || "_-.,:=+/@%".contains(character);
-    match path.chars().all(is_plain) {
-        true => path.to_owned(),
-        false => format!("'{}'", path.replace('\'', r"'\''")),
-    }
 }

@@ -31,7 +31,6 @@ mod list;
 mod museum;
 #[cfg(feature = "museum")]
 mod mutants;
-mod output;
 mod page;
 mod real;
 mod report;
@@ -46,9 +45,9 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use quorate_sim::disaster::Simulation;
 use quorate_sim::run::catch_panics;
+use quorate_sim_search::output::{self, emit};
 
 use arguments::RunArguments;
-use output::emit;
 
 /// The exit code of a subcommand, or the reason why it could not run.
 type CommandResult = Result<ExitCode, Box<dyn std::error::Error>>;

@@ -188,18 +188,6 @@ impl<'a> Report<'a> {
         failed.sum()
     }
 
-    /// Prints one line of progress on stderr.
-    pub(crate) fn show_progress(&self, elapsed: Duration) {
-        let total = self.total();
-        eprintln!(
-            "{} of {} seeds done, {} failed ({:.1} seeds/s)",
-            number(total.seeds),
-            number(self.batch.len() as u64),
-            number(self.failed() as u64),
-            total.seeds as f64 / elapsed.as_secs_f64(),
-        );
-    }
-
     /// Prints the verdict and the totals for a batch of runs that violated no property. The verdict
     /// can still be a failure, if no run exercised one of the cases that the batch is required to
     /// cover.

@@ -14,7 +14,6 @@ use super::batch::{Batch, FinishedRun};
 use super::case_source::CaseSource;
 use super::disaster::Totals;
 use super::failures::{self, Failed};
-use super::output::ProgressTimer;
 use super::real::Real;
 use super::report::Report;
 use super::{CommandResult, RunArguments, artifacts, causes, emit, exit_code, json, tables};
@@ -127,8 +126,6 @@ impl Run {
         out: &Path,
         disasters: &mut Totals,
     ) -> (Report<'a>, Vec<Failed<'a>>) {
-        let start = Instant::now();
-        let mut progress = ProgressTimer::start();
         let mut report = Report::new(batch);
         let mut failed = BTreeMap::new();
         let mut violated = BTreeSet::new();
@@ -156,9 +153,6 @@ impl Run {
                 emit(json::seed_line(source, &finished, initial.as_ref()));
             }
             report.add(finished);
-            if progress.is_due() {
-                report.show_progress(start.elapsed());
-            }
         });
         (report, failed.into_values().collect())
     }

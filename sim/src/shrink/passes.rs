@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quorate_core::policy::Policies;
+use quorate_sim_search::chunks;
 
 use super::knobs::Knob;
 use super::{Failing, speedups};
@@ -133,19 +134,6 @@ fn remap_trigger(trigger: &mut Trigger, indexes: &[Option<usize>]) -> bool {
         Some((Subject::TargetOf(fault), _)) => indexes[*fault].map(|new| *fault = new).is_some(),
         _ => true,
     })
-}
-
-/// Returns the index ranges to try removing, as in delta debugging: everything, then halves,
-/// quarters and so on, down to single items.
-fn chunks(count: usize) -> Vec<std::ops::Range<usize>> {
-    let mut chunks = Vec::new();
-    let mut size = count;
-    while size > 0 {
-        let starts = (0..count).step_by(size);
-        chunks.extend(starts.map(|start| start..(start + size).min(count)));
-        size = if size == 1 { 0 } else { size.div_ceil(2) };
-    }
-    chunks
 }
 
 /// Returns a copy of the failing test case with `change` applied to its options. The options are

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use quorate_sim_search::{Trial, minimize};
+
 use crate::scheduler::{Factor, Outcome, Plan};
 
 /// The number of schedules under which a candidate is tried.
@@ -19,40 +21,31 @@ pub fn shrink(
 ) -> BTreeSet<Factor> {
     let anomaly = |outcome: &Outcome| outcome.failure.as_ref().map(|it| it.anomaly);
     let mut plan = plan.clone();
-    let mut needed: Vec<_> = failed.factors.iter().copied().collect();
+    let mut kept = failed.factors.clone();
     // Components go first, because the remaining threads then collide much more often.
-    let components = needed
-        .iter()
-        .filter(|it| matches!(it, Factor::Component(_)));
-    let mut groups: Vec<_> = components.map(|it| vec![*it]).collect();
-    let preemptions = needed
-        .iter()
-        .filter(|it| matches!(it, Factor::Preemption(..)));
-    groups.insert(0, preemptions.copied().collect());
-    while let Some(mut group) = groups.pop() {
-        group.retain(|factor| needed.contains(factor));
-        if group.is_empty() {
-            continue;
-        }
-        let rest = needed.iter().filter(|it| !group.contains(it));
-        plan.allowed = Some(rest.copied().collect());
-        // Start with the last schedule that failed.
-        let first = plan.schedule;
-        for schedule in first..first + SCHEDULES {
-            plan.schedule = schedule;
-            let Some(outcome) = run(&plan) else {
-                return needed.into_iter().collect();
-            };
-            if anomaly(&outcome) == anomaly(failed) {
-                (needed, group) = (outcome.factors.into_iter().collect(), Vec::new());
-                break;
-            }
-            plan.schedule = first;
-        }
-        if group.len() > 1 {
-            let second_half = group.split_off(group.len() / 2);
-            groups.extend([second_half, group]);
-        }
+    for removes_components in [true, false] {
+        let is_candidate = |it: &Factor| matches!(it, Factor::Component(_)) == removes_components;
+        minimize(
+            kept.iter().copied().filter(is_candidate).collect(),
+            |subset| {
+                let others = kept.iter().filter(|it| !is_candidate(it));
+                plan.allowed = Some(others.chain(subset).copied().collect());
+                // Start with the last schedule that failed.
+                let first = plan.schedule;
+                for schedule in first..first + SCHEDULES {
+                    plan.schedule = schedule;
+                    let Some(outcome) = run(&plan) else {
+                        return Trial::Stopped;
+                    };
+                    if anomaly(&outcome) == anomaly(failed) {
+                        kept = outcome.factors;
+                        return Trial::Fails(kept.iter().copied().collect());
+                    }
+                }
+                plan.schedule = first;
+                Trial::Passes
+            },
+        );
     }
-    needed.into_iter().collect()
+    kept
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 fn run(arguments: &str) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-sim-threads"));
     let output = command.args(arguments.split(' ')).output().unwrap();
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
     (output.status.code().expect("the command exits"), text)
 }
 
@@ -18,7 +18,7 @@ fn find(race: &str) -> String {
     ));
     assert_eq!(code, 1, "{report}");
     let (failure, rest) = report
-        .split_once("  Reproduce: cargo sim-threads ")
+        .split_once("Reproduce:     cargo sim-threads ")
         .unwrap();
     let arguments = rest.lines().next().unwrap();
     let (code, again) = run(&format!("{arguments} --no-shrink"));
@@ -46,20 +46,23 @@ fn stale_chunk_after_compression_is_found() {
 #[test]
 fn lost_wakeup_is_found() {
     let report = find("LostWakeup");
-    assert!(report.contains(": Lost wakeup: "), "{report}");
+    assert!(
+        report.starts_with("Anomaly:       Lost wakeup\n"),
+        "{report}"
+    );
 }
 
 #[test]
 fn report_names_the_line_at_which_the_race_occurs() {
     let (_, report) = run("--fail-fast --shrink-limit 1h --inject EarlyUnlock");
-    let race = "Race: the consensus thread is preempted before core/src/mvcc/store.rs:";
+    let race = "the consensus thread is preempted before core/src/mvcc/store.rs:";
     assert!(report.contains(race), "{report}");
 }
 
 #[test]
 fn one_seed_gives_one_trace() {
     let first = run("--seeds 0..40");
-    assert!(first.1.starts_with("0 of 40 seeds failed"), "{first:?}");
+    assert!(first.1.starts_with("PASSED: 40 seeds"), "{first:?}");
     assert_eq!(run("--seeds 0..40"), first);
     let trace_hash = |output: &str| output.split_once("trace hash ").unwrap().1.to_owned();
     assert_ne!(trace_hash(&run("--seeds 1..41").1), trace_hash(&first.1));

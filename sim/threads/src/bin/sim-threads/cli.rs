@@ -1,6 +1,5 @@
 //! The command line, and the loop over seeds.
 
-use std::io::Write as _;
 use std::ops::Range;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -8,6 +7,8 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use clap::builder::PossibleValue;
 use quorate_core::testing::Random;
+use quorate_sim_search::output::emit;
+use quorate_sim_search::{Search, parse_duration, parse_seeds};
 use quorate_sim_threads::random::mix;
 use quorate_sim_threads::scheduler::{Plan, run};
 use quorate_sim_threads::shrink::shrink;
@@ -15,7 +16,7 @@ use quorate_sim_threads::shrink::shrink;
 use crate::{handoffs, member, report};
 
 /// The search stops after this many failures, because each failed run leaks its threads.
-const FAILURES_MAX: usize = 20;
+const FAILURES_MAX: u64 = 20;
 
 /// The name and the effect of each `race!` in the core and the server.
 #[rustfmt::skip]
@@ -62,65 +63,44 @@ struct Arguments {
 pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let Range { start, end } = arguments.seeds;
-    let seeds = arguments.seed.map_or(start..=end - 1, |seed| seed..=seed);
-    let failures_max = if arguments.fail_fast { 1 } else { FAILURES_MAX };
+    let (first, runs) = arguments
+        .seed
+        .map_or((start, end - start), |seed| (seed, 1));
     let race = arguments.inject.map(|name| &*name.leak());
-    let started = Instant::now();
-    let (mut count, mut failures, mut steps, mut hash) = (0, 0, 0, 0);
-    for seed in seeds {
+    let run_seed = |number| {
         let plan = Plan {
-            seed,
+            seed: first + number,
             race,
             ..Plan::default()
         };
-        count += 1;
-        for (name, main) in WORKLOADS {
-            let outcome = run(&plan, name, main);
+        (WORKLOADS.map(|(name, main)| run(&plan, name, main)), plan)
+    };
+    let (mut steps, mut hash, mut shrinks) = (0, 0, !arguments.no_shrink);
+    let search = Search::new(1)
+        .time_limit(arguments.time_limit)
+        .failures_max(FAILURES_MAX)
+        .fail_fast(arguments.fail_fast);
+    let totals = search.run(runs, run_seed, |(outcomes, plan)| {
+        for (outcome, (name, main)) in outcomes.iter().zip(WORKLOADS) {
             (steps, hash) = (steps + outcome.steps, mix(hash ^ outcome.trace_hash));
             let Some(failure) = &outcome.failure else {
                 continue;
             };
-            print(&report::failure(&plan, failure));
-            if failures == 0 && !arguments.no_shrink {
+            let mut report = report::failure(&plan, failure);
+            if std::mem::take(&mut shrinks) {
                 let began = Instant::now();
-                let needed = shrink(&plan, &outcome, |plan| {
+                let kept = shrink(&plan, outcome, |plan| {
                     (began.elapsed() < arguments.shrink_limit).then(|| run(plan, name, main))
                 });
-                print(&report::cause(&needed));
+                report = report::with_cause(report, &kept);
             }
-            failures += 1;
-            break;
+            emit(format_args!("{report}\n"));
+            return true;
         }
-        let is_late = arguments
-            .time_limit
-            .is_some_and(|it| started.elapsed() >= it);
-        if failures == failures_max || is_late {
-            break;
-        }
-    }
-    print(&format!(
-        "{failures} of {count} seeds failed ({steps} steps, trace hash {hash:016x})\n"
-    ));
-    ExitCode::from(u8::from(failures > 0))
-}
-
-/// Unlike `print!`, tolerates a closed pipe. The exit code still reports the result.
-fn print(text: &str) {
-    let _ = std::io::stdout().write_all(text.as_bytes());
-}
-
-fn parse_seeds(text: &str) -> Result<Range<u64>, &'static str> {
-    let bounds = text.split_once("..");
-    let seeds = bounds.and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
-    let seeds = seeds.filter(|seeds| !seeds.is_empty());
-    seeds.ok_or("expected A..B with B greater than A, such as 0..1000")
-}
-
-fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    let mut units = [('s', 1), ('m', 60), ('h', 3600)].into_iter();
-    let parsed = units.find_map(|(unit, seconds)| {
-        let number: u32 = text.strip_suffix(unit)?.parse().ok()?;
-        Some(Duration::from_secs(seconds) * number)
+        false
     });
-    parsed.ok_or("expected a whole number followed by s, m or h, such as 90s or 10m")
+    emit(format_args!(
+        "{totals} ({steps} steps, trace hash {hash:016x})"
+    ));
+    ExitCode::from(u8::from(totals.failed > 0))
 }

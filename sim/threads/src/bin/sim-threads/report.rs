@@ -4,29 +4,34 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use quorate_core::sync::Yield;
+use quorate_sim_search::Report;
 use quorate_sim_threads::scheduler::{Factor, Failure, Plan};
 
 /// If more preemptions than this remain, listing them would not help.
 const PREEMPTIONS_MAX: usize = 4;
 
 /// Describes a failure, with the command that reproduces it.
-pub(crate) fn failure(plan: &Plan, failure: &Failure) -> String {
-    let evidence = short_paths(&failure.evidence).replace('\n', "\n    ");
-    let (seed, anomaly, thread) = (plan.seed, failure.anomaly, failure.thread);
+pub(crate) fn failure(plan: &Plan, failure: &Failure) -> Report {
     let inject = plan
         .race
         .map_or(String::new(), |race| format!(" --inject {race}"));
     let commit = commit().unwrap_or_else(|| "unknown".to_owned());
-    format!(
-        "Seed {seed}: {anomaly}: {evidence}\n  Last running: the {thread} thread\n  \
-         Commit: {commit}\n  Reproduce: cargo sim-threads --seed {seed}{inject}\n"
+    let command = format!("cargo sim-threads --seed {}{inject}", plan.seed);
+    Report::new(
+        "threads",
+        failure.anomaly,
+        short_paths(&failure.evidence),
+        command,
     )
+    .faults("none; this suite varies only the order of threads")
+    .field("Last running", format!("the {} thread", failure.thread))
+    .field("Commit", commit)
 }
 
-/// Describes the factors that remain after shrinking.
-pub(crate) fn cause(needed: &BTreeSet<Factor>) -> String {
+/// Adds the factors that remain after shrinking.
+pub(crate) fn with_cause(report: Report, kept: &BTreeSet<Factor>) -> Report {
     let (mut components, mut preemptions) = (Vec::new(), Vec::new());
-    for factor in needed {
+    for factor in kept {
         match *factor {
             Factor::Component(name) => components.push(name),
             Factor::Preemption(state, thread, location) => {
@@ -37,7 +42,7 @@ pub(crate) fn cause(needed: &BTreeSet<Factor>) -> String {
                 };
                 let location = short_paths(&location.to_string());
                 let race = format!("the {thread} thread is preempted {when} {location}");
-                preemptions.push(format!("  Race: {race}\n"));
+                preemptions.push(race);
             }
         }
     }
@@ -46,11 +51,14 @@ pub(crate) fn cause(needed: &BTreeSet<Factor>) -> String {
         false => components.join(", "),
     };
     let race = match preemptions.len() {
-        0 => "  Race: none; switching threads between operations is enough\n".to_owned(),
-        1..=PREEMPTIONS_MAX => preemptions.concat(),
-        count => format!("  Race: unknown; {count} preemptions remain after shrinking\n"),
+        0 => "no preemption; switching threads between operations is enough".to_owned(),
+        1..=PREEMPTIONS_MAX => preemptions.join("\n"),
+        count => format!("unknown; {count} preemptions remain after shrinking"),
     };
-    format!("  Components that remain after shrinking: {components}\n{race}")
+    report.hint(race).field(
+        "Minimized",
+        format!("these components remain: {components}"),
+    )
 }
 
 /// Makes the paths of the server's included files relative to the repository.

@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Limits the rate of progress lines. Holds the time of the last line.
-pub(crate) struct ProgressTimer(Instant);
+pub struct ProgressTimer(Instant);
 
 impl ProgressTimer {
-    pub(crate) fn start() -> Self {
+    /// Starts the timer.
+    pub fn start() -> Self {
         Self(Instant::now())
     }
 
     /// Returns whether the next line is due. If it is, restarts the timer.
-    pub(crate) fn is_due(&mut self) -> bool {
+    pub fn is_due(&mut self) -> bool {
         let is_due = self.0.elapsed() >= PROGRESS_INTERVAL;
         if is_due {
             *self = Self::start();
@@ -25,23 +26,23 @@ impl ProgressTimer {
 }
 
 /// Prints a line to stdout and ignores write errors, such as a closed pipe.
-pub(crate) fn emit(line: impl std::fmt::Display) {
+pub fn emit(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// Prints a `label` and its `text` in a failure report. The label is padded so that the text lines
 /// up with the summary at the top of the report.
-pub(crate) fn emit_field(label: &str, text: impl std::fmt::Display) {
+pub fn emit_field(label: &str, text: impl std::fmt::Display) {
     emit(format_args!("{label:<14} {text}"));
 }
 
 /// Returns the word that starts the last line of a report.
-pub(crate) fn verdict(passed: bool) -> &'static str {
+pub fn verdict(passed: bool) -> &'static str {
     if passed { "PASSED" } else { "FAILED" }
 }
 
 /// Formats a number with thousands separators.
-pub(crate) fn number(number: u64) -> String {
+pub fn number(number: u64) -> String {
     match number {
         ..1000 => number.to_string(),
         _ => format!("{},{:03}", self::number(number / 1000), number % 1000),
@@ -49,17 +50,27 @@ pub(crate) fn number(number: u64) -> String {
 }
 
 /// Formats a number and a noun with a regular plural, such as "1 seed" or "2,000 seeds".
-pub(crate) fn count(count: u64, noun: &str) -> String {
+pub fn count(count: u64, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("{} {noun}{plural}", number(count))
 }
 
 /// Lists the first `max` items and counts the rest.
-pub(crate) fn list(items: &[String], max: usize) -> String {
+pub fn list(items: &[String], max: usize) -> String {
     let (shown, rest) = items.split_at(items.len().min(max));
     match rest.len() {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+/// Quotes a word for a POSIX shell, if necessary.
+pub fn shell_quote(word: &str) -> String {
+    let is_plain =
+        |character: char| character.is_alphanumeric() || "_-.,:=+/@%".contains(character);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
     }
 }
 

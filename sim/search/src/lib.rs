@@ -1,0 +1,19 @@
+//! The parts that all tiers of the simulator share: the driver that runs seeds ([`Search`]), delta
+//! debugging ([`minimize`]) and the format of a failure report ([`Report`]).
+//!
+//! This crate is internal to the simulator. It must not depend on the code under test, because each
+//! tier builds that code with different features.
+#![forbid(unsafe_code)]
+
+mod arguments;
+mod cpu_timer;
+mod driver;
+mod minimize;
+pub mod output;
+mod report;
+
+pub use arguments::{parse_duration, parse_seeds};
+pub use cpu_timer::CpuTimer;
+pub use driver::{Search, Totals};
+pub use minimize::{Minimized, Trial, chunks, minimize};
+pub use report::{NOT_ANALYZED, Report};
