@@ -31,6 +31,26 @@ const fn point(name: &'static str, count: &'static str, meaning: &'static str) -
 /// change. A scenario file can require that the situation occurs in at least one of the scenario's
 /// runs.
 pub const POINTS: &[Point] = &[
+    point(
+        "backup.restored",
+        "promise: kept",
+        "a state that was reported as backed up was restored",
+    ),
+    point(
+        "backup.timeline",
+        "backup timeline chosen",
+        "a leader started or resumed a backup timeline",
+    ),
+    point(
+        "backup.conflict",
+        "notice: conflict",
+        "a leader found the backup of another cluster",
+    ),
+    point(
+        "backup.script",
+        "backup script finished",
+        "a backup script ran to its end",
+    ),
     point("leader.elected", "leader elected", "a member became leader"),
     point(
         "leader.changed",

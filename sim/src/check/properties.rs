@@ -307,6 +307,56 @@ const ALL: &[Property] = &[
         "Each request receives at most one response, and the response matches the type of the request.",
     ),
     property(
+        "backup.kept",
+        "Lost backup",
+        "A state that a leader reported as backed up stays restorable for the retention period, and no other cluster deletes it.",
+    ),
+    property(
+        "backup.content",
+        "Corrupt backup",
+        "Every uploaded object is readable, and holds the committed entries and the revision that its name gives.",
+    ),
+    property(
+        "backup.timestamps",
+        "Wrong backup timestamp",
+        "A backup dates no entry earlier than it was applied, apart from clock skew.",
+    ),
+    property(
+        "backup.restore",
+        "Wrong restore result",
+        "A restore returns the state of the requested revision or time, or fails if an object is missing or damaged.",
+    ),
+    property(
+        "backup.offered",
+        "Unrestorable backup",
+        "The latest state, and every revision and time that a listing offers, can be restored.",
+    ),
+    property(
+        "backup.timeline",
+        "Forked backup timeline",
+        "A leader starts a timeline only if it cannot continue one, and only while it still leads.",
+    ),
+    property(
+        "backup.alarms",
+        "Wrong backup alarm",
+        "A leader reports lag, conflicts and lost objects while they exist, and only then.",
+    ),
+    property(
+        "backup.live",
+        "Stalled backup",
+        "Once the faults end, the backup catches up, takes snapshots and replaces lost objects.",
+    ),
+    property(
+        "backup.retention",
+        "Backup storage leak",
+        "Expired backup objects are deleted.",
+    ),
+    property(
+        "recover.tools",
+        "Wrong result of an offline tool",
+        "Offline replay, status, restore and defragmentation keep the state, also across a power loss, and reject damaged input.",
+    ),
+    property(
         "recover.kept",
         "Data loss in quorum recovery",
         "A member that is recovered after quorum loss keeps every entry that it knew was committed, and its state matches the log.",

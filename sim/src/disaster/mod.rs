@@ -4,14 +4,15 @@
 //!
 //! All run the production code on simulated machines, and are pure functions of a seed.
 
-mod backup;
 mod component;
-mod history;
 mod journal;
-mod offline;
-mod recover;
 mod repair;
 mod workload;
+
+use crate::check::source_hints::source_paths;
+use crate::options::Suite;
+use crate::run::run_at_most;
+use crate::trace::TraceHash;
 
 pub use journal::{Finding, Report};
 
@@ -40,9 +41,24 @@ impl Simulation {
     /// Runs one seed. With `is_verbose`, prints every event.
     pub fn run(self, seed: u64, is_verbose: bool) -> Report {
         match self {
-            Self::Backup => backup::run(seed, is_verbose),
-            Self::Recover => recover::run(seed, is_verbose),
+            Self::Backup => run_suite(Suite::Backup, seed, is_verbose),
+            Self::Recover => run_suite(Suite::Recover, seed, is_verbose),
             Self::Repair => repair::run(seed, is_verbose),
         }
+    }
+}
+
+fn run_suite(suite: Suite, seed: u64, is_verbose: bool) -> Report {
+    let report = run_at_most(suite.case(seed), is_verbose, u64::MAX);
+    let finding = report.failure.map(|failure| Finding {
+        anomaly: failure.property().map_or("Panic", |it| it.anomaly()),
+        component: source_paths(&failure.checker).first().unwrap_or(&"unknown"),
+        evidence: failure.message,
+    });
+    Report {
+        hash: report.hash.unwrap_or(TraceHash(0)),
+        counts: report.counts,
+        recent_events: Vec::new(),
+        finding,
     }
 }

@@ -83,7 +83,6 @@ mod check;
 mod client;
 mod environment;
 mod faults;
-mod inspect;
 mod member;
 mod membership;
 #[cfg(test)]
@@ -123,7 +122,6 @@ use crate::random::{Purpose, Stream, mix};
 
 pub use self::check::{check, check_case, check_seeds};
 pub use self::client::{Client, Error, Watch};
-pub(crate) use self::inspect::PendingRequest;
 pub use self::tasks::TaskId;
 
 /// Configuration of a simulated cluster.

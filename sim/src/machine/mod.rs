@@ -11,6 +11,7 @@ mod compression;
 mod process;
 mod rejoin;
 mod repair;
+mod requests;
 mod snapshots;
 mod startup;
 mod step;

@@ -1,16 +1,17 @@
 //! The in-memory state of a running member.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, DerefMut, Range};
 use std::time::Duration;
 
-use quorate_core::boundary::{Input, Output, RequestIds};
+use quorate_core::boundary::{Input, Output, RequestIds, Response};
 use quorate_core::checkpoint::Job;
 use quorate_core::disk::Disk;
+use quorate_core::error::RequestError;
 use quorate_core::lease;
 use quorate_core::node::{Node, ProposalBatcher};
 use quorate_core::replica::{Replica, Work};
-use quorate_core::types::{MemberId, Time};
+use quorate_core::types::{MemberId, Ticket, Time};
 use quorate_core::wal::Purge;
 use quorate_core::watch::Hub;
 use quorate_proto::raftpb::Message;
@@ -39,6 +40,8 @@ pub(crate) struct Process<S> {
     pub(crate) was_leader: bool,
     /// The number of `Work::Copy` requests in the WAL writer's current batch.
     pub(crate) wal_copies_requested: usize,
+    /// The member's own open requests, each with its response once that has arrived.
+    pub(super) responses: BTreeMap<Ticket, Option<Result<Response, RequestError>>>,
     pub(super) tick: Duration,
     pub(super) lease: lease::Config,
     pub(super) batcher: ProposalBatcher,

@@ -1,6 +1,6 @@
 //! Starts a member from its data directory, in the same steps as the server's bootstrap.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_core::boundary::{Config, RequestIds, Write};
@@ -186,6 +186,7 @@ impl<S, E> Machine<S, E> {
             applied_before: 0,
             was_leader: false,
             wal_copies_requested: 0,
+            responses: BTreeMap::new(),
             tick,
             lease,
             batcher: self.variation.batcher(),

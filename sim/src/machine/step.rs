@@ -132,7 +132,11 @@ impl<S, E> Machine<S, E> {
                 }
                 process.queued_snapshots.push((to, message));
             }
-            Output::Reply { ticket, result } => return Some(Effect::Reply(ticket, result)),
+            Output::Reply { ticket, result } => match self.process_mut().responses.get_mut(&ticket)
+            {
+                Some(response) => *response = Some(result),
+                None => return Some(Effect::Reply(ticket, result)),
+            },
             Output::GatherHashes {
                 number,
                 revision,

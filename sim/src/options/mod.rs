@@ -4,6 +4,7 @@
 //! cannot mask rare interactions among the remaining classes. Every setting is randomized, with a
 //! bias toward small values, because most bugs in distributed systems show up at small sizes.
 
+mod backup;
 mod repair;
 mod suites;
 mod themes;
@@ -39,6 +40,9 @@ const LEADER_ISOLATION_PPM: u32 = 150_000;
 
 /// The fraction of runs in which one member's data is silently corrupted, in parts per million.
 const CORRUPTION_PPM: u32 = 120_000;
+
+/// The fraction of runs in which the seed lowers the core's batch sizes, in parts per million.
+const SMALL_BATCHES_PPM: u32 = 300_000;
 
 /// The fraction of runs with a storage quota small enough to be reached, in parts per million.
 const QUOTA_PPM: u32 = 140_000;
@@ -193,6 +197,10 @@ impl Case {
     pub fn sample(seed: u64) -> Self {
         let mut options = Options::sample(seed);
         let policies = options.add_policies(seed);
+        options.sample_backups(seed);
+        if Stream::new(seed, Purpose::Plan, 23).chance(SMALL_BATCHES_PPM) {
+            options.add_setting(Action::SmallBatches);
+        }
         Self {
             policies,
             ..Self::new(seed, options)

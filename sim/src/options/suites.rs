@@ -10,17 +10,23 @@ pub enum Suite {
     Random,
     /// Like `Random`, but every run damages data that the members must repair by themselves.
     Repair,
+    /// Runs with automatic backups: scripts, and random runs with faults of the object store.
+    Backup,
+    /// Like `Random`, but every run tries to recover from a loss of quorum.
+    Recover,
 }
 
 impl Suite {
     /// All suites.
-    pub const ALL: &[Self] = &[Self::Random, Self::Repair];
+    pub const ALL: &[Self] = &[Self::Random, Self::Repair, Self::Backup, Self::Recover];
 
     /// Returns the suite's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Random => "random",
             Self::Repair => "repair",
+            Self::Backup => "backup",
+            Self::Recover => "recover",
         }
     }
 
@@ -34,6 +40,8 @@ impl Suite {
         match self {
             Self::Random => Case::sample(seed),
             Self::Repair => super::repair::case(seed),
+            Self::Backup => super::backup::backup_case(seed),
+            Self::Recover => super::backup::recover_case(seed),
         }
     }
 }

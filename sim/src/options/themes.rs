@@ -177,6 +177,35 @@ impl Options {
         self.safety_ns = safety_ns;
     }
 
+    pub(super) fn set_heartbeat(&mut self, tick: Duration, election_ticks: u32) {
+        (self.tick, self.election_ticks) = (tick, election_ticks);
+        self.request_timeout = Duration::from_secs(2) + 2 * self.election();
+    }
+
+    /// Spreads the workload and the faults over `safety_ns`.
+    pub(super) fn stretch(&mut self, safety_ns: u64) {
+        let factor = safety_ns / self.safety_ns;
+        self.safety_ns = safety_ns;
+        let comparisons = &mut self.comparisons;
+        comparisons.everything *= factor.min(15) as u32;
+        comparisons.compactions = comparisons
+            .compactions
+            .map(|interval| interval * factor.min(15) as u32);
+        self.load.slow_down(factor);
+        for fault in &mut self.plan {
+            if let Trigger::At(from_ns) = &mut fault.from {
+                *from_ns *= factor;
+                // A disk operation that a stall has delayed cannot be recalled, so end the stall in time.
+                if let Trigger::At(length_ns) = &mut fault.until {
+                    *length_ns = (*length_ns * factor).min(safety_ns.saturating_sub(*from_ns));
+                }
+            }
+            if let Kind::Flap(.., period_ns) = &mut fault.kind {
+                *period_ns = (*period_ns).max(10 * MILLISECOND) * factor;
+            }
+        }
+    }
+
     fn react_to(&mut self, event: &str, occurrence_max: u64, stream: &mut Stream) {
         for _ in 0..stream.between(1, 2) {
             let after = AfterEvent::new(event, stream.between(1, occurrence_max));
@@ -399,27 +428,8 @@ fn long_run(options: &mut Options, stream: &mut Stream) {
     if options.quota_room_bytes.is_some() {
         return;
     }
-    let safety_ns = 720 * SECOND;
-    let factor = safety_ns / options.safety_ns;
-    options.safety_ns = safety_ns;
-    (options.tick, options.election_ticks) = (Duration::from_secs(1), 5);
-    options.request_timeout = Duration::from_secs(2) + 2 * options.election();
-    let comparisons = &mut options.comparisons;
-    comparisons.everything *= 15;
-    comparisons.compactions = comparisons.compactions.map(|interval| interval * 15);
-    options.load.slow_down(factor);
-    for fault in &mut options.plan {
-        if let Trigger::At(from_ns) = &mut fault.from {
-            *from_ns *= factor;
-            // A disk operation that a stall has delayed cannot be recalled, so end the stall in time.
-            if let Trigger::At(length_ns) = &mut fault.until {
-                *length_ns = (*length_ns * factor).min(safety_ns.saturating_sub(*from_ns));
-            }
-        }
-        if let Kind::Flap(.., period_ns) = &mut fault.kind {
-            *period_ns = (*period_ns).max(10 * MILLISECOND) * factor;
-        }
-    }
+    options.stretch(720 * SECOND);
+    options.set_heartbeat(Duration::from_secs(1), 5);
     let leases = Work::Mixed {
         compaction_ppm: 0,
         lease_ppm: 400_000,

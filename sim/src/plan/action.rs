@@ -56,7 +56,47 @@ macro_rules! actions {
     };
 }
 
+/// The number of built-in backup scripts.
+pub(crate) const BACKUP_SCRIPTS: u64 = 23;
+const SWITCH: Unit = Unit::Count(0, 1);
+
 actions! {
+    /// Enables automatic backups, with this snapshot interval and retention period.
+    Backups {
+        interval: Unit::Duration(15_000_000_000) => Number::Fixed(20_000_000_000),
+        retention: Unit::Duration(30_000_000_000) => Number::Fixed(60_000_000_000),
+    } = "backups", Setting, targets_all;
+    /// Enables automatic backups, and runs one of the built-in scripts on an idle cluster.
+    BackupScript { number: Unit::Count(0, BACKUP_SCRIPTS as i64 - 1) => Number::Fixed(0) }
+        = "backup-script", Setting, targets_all;
+    /// Lets the seed lower the core's batch sizes, step sizes and thresholds.
+    SmallBatches = "small-batches", Setting, targets_all;
+    /// The object store delays some requests, loses their responses, or executes them late.
+    FlakyStore = "flaky-store", Interval, targets_all;
+    /// The object store rejects all requests.
+    StoreOutage = "store-outage", Interval, targets_all;
+    /// The member's requests to the object store hang.
+    StalledUploads = "stalled-uploads", Interval;
+    /// Listings of the object store hang.
+    StalledListings = "stalled-listings", Interval, targets_all;
+    /// The object store loses one object.
+    LostObject = "lost-object", Instant, targets_all;
+    /// The object store corrupts or truncates one object.
+    DamagedObject = "damaged-object", Instant, targets_all;
+    /// The object store loses all objects.
+    EmptiedStore = "emptied-store", Instant, targets_all;
+    /// The backup writer cannot read the next entry from the WAL.
+    BackupGap = "backup-gap", Instant, needs_process;
+    /// The member uploads its last writes, and restarts.
+    FinalUpload = "final-upload", Instant, needs_process;
+    /// Restores the backup as a clone with the same IDs. With `takeover`, it becomes production.
+    RestoreBackup { takeover: SWITCH => Number::Fixed(0) }
+        = "restore-backup", Instant, targets_all;
+    /// Starts a clone on copies of all disks, or of one with `--force-new-cluster`.
+    CopyCluster { forced: SWITCH => Number::Fixed(0), takeover: SWITCH => Number::Fixed(0) }
+        = "copy-cluster", Instant;
+    /// A random fault hits a clone.
+    CloneFault = "clone-fault", Interval, targets_all;
     /// Adds or removes members until the cluster has `voters` voters. The target is removed first.
     Resize { voters: Unit::Count(1, VOTERS_MAX as i64) => Number::Between(1, VOTERS_MAX as i64) }
         = "resize", Instant, changes_members;

@@ -129,7 +129,7 @@ impl Scenario {
         }
         let no_load = root.error("the scenario has no workload: add at least one [[load]] table");
         root.finish()?;
-        if loads.is_empty() {
+        if loads.is_empty() && !expectations.faults.contains(&"backup-script") {
             return Err(no_load);
         }
         Ok(Self {

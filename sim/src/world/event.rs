@@ -53,6 +53,8 @@ pub(crate) enum Event {
     Repair(MemberId, u64),
     /// The offline tools and `--force-new-cluster` run on a copy of a member's disk.
     Drill,
+    /// The backup writers and the object store run.
+    BackupTick,
     /// The workload and the faults stop, and the cluster must start to recover.
     Heal,
     /// Checks whether the cluster has recovered from the faults.

@@ -13,6 +13,7 @@
 //! schedule the next events.
 
 mod auto_compaction;
+mod backup;
 mod batching;
 mod checks;
 mod drills;
@@ -26,12 +27,15 @@ mod links;
 mod machine;
 mod node_step;
 mod observation;
+mod offline;
 mod operator;
 mod recorder;
+mod recover;
 mod requests;
 mod setup;
 mod slow_reads;
 mod snapshots;
+mod solo;
 mod storage;
 mod watch_admission;
 mod watches;
@@ -80,6 +84,7 @@ pub struct World {
     workload: Workload,
     faults: Faults,
     operator: Operator,
+    backups: Option<backup::BackupRun>,
     hash_queries: HashQueries,
     healing: Healing,
     checks: Checkers,
@@ -124,6 +129,7 @@ impl World {
             workload,
             faults: Faults::new(seed, &setup.options.plan),
             operator: Operator::new(seed),
+            backups: None,
             hash_queries: HashQueries::new(seed),
             healing: Healing::new(seed),
             checks: Checkers::new(&setup),
@@ -216,6 +222,7 @@ impl World {
     /// The checks of the checkpoint and of the in-memory state are skipped if deliberately injected
     /// corruption could make them fail.
     pub(crate) fn inspect(&mut self, member: MemberId) -> Result<(), Violation> {
+        let _sizes = self.setup.vary_sizes();
         let machine = &self.machines[&member];
         self.checks.inspect_wal(member, &machine.disk)?;
         if self.checks.corruption.any_altered() {
@@ -256,11 +263,13 @@ impl World {
             self.schedule(0, Event::PollLinks);
         }
         self.schedule_drill();
+        self.schedule_backups();
         self.schedule(self.setup.options.safety_ns, Event::Heal);
     }
 
     /// Processes the next event. Returns `false` when the run is over.
     fn step(&mut self) -> Result<bool, Violation> {
+        let _sizes = self.setup.vary_sizes();
         let Some((at_ns, event)) = self.queue.pop() else {
             let detail = "the simulation has no pending events";
             return Err(Violation::new("converge.live", detail));
@@ -308,7 +317,10 @@ impl World {
             Event::Repair(member, incarnation) => self.repair(member, incarnation),
             Event::Drill => self.run_drill()?,
             Event::Heal => self.heal()?,
-            Event::CheckConvergence => return self.poll_healing(),
+            Event::CheckConvergence => {
+                return Ok(self.poll_healing()? || self.begin_backup_liveness());
+            }
+            Event::BackupTick => return self.tick_backups(),
         }
         Ok(true)
     }

@@ -8,11 +8,12 @@ use quorate_core::member::cluster_id;
 use quorate_core::mvcc::Store;
 use quorate_core::policy::Policies;
 use quorate_core::types::{ClusterId, MemberId};
-use quorate_core::{lease, wal};
+use quorate_core::{lease, sizes, wal};
 
 use super::machine::Machine;
 use crate::check::rejected_changes::LEARNERS_MAX;
 use crate::options::Options;
+use crate::plan::action::Action;
 use crate::random::{Purpose, Stream, mix};
 
 /// The fraction of runs that enable `--strict-reconfig-check`, in parts per million. The real
@@ -26,6 +27,8 @@ const STRICT_RESIZE_PPM: u32 = 250_000;
 #[derive(Clone)]
 pub(crate) struct Setup {
     pub(super) seed: u64,
+    /// The seed that lowers the batch sizes of the core, or 0.
+    sizes_seed: u64,
     pub(super) options: Options,
     pub(super) policies: Policies,
     pub(super) cluster: ClusterId,
@@ -51,8 +54,10 @@ impl Setup {
             false => STRICT_RECONFIG_PPM,
         };
         let strict_reconfig_check = Stream::new(seed, Purpose::Options, 3).chance(strict_ppm);
+        let has_small_batches = options.actions().any(|it| it == Action::SmallBatches);
         Self {
             seed,
+            sizes_seed: if has_small_batches { mix(seed) | 1 } else { 0 },
             options,
             policies: Policies::default(),
             cluster: cluster_id(&ids),
@@ -79,6 +84,11 @@ impl Setup {
     /// log starts with one such entry per initial member.
     pub(super) fn is_bootstrapped_at(&self, index: u64) -> bool {
         index >= self.options.members
+    }
+
+    /// Applies the run's batch sizes to the core until the result is dropped.
+    pub(super) fn vary_sizes(&self) -> sizes::Varied {
+        sizes::vary(self.sizes_seed)
     }
 
     pub(super) fn has_quota(&self) -> bool {

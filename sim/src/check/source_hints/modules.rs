@@ -15,6 +15,7 @@ const fn module(path: &'static str) -> Module {
 
 pub(crate) const APPLY: Module = module("core/src/apply");
 pub(crate) const AUTH: Module = module("core/src/auth");
+pub(crate) const BACKUP: Module = module("lib/backup/src");
 pub(crate) const CHECKPOINT: Module = module("core/src/checkpoint");
 pub(crate) const CONSENSUS: Module = module("core/src/consensus");
 pub(crate) const CORRUPTION: Module = module("core/src/corruption.rs");
@@ -31,14 +32,15 @@ pub(crate) const WAL: Module = module("core/src/wal");
 pub(crate) const WATCH: Module = module("core/src/watch");
 
 #[rustfmt::skip]
-const ALL: [Module; 16] = [
+const ALL: [Module; 17] = [
     APPLY, AUTH, CHECKPOINT, CONSENSUS, CORRUPTION, LEASE, MEMBER, MVCC, NODE, OFFLINE, POLICY,
-    REPLICA, REQUEST, REQUEST_IDS, WAL, WATCH,
+    REPLICA, REQUEST, REQUEST_IDS, WAL, WATCH, BACKUP,
 ];
 
 // Every feature has a part in the node, and some have a distinct part in another module.
 pub(crate) const APPLY_RECONCILE: Module = APPLY.at("reconcile.rs");
 pub(crate) const APPLY_RESTORE: Module = APPLY.at("restore.rs");
+pub(crate) const BACKUP_WRITER: Module = BACKUP.at("writer");
 pub(crate) const NODE_ANNOUNCER: Module = NODE.at("announcer.rs");
 pub(crate) const NODE_APPLYING: Module = NODE.at("applying.rs");
 pub(crate) const NODE_BATCHING: Module = NODE.at("batching.rs");

@@ -17,9 +17,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::membershippb::DowngradeInfoSetRequest;
 
 use super::peer_urls::PeerUrl;
-use super::solo::{Progress, Reply, Solo};
 use super::{Drill, step};
 use crate::check::Violation;
+use crate::world::solo::{Progress, Reply, Solo};
 
 /// The ID of the learner that a drill adds. It never starts.
 pub(super) const LEARNER: MemberId = MemberId(2);

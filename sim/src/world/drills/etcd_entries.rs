@@ -11,10 +11,10 @@ use quorate_proto::membershippb::ClusterVersionSetRequest;
 use quorate_proto::raftpb::{Entry, EntryType, HardState};
 
 use super::administration::{LEARNER, is_serving, learner, succeed};
-use super::solo::Solo;
 use super::tampering::rewrite_as_etcd;
 use super::{Drill, step};
 use crate::check::Violation;
+use crate::world::solo::Solo;
 
 /// A request of etcd's v2 API.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -8,10 +8,10 @@ use quorate_core::types::Term;
 use quorate_proto::raftpb::{ConfState, Entry, HardState, Message, Snapshot};
 
 use super::administration::{LEARNER, is_serving, succeed};
-use super::solo::Solo;
 use super::tampering::{NO_FAULTS, as_etcd, rewrite_as_etcd};
 use super::{Drill, Spare, damage_members, step};
 use crate::check::Violation;
+use crate::world::solo::Solo;
 
 impl Drill<'_> {
     /// Runs each case on a new checkpoint of the member, whose cluster must include [`LEARNER`].

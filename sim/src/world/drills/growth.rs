@@ -1,18 +1,18 @@
 //! Restores a backup as a cluster of one member, and adds a second member to it. The new cluster's
 //! Raft log lacks the restored data, so the new member must get that data from a snapshot.
 
-use quorate_core::boundary::{Input, MembersChange, Request};
+use quorate_core::boundary::{MembersChange, Request};
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::offline::{Backup, RestorePlan};
 use quorate_core::types::MemberId;
 use quorate_core::wal::Metadata;
 
 use super::administration::{LEARNER, succeed};
-use super::solo::{Progress, Solo, TASKS_MAX};
-use super::{Drill, Unattended, step};
+use super::{Drill, step};
 use crate::check::{Violation, state};
 use crate::disk::{DiskFaults, SimDisk};
-use crate::machine::Effect;
+use crate::world::offline::Observer;
+use crate::world::solo::{Progress, Solo, TASKS_MAX, step_together};
 
 impl Drill<'_> {
     pub(super) fn grow_restored_cluster(&mut self, backup: Backup) -> Result<(), Violation> {
@@ -29,7 +29,11 @@ impl Drill<'_> {
         let disk = || SimDisk::new(self.stream.clone(), DiskFaults::default());
         let (mut restored, mut joining) = (self.spare(disk()), self.spare(disk()));
         (joining.id, joining.joins) = (LEARNER, true);
-        let written = backup.restore(restored.disk.clone(), &plan, &mut Unattended);
+        let written = backup.restore(
+            restored.disk.clone(),
+            &plan,
+            &mut Observer { approves: true },
+        );
         step("snapshot restore", written)?;
 
         let startup = self.open(&mut restored)?;
@@ -39,11 +43,12 @@ impl Drill<'_> {
         succeed(GROWTH, leader.request(add))?;
         let startup = self.open(&mut joining)?;
         let mut learner = Solo::new(joining);
-        learner.join(&leader, startup);
-        step(GROWTH, catch_up(&mut leader, &mut learner))?;
+        learner.boot(leader.now_ns, startup);
+        let mut members = [leader, learner];
+        step(GROWTH, catch_up(&mut members))?;
 
         let data = |it: &Solo| it.node().view().range(&state::everything());
-        let is_same = data(&learner) == data(&leader);
+        let is_same = data(&members[0]) == data(&members[1]);
         self.expect(
             is_same,
             "growing a restored cluster gave the new member other data",
@@ -62,38 +67,13 @@ fn record(id: MemberId, is_learner: bool) -> MemberRecord {
     }
 }
 
-/// Runs both members, with a perfect network between them, until they have applied the same entries.
-fn catch_up(leader: &mut Solo, learner: &mut Solo) -> Progress<()> {
+/// Runs both members until they have applied the same entries.
+fn catch_up(members: &mut [Solo; 2]) -> Progress<()> {
     for _ in 0..TASKS_MAX {
-        if learner.node().applied() == leader.node().applied() {
+        if members[0].node().applied() == members[1].node().applied() {
             return Ok(());
         }
-        match leader.next_task_ns() <= learner.next_task_ns() {
-            true => advance(leader, learner)?,
-            false => advance(learner, leader)?,
-        }
+        step_together(members, u64::MAX)?;
     }
     Err("the new member did not catch up".into())
-}
-
-/// Runs one task of `sender`, and delivers what it sends.
-fn advance(sender: &mut Solo, receiver: &mut Solo) -> Progress<()> {
-    let (now_ns, effects) = sender.run_next_task()?;
-    let from = sender.machine.id;
-    for effect in effects {
-        let input = match effect {
-            Effect::Send(_, message) => Input::Receive { from, message },
-            Effect::SendSnapshot(to, mut message) => {
-                let file = sender.machine.open_snapshot(&mut message)?;
-                let received = receiver.machine.receive_snapshot(from, message, &file);
-                let (_, input) = received.map_err(|error| format!("{error:?}"))?;
-                let sent = Input::SnapshotSent { to, done: true };
-                sender.machine.push_input(now_ns, sent);
-                input
-            }
-            _ => continue,
-        };
-        receiver.machine.push_input(now_ns, input);
-    }
-    Ok(())
 }

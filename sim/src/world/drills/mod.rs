@@ -11,7 +11,6 @@ mod etcd_entries;
 mod etcd_files;
 mod growth;
 mod peer_urls;
-mod solo;
 mod tampering;
 mod wal_damage;
 
@@ -19,7 +18,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use quorate_core::checkpoint::{self, Contents, DATABASE, MemberRecord};
-use quorate_core::offline::{self, Backup, Replay, RestoreObserver, RestorePlan};
+use quorate_core::offline::{self, Backup, Replay, RestorePlan};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::Metadata;
 use quorate_proto::etcdserverpb as pb;
@@ -27,12 +26,14 @@ use quorate_proto::etcdserverpb as pb;
 use super::World;
 use super::checks::Checkers;
 use super::event::Event;
+use super::machine::Machine;
+use super::offline::Observer;
 use super::setup::Setup;
+use super::solo::Solo;
 use crate::check::{Violation, show, state};
 use crate::disk::{DiskFaults, SimDisk};
-use crate::machine::{Machine, StartupState, Task};
+use crate::machine::StartupState;
 use crate::random::{Purpose, Stream};
-use solo::Solo;
 
 /// The fraction of runs with a drill, in parts per million.
 const DRILL_PPM: u32 = 300_000;
@@ -43,23 +44,13 @@ const MEMBER_STREAM: u64 = 101;
 const PART_PPM: u32 = 400_000;
 
 /// A machine outside the simulated cluster.
-type Spare = Machine<(), Task>;
+type Spare = Machine;
 
 struct Drill<'a> {
     setup: &'a Setup,
     checks: &'a mut Checkers,
-    original: &'a super::machine::Machine,
+    original: &'a Machine,
     stream: Stream,
-}
-
-struct Unattended;
-
-impl RestoreObserver for Unattended {
-    fn on_read(&mut self, _: usize) {}
-
-    fn may_end(&mut self) -> bool {
-        true
-    }
 }
 
 impl World {
@@ -162,9 +153,12 @@ impl Drill<'_> {
 
         let backup = step(
             "opening a backup",
-            Backup::open(file.clone(), &mut Unattended),
+            Backup::open(file.clone(), &mut Observer { approves: true }),
         )?;
-        let found = step("reading a backup", backup.store_revision(&mut Unattended))?;
+        let found = step(
+            "reading a backup",
+            backup.store_revision(&mut Observer { approves: true }),
+        )?;
         let newest = step("reading a backup", backup.revision())?;
         let is_right = found.0 == revision && newest.0 == status.revision;
         self.expect(
@@ -172,7 +166,7 @@ impl Drill<'_> {
             "a backup has the wrong revision",
         )?;
         if self.stream.chance(PART_PPM) {
-            let copy = Backup::open(file.clone(), &mut Unattended);
+            let copy = Backup::open(file.clone(), &mut Observer { approves: true });
             self.grow_restored_cluster(step("opening a backup", copy)?)?;
         }
         let replay = Replay::begin(Some(file.into()), self.setup.lease_config(), 1);
@@ -197,7 +191,7 @@ impl Drill<'_> {
         let disk = SimDisk::new(self.stream.clone(), DiskFaults::default());
         step(
             "snapshot restore",
-            backup.restore(disk.clone(), &plan, &mut Unattended),
+            backup.restore(disk.clone(), &plan, &mut Observer { approves: true }),
         )?;
         let view = self.open(&mut self.spare(disk))?.recovered.view();
         self.expect(

@@ -7,7 +7,6 @@ pub(super) mod alteration;
 mod bit_rot;
 mod events;
 mod links;
-mod quorum_loss;
 pub(super) mod state;
 mod triggers;
 
@@ -26,7 +25,6 @@ use crate::plan::action::Action;
 use crate::plan::{Alteration, Direction, Kind, RotTarget, Shape};
 use crate::trace::line;
 use alteration::{alter_rows, replace_checkpoint};
-use quorum_loss::RecoveryTest;
 use state::FaultStage;
 
 /// The delay before the simulator retries a fault that corrupts a checkpoint. The fault is retried
@@ -77,6 +75,23 @@ impl World {
         action: &Action,
     ) -> Result<bool, Violation> {
         match *action {
+            Action::FlakyStore
+            | Action::StoreOutage
+            | Action::StalledUploads
+            | Action::StalledListings
+            | Action::LostObject
+            | Action::DamagedObject
+            | Action::EmptiedStore
+            | Action::BackupGap
+            | Action::FinalUpload
+            | Action::RestoreBackup { .. }
+            | Action::CopyCluster { .. }
+            | Action::CloneFault => {
+                let fault = &self.faults.states[number];
+                let target = (member, fault.plan.until.latest_ns());
+                return self.inject_backup_fault(action, target, fault.stream.clone());
+            }
+            Action::Backups { .. } | Action::BackupScript { .. } | Action::SmallBatches => {}
             Action::Basic(ref kind) => return self.inject_basic(number, member, kind),
             Action::Resize { voters } => self.begin_resize(voters, member),
             Action::Scrub { .. } => unreachable!("a setting is never injected"),
@@ -115,14 +130,8 @@ impl World {
             Kind::UpdateUrls => self.change_urls(member)?,
             Kind::Alter(alteration) => return self.corrupt_checkpoint(number, member, alteration),
             Kind::LoseQuorum => {
-                let (setup, machines, checks) = (&self.setup, &self.machines, &mut self.checks);
-                return RecoveryTest {
-                    setup,
-                    machines,
-                    checks,
-                    fault,
-                }
-                .run();
+                let stream = fault.stream.clone();
+                return self.test_recovery(member, stream);
             }
             Kind::ClockRate(rate) => {
                 machine.clock.set_rate(self.now_ns, rate);

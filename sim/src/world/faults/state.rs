@@ -21,7 +21,6 @@ pub(crate) struct Faults {
 
 /// The runtime state of one planned fault.
 pub(crate) struct FaultState {
-    pub(super) number: usize,
     pub(super) plan: Fault,
     pub(super) action: Action,
     /// Randomness for choices that are made when the fault is injected.
@@ -54,7 +53,6 @@ impl FaultState {
 impl Faults {
     pub(crate) fn new(seed: u64, plan: &[Fault]) -> Self {
         let state = |(number, fault): (usize, &Fault)| FaultState {
-            number,
             plan: fault.clone(),
             action: fault.action(),
             stream: Stream::new(seed, Purpose::Faults, number as u64 + 1),

@@ -58,6 +58,11 @@ impl World {
     /// Stops the workload and ends all faults. Then starts the first of the phases in which the
     /// cluster must recover.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
+        // A script ends the faults early.
+        if !self.healing.is_injecting_faults() {
+            return Ok(());
+        }
+        self.heal_backups();
         self.recorder
             .cluster_event(9, "workload and faults stop", "load and faults end");
         self.end_all_faults();

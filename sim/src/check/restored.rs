@@ -1,5 +1,5 @@
-//! The oracle for one cluster: its committed log, the reference model's state after each entry, and
-//! the time at which each entry was first applied.
+//! The oracle for a restored state: a cluster's log, the reference model's state after each entry,
+//! and the time at which each entry was first applied.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,13 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::Entry;
 
-use crate::embedded::Cluster;
+use super::ledger::Ledger;
 use crate::model::Model;
 
-pub(super) struct History {
+/// A replay compares the whole state after each entry, which takes quadratic time.
+const REPLAYED_ENTRIES_MAX: usize = 100;
+
+pub(crate) struct History {
     /// The model before the first of `entries`, which follows the index `base_index`.
     base: Model,
     base_index: u64,
@@ -34,7 +37,7 @@ struct State {
 
 impl History {
     /// Starts the history of a new, empty cluster.
-    pub(super) fn new(lease_ttl_min: i64) -> Self {
+    pub(crate) fn new(lease_ttl_min: i64) -> Self {
         Self::starting_at(Model::new(lease_ttl_min), BTreeMap::new(), 0)
     }
 
@@ -54,7 +57,7 @@ impl History {
     }
 
     /// Returns the history of a copy of this cluster that shares the log up to `index`.
-    pub(super) fn copied_at(&self, index: u64) -> Self {
+    pub(crate) fn copied_at(&self, index: u64) -> Self {
         let lease_ttls = self.states[0].lease_ttls.clone();
         let mut copy = Self::starting_at(self.base.clone(), lease_ttls, self.base_index);
         let shared = self.entries.iter().take_while(|it| it.index <= index);
@@ -64,12 +67,12 @@ impl History {
 
     /// Returns the history of a cluster that was restored to the state at `index`. Its log starts
     /// with one entry for each of its `members`.
-    pub(super) fn restored_at(&self, index: u64, members: usize) -> Self {
+    pub(crate) fn restored_at(&self, index: u64, members: usize) -> Self {
         let lease_ttls = self.state(index).lease_ttls.clone();
         Self::starting_at(self.copied_at(index).model, lease_ttls, members as u64)
     }
 
-    pub(super) fn append(&mut self, entry: Entry) {
+    pub(crate) fn append(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last_index() + 1, "the log has no gaps");
         let mut lease_ttls = self.state(self.last_index()).lease_ttls.clone();
         if let Some((_, Ok(Response::LeaseGrant(lease)))) = self.model.apply(&entry) {
@@ -84,46 +87,42 @@ impl History {
         self.entries.push(entry);
     }
 
-    /// Records that `member` has applied the log up to `applied`, and copies the new entries from
-    /// its WAL. If the WAL is busy, a later call catches up.
-    pub(super) fn follow(
-        &mut self,
-        cluster: &mut Cluster,
-        member: usize,
-        applied: u64,
-        now_ms: u64,
-    ) {
-        let length = self.applied_at_ms.len().max(applied as usize + 1);
-        self.applied_at_ms.resize(length, now_ms);
-        if self.last_index() < applied {
-            let entries = cluster.copy_log(member, (self.last_index() + 1, applied), u64::MAX);
-            entries.into_iter().flatten().for_each(|it| self.append(it));
+    /// Appends the committed entries up to `index`.
+    pub(crate) fn follow(&mut self, ledger: &Ledger, index: u64) {
+        for index in self.last_index() + 1..=index.min(ledger.last()) {
+            self.append(ledger.at(index).entry.clone());
         }
     }
 
+    /// Records that a member has applied the log up to `index`.
+    pub(crate) fn on_applied(&mut self, index: u64, now_ms: u64) {
+        let length = self.applied_at_ms.len().max(index as usize + 1);
+        self.applied_at_ms.resize(length, now_ms);
+    }
+
     /// Returns the time at which a member first applied `index`.
-    pub(super) fn applied_at_ms(&self, index: u64) -> Option<u64> {
+    pub(crate) fn applied_at_ms(&self, index: u64) -> Option<u64> {
         self.applied_at_ms.get(index as usize).copied()
     }
 
-    pub(super) fn keys_at(&self, revision: i64) -> impl Iterator<Item = &KeyValue> {
+    pub(crate) fn keys_at(&self, revision: i64) -> impl Iterator<Item = &KeyValue> {
         self.model.keys_at(revision)
     }
 
-    pub(super) fn last_index(&self) -> u64 {
+    pub(crate) fn last_index(&self) -> u64 {
         self.base_index + self.entries.len() as u64
     }
 
     /// Returns the highest index that any member had applied at `time_ms`.
-    pub(super) fn index_at(&self, time_ms: u64) -> u64 {
+    pub(crate) fn index_at(&self, time_ms: u64) -> u64 {
         self.applied_at_ms.partition_point(|at| *at <= time_ms) as u64 - 1
     }
 
-    pub(super) fn revision(&self, index: u64) -> i64 {
+    pub(crate) fn revision(&self, index: u64) -> i64 {
         self.state(index).revision
     }
 
-    pub(super) fn contains(&self, entry: &Entry) -> bool {
+    pub(crate) fn contains(&self, entry: &Entry) -> bool {
         let offset = entry.index.checked_sub(self.base_index + 1);
         let own = offset.and_then(|offset| self.entries.get(offset as usize));
         own.is_some_and(|own| own.term == entry.term && own.payload() == entry.payload())
@@ -131,13 +130,13 @@ impl History {
 
     /// Compares a restored state with the model at the same Raft index, and describes the first
     /// difference.
-    pub(super) fn compare(&self, restored: &Replay) -> Result<(), String> {
+    pub(crate) fn compare(&self, restored: &Replay) -> Result<(), String> {
         self.compare_at(restored, restored.index().0, None)
     }
 
     /// Compares a restored state with the model at `index`. If the restore has `bumped` the
     /// revision, all earlier revisions must count as compacted.
-    pub(super) fn compare_at(
+    pub(crate) fn compare_at(
         &self,
         restored: &Replay,
         index: u64,
@@ -163,29 +162,9 @@ impl History {
         self.compare_keys(&view, oldest, oldest.min(state.revision))
     }
 
-    /// Compares the keys of each running member with the model. A difference is a bug in the core,
-    /// and would also make a correct restore differ from the model.
-    pub(super) fn compare_members(&self, cluster: &Cluster, members: usize) -> Result<(), String> {
-        (0..members).try_for_each(|member| {
-            let (Some(status), Some(view)) = (cluster.status(member), cluster.view(member)) else {
-                return Ok(());
-            };
-            if status.applied.0 > self.last_index() {
-                return Ok(());
-            }
-            let revision = self.revision(status.applied.0);
-            let compared = expect_equal("revision", &status.revision.0, &revision);
-            let compared = compared.and_then(|()| self.compare_keys(&view, revision, revision));
-            compared.map_err(|it| format!("on the running member m{}, {it}", member + 1))
-        })
-    }
-
     /// Replays the log from its start, without any snapshot or backup, and compares the result with
-    /// the model. Does nothing for a restored cluster, whose log does not start at index 1.
-    pub(super) fn check_replay(&self, lease: lease::Config) -> Result<(), String> {
-        if self.base_index != 0 {
-            return Ok(());
-        }
+    /// the model.
+    pub(crate) fn check_replay(&self, lease: lease::Config) -> Result<(), String> {
         let mut replay = Replay::begin(None, lease, usize::MAX).map_err(|it| it.to_string())?;
         if self
             .entries
@@ -195,7 +174,7 @@ impl History {
             return Err("an offline replay accepts a log without its first entry".to_owned());
         }
         let mut fingerprints = BTreeMap::new();
-        for entry in &self.entries {
+        for entry in self.entries.iter().take(REPLAYED_ENTRIES_MAX) {
             // A replay must skip an entry that it already has.
             let applied = replay.apply(entry).and_then(|()| replay.apply(entry));
             let state = self.state(entry.index);
@@ -213,20 +192,8 @@ impl History {
         Ok(())
     }
 
-    /// Applies the log up to `index` to `replay`, and compares the result with the model.
-    pub(super) fn compare_after_replay(
-        &self,
-        mut replay: Replay,
-        index: u64,
-    ) -> Result<(), String> {
-        for entry in self.entries.iter().take_while(|it| it.index <= index) {
-            replay.apply(entry).map_err(|it| it.to_string())?;
-        }
-        self.compare(&replay)
-    }
-
     /// Compares the keys in `view` at `revision` with the model's keys at `model_revision`.
-    pub(super) fn compare_keys(
+    pub(crate) fn compare_keys(
         &self,
         view: &View,
         revision: i64,
@@ -262,7 +229,7 @@ impl History {
     }
 }
 
-pub(super) fn expect_equal<T: PartialEq + std::fmt::Debug>(
+pub(crate) fn expect_equal<T: PartialEq + std::fmt::Debug>(
     name: &str,
     found: &T,
     expected: &T,

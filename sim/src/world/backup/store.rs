@@ -13,9 +13,11 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use quorate_backup::{BackupTargetError, ObjectStore};
+use quorate_core::types::MemberId;
 
-use crate::disaster::journal::Journal;
+use crate::initial_members::name;
 use crate::random::Stream;
+use crate::world::backup::journal::Journal;
 
 /// The longest delay of a request to a flaky store, which is many election timeouts.
 pub(super) const DELAY_MAX_MS: u64 = 25_000;
@@ -28,12 +30,12 @@ const HASHED_BYTES: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Host {
     pub(super) site: usize,
-    pub(super) member: usize,
+    pub(super) member: MemberId,
 }
 
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "c{}/m{}", self.site + 1, self.member + 1)
+        write!(f, "c{}/{}", self.site + 1, name(self.member))
     }
 }
 
@@ -45,7 +47,7 @@ pub(super) struct Store {
     pub(super) tampered: BTreeSet<String>,
     /// The changes that writers have made, for the caller to take.
     pub(super) changes: Vec<(Host, Change)>,
-    pub(super) is_flaky: bool,
+    pub(super) flaky_until_ms: u64,
     pub(super) outage_until_ms: u64,
     /// The time before which no request of each host takes effect.
     pub(super) stalled_until_ms: BTreeMap<Host, u64>,
@@ -108,7 +110,7 @@ impl Store {
             removed: BTreeMap::new(),
             tampered: BTreeSet::new(),
             changes: Vec::new(),
-            is_flaky: false,
+            flaky_until_ms: 0,
             outage_until_ms: 0,
             stalled_until_ms: BTreeMap::new(),
             listings_stalled_until_ms: 0,
@@ -162,7 +164,7 @@ impl Store {
         if self.now_ms < self.outage_until_ms {
             return Fate::Rejected;
         }
-        match self.is_flaky.then(|| self.random.below(FLAKY_ONE_IN)) {
+        match (self.now_ms < self.flaky_until_ms).then(|| self.random.below(FLAKY_ONE_IN)) {
             Some(0) => Fate::SlowRequest,
             Some(1) => Fate::SlowResponse,
             Some(2) => Fate::LostResponse,
@@ -172,13 +174,15 @@ impl Store {
     }
 
     fn execute(&mut self, request: Request, journal: &mut Journal) {
-        let (now_ms, sender) = (self.now_ms, request.sender);
+        let sender = request.sender;
         let reply = self.read(&request.operation);
         match request.operation {
             Operation::List(_) | Operation::Read(_) => {}
             Operation::Put(path, content) => {
                 let checksum = &content[content.len().saturating_sub(HASHED_BYTES)..];
-                journal.trace(now_ms, &format!("{sender} writes {path}"), checksum);
+                journal
+                    .events
+                    .push((format!("{sender} writes {path}"), checksum.to_vec()));
                 let current = self.objects.get(&path);
                 if current.is_none_or(|it| it.request < request.number) {
                     let change = Change::Stored(path.clone(), content.clone());
@@ -193,7 +197,7 @@ impl Store {
                 }
             }
             Operation::Remove(path) => {
-                journal.trace(now_ms, &format!("{sender} deletes {path}"), &[]);
+                journal.log(format!("{sender} deletes {path}"));
                 if let Some(object) = self.objects.remove(&path) {
                     let change = Change::Removed(path.clone(), object.writer);
                     self.changes.push((sender, change));

@@ -3,21 +3,20 @@
 
 use quorate_backup::{Catalog, Kind, RestoreError, RestorePoint};
 
-use super::restore::Backups;
+use super::restore::Listing;
+use super::state::Backups;
 use super::store::Store;
-use super::world::World;
-use crate::disaster::component::{BACKUP, RETENTION, WRITER};
-use crate::disaster::journal::{Checked, violation};
+use crate::check::outcome::{Checked, violation};
 
 /// Restores the oldest, the newest and a random promised state of each timeline.
-pub(super) fn check(world: &mut World, backups: &Backups) -> Checked {
-    for number in 0..world.sites.len() {
-        let site = &world.sites[number];
+pub(super) fn check(backups: &mut Backups, listing: &Listing) -> Checked {
+    for number in 0..backups.sites.len() {
+        let site = &backups.sites[number];
         if !site.is_production {
             continue;
         }
         // One wrong clock may have dated the snapshot, and another may decide that it has expired.
-        let horizon_ms = world.now_ms + 2 * world.skew_max_ms;
+        let horizon_ms = backups.now_ms + 2 * backups.skew_max_ms;
         let horizon_ms = horizon_ms.saturating_sub(site.schedule.retention_ms);
         let oldest = site.history.index_at(horizon_ms);
         let known = site.history.last_index();
@@ -26,8 +25,8 @@ pub(super) fn check(world: &mut World, backups: &Backups) -> Checked {
             if promise.at_ms <= horizon_ms || first > last {
                 continue;
             }
-            for index in [first, world.random.between(first, last), last] {
-                check_index(world, backups, number, &timeline, index)?;
+            for index in [first, backups.random.between(first, last), last] {
+                check_index(backups, listing, number, &timeline, index)?;
             }
         }
     }
@@ -35,59 +34,63 @@ pub(super) fn check(world: &mut World, backups: &Backups) -> Checked {
 }
 
 fn check_index(
-    world: &mut World,
-    backups: &Backups,
+    backups: &mut Backups,
+    listing: &Listing,
     site: usize,
     timeline: &str,
     index: u64,
 ) -> Checked {
-    let revision = world.sites[site].history.revision(index);
-    let restored = backups.restore(world, RestorePoint::Revision(revision), Some(timeline))?;
-    let history = &world.sites[site].history;
+    let revision = backups.sites[site].history.revision(index);
+    let restored = listing.restore(backups, RestorePoint::Revision(revision), Some(timeline))?;
+    let history = &backups.sites[site].history;
     let problem = match restored {
         Ok(restored) => history
             .compare_keys(&restored.state.replay.view(), revision, revision)
             .err(),
         Err(RestoreError::Damaged(_)) => {
-            world.journal.count("promise: damage reported");
+            backups
+                .journal
+                .count("exempt: restore of a damaged backup object");
             return Ok(());
         }
         Err(error) => Some(error.to_string()),
     };
     let Some(problem) = problem else {
-        world.journal.count("promise: kept");
+        backups.journal.count("promise: kept");
+        backups.journal.pass("backup.kept");
         return Ok(());
     };
-    let store = world.store.borrow();
+    let store = backups.store.borrow();
     let (_, name) = timeline.rsplit_once('/').unwrap_or_default();
     if store.tampered.iter().any(|path| path.contains(name)) {
-        world.journal.count("promise: loss reported");
+        backups
+            .journal
+            .count("exempt: restore of a lost backup object");
         return Ok(());
     }
-    let (component, cause) = explain(&store, timeline, index);
+    let cause = explain(&store, timeline, index);
     let evidence = format!(
         "c{} reported revision {revision} (index {index}) as backed up in {timeline}, and it is \
          within the retention period, but its restore fails: {problem}. {cause}",
         site + 1
     );
-    violation("Lost backup", component, evidence)
+    violation("backup.kept", evidence)
 }
 
-/// Returns the component that made `index` unrestorable, and the reason for that conclusion.
-fn explain(store: &Store, timeline: &str, index: u64) -> (&'static str, String) {
+/// Returns the reason why `index` is unrestorable.
+fn explain(store: &Store, timeline: &str, index: u64) -> String {
     let mut paths: Vec<_> = store.objects.keys().collect();
     if covers(&paths, timeline, index) {
-        return (BACKUP, "The store has every necessary object".to_owned());
+        return "The store has every necessary object".to_owned();
     }
     // Undo the deletions, from the last object to the first, until the state is back.
     for (path, host) in store.removed.iter().rev() {
         paths.push(path);
         if covers(&paths, timeline, index) {
-            return (RETENTION, format!("{host} deleted {path}"));
+            return format!("Retention on {host} deleted {path}");
         }
     }
-    let cause = "The necessary objects were never uploaded";
-    (WRITER, cause.to_owned())
+    "The necessary objects were never uploaded".to_owned()
 }
 
 /// Returns whether `paths` include a snapshot of `timeline` and its log from there up to `index`.

@@ -8,20 +8,19 @@ use std::time::Duration;
 
 use quorate_backup::Moment;
 use quorate_backup::writer::{Notice, Settings};
-use quorate_core::lease;
+use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 
-use super::driver::{Driver, Now};
+use super::driver::{Driver, MILLISECOND, Now};
+use super::journal::Journal;
 use super::store::{Connection, Host, Store};
-use crate::disaster::component::UNKNOWN;
-use crate::disaster::history::History;
-use crate::disaster::journal::{Checked, Journal, violation};
-use crate::embedded::{Cluster, Options};
+use crate::check::outcome::{Checked, violation};
+use crate::check::restored::History;
+use crate::disk::SimDisk;
 use crate::random::mix;
+use crate::world::machine::Machine;
+use crate::world::setup::Setup;
 
-pub(super) const MEMBERS: usize = 3;
-/// Twice etcd's default, which halves the cost of a run. Elections still take only seconds.
-const HEARTBEAT: Duration = Duration::from_millis(200);
 /// Four times the interval between a member's linearizable reads.
 const CONFIRMED_MS: u64 = 1_000;
 /// The wall-clock time at which a run starts, in Unix milliseconds.
@@ -36,14 +35,14 @@ pub(super) struct Schedule {
 }
 
 pub(super) struct Site {
-    pub(super) cluster: Cluster,
+    pub(super) setup: Rc<Setup>,
     pub(super) history: History,
-    pub(super) members: [Member; MEMBERS],
+    pub(super) members: Vec<Member>,
+    /// The commands that wait for their time, in milliseconds, each with its member.
+    pub(super) commands: Vec<(u64, MemberId, Command)>,
     pub(super) schedule: Schedule,
     /// The number of the site that started this cluster's Raft log. A copy inherits it.
     pub(super) log: usize,
-    /// The only member, if the cluster descends from `--force-new-cluster`.
-    pub(super) sole_member: Option<usize>,
     pub(super) is_alive: bool,
     /// Whether this is or was the production cluster, as opposed to a drill or a stray copy.
     pub(super) is_production: bool,
@@ -53,7 +52,6 @@ pub(super) struct Site {
     /// The time at which each term's leader was first seen.
     pub(super) elected_at_ms: BTreeMap<u64, u64>,
     number: usize,
-    seed: u64,
 }
 
 /// A range of Raft indexes that a leader has reported as backed up.
@@ -65,16 +63,25 @@ pub(super) struct Promise {
     pub(super) at_ms: u64,
 }
 
-/// A member's machine. A fault lasts until the time in its field.
-#[derive(Default)]
+/// Something to do to a member's machine.
+pub(super) enum Command {
+    LosePower,
+    Start,
+    SetPaused(bool),
+    SetIsolated(bool),
+    Propose(Box<pb::InternalRaftRequest>),
+    TransferLeadership(Option<MemberId>),
+}
+
 pub(super) struct Member {
+    pub(super) id: MemberId,
     pub(super) process: Option<Process>,
     pub(super) clock_skew_ms: i64,
-    pub(super) down_until_ms: u64,
-    pub(super) paused_until_ms: u64,
-    pub(super) partitioned_until_ms: u64,
+    /// The disk, while the member runs with the cluster's data and that disk is intact.
+    pub(super) disk: Option<SimDisk>,
+    /// The offset of the machine's wall clock at the last tick. A change is a clock jump.
+    clock_offset_ms: Option<i64>,
     is_paused: bool,
-    is_partitioned: bool,
 }
 
 pub(super) struct Process {
@@ -83,6 +90,7 @@ pub(super) struct Process {
     pub(super) timeline: Option<String>,
     pub(super) has_failed_to_remove: bool,
     has_failed: bool,
+    incarnation: u64,
     /// The shutdown in progress: the applied index at its start, and its deadline.
     shutdown: Option<(u64, u64)>,
 }
@@ -91,34 +99,39 @@ pub(super) fn wall_clock(time_ms: u64) -> Moment {
     Moment(START_UNIX_MS + time_ms as i64)
 }
 
-pub(super) fn lease_config() -> lease::Config {
-    lease::Config::new(HEARTBEAT, 10, false)
-}
-
 impl Site {
-    /// Creates an empty cluster. All sites have the same cluster ID and member IDs.
-    pub(super) fn new(seed: u64, number: usize, schedule: Schedule) -> Self {
-        let seed = mix(seed ^ mix(number as u64));
-        let options = Options {
-            members: MEMBERS,
-            heartbeat: HEARTBEAT,
-            ..Options::default()
-        };
+    /// Creates a site without members. All sites have the same cluster ID.
+    pub(super) fn new(setup: Rc<Setup>, number: usize, schedule: Schedule) -> Self {
         Self {
-            cluster: Cluster::new(seed, options),
-            history: History::new(lease_config().ttl_min),
-            members: Default::default(),
+            history: History::new(setup.lease_config().ttl_min),
+            setup,
+            members: Vec::new(),
+            commands: Vec::new(),
             schedule,
             log: number,
-            sole_member: None,
             is_alive: true,
             is_production: false,
             notices: Vec::new(),
             promises: BTreeMap::new(),
             elected_at_ms: BTreeMap::new(),
             number,
-            seed,
         }
+    }
+
+    /// Returns the position of `id` in `members`, and adds the member if it is new.
+    pub(super) fn member(&mut self, id: MemberId) -> usize {
+        let known = self.members.iter().position(|it| it.id == id);
+        known.unwrap_or_else(|| {
+            self.members.push(Member {
+                id,
+                process: None,
+                clock_skew_ms: 0,
+                disk: None,
+                clock_offset_ms: None,
+                is_paused: false,
+            });
+            self.members.len() - 1
+        })
     }
 
     /// Returns the member that leads the latest term, if it still considers itself leader.
@@ -141,14 +154,16 @@ impl Site {
             Some(leader) => Ok(leader),
             None => {
                 let evidence = format!("c{} has no leader that serves reads", self.number + 1);
-                violation("No progress", UNKNOWN, evidence)
+                violation("converge.live", evidence)
             }
         }
     }
 
     /// Proposes a write through the leader, if there is one.
     pub(super) fn propose(&mut self, request: pb::InternalRaftRequest) {
-        self.cluster.propose(self.leader().unwrap_or(0), request);
+        if let Some(leader) = self.leader() {
+            self.command(0, leader, Command::Propose(Box::new(request)));
+        }
     }
 
     /// Makes the next entry, and all earlier ones, unreadable in a member's WAL.
@@ -163,11 +178,25 @@ impl Site {
         self.history.revision(self.history.last_index())
     }
 
-    pub(super) fn crash(&mut self, member: usize, down_until_ms: u64) {
-        self.cluster.lose_power(member);
-        let member = &mut self.members[member];
-        (member.process, member.is_paused, member.paused_until_ms) = (None, false, 0);
-        member.down_until_ms = member.down_until_ms.max(down_until_ms);
+    pub(super) fn command(&mut self, at_ms: u64, member: usize, command: Command) {
+        self.commands
+            .push((at_ms, self.members[member].id, command));
+    }
+
+    pub(super) fn crash(&mut self, member: usize, until_ms: u64) {
+        self.members[member].process = None;
+        self.command(0, member, Command::LosePower);
+        self.command(until_ms, member, Command::Start);
+    }
+
+    pub(super) fn pause(&mut self, member: usize, until_ms: u64) {
+        self.command(0, member, Command::SetPaused(true));
+        self.command(until_ms, member, Command::SetPaused(false));
+    }
+
+    pub(super) fn isolate(&mut self, member: usize, until_ms: u64) {
+        self.command(0, member, Command::SetIsolated(true));
+        self.command(until_ms, member, Command::SetIsolated(false));
     }
 
     /// Starts a graceful shutdown, in which the writer has until `deadline_ms` for a final upload.
@@ -178,70 +207,68 @@ impl Site {
         }
     }
 
+    /// Stops all writers for good, which is all that the object store sees of a cluster's end.
     pub(super) fn destroy(&mut self) {
-        (0..MEMBERS).for_each(|member| self.crash(member, u64::MAX));
+        self.members.iter_mut().for_each(|it| it.process = None);
         self.is_alive = false;
     }
 
-    /// Runs the cluster for `elapsed`, up to `now_ms`, and passes each status to its writer.
-    pub(super) fn advance(
+    /// Passes a member's status to its writer, which starts and exits with the member's process.
+    pub(super) fn observe(
         &mut self,
-        elapsed: Duration,
+        machine: &mut Machine,
         now_ms: u64,
         store: &Rc<RefCell<Store>>,
-    ) -> Checked {
-        self.update_faults(now_ms);
-        self.cluster.run_for(elapsed);
-        for number in 0..MEMBERS {
-            let Some(status) = self.cluster.status(number) else {
-                continue;
-            };
-            if status.leader == Some(self.cluster.identity(number).member) {
-                self.elected_at_ms.entry(status.term.0).or_insert(now_ms);
-            }
-            (self.history).follow(&mut self.cluster, number, status.applied.0, now_ms);
-            if self.members[number].process.is_none() {
-                self.members[number].process = Some(self.start_writer(number, now_ms, store));
-            }
-            if let Some((process, now)) = self.members[number].running(now_ms) {
-                process.driver.observe(&mut self.cluster, &status, now);
-                // Fencing and timestamps rely on linearizable reads.
-                let required = self.history.index_at(process.driver.confirmed_at_ms);
-                if process.driver.observed.is_confirmed && status.applied.0 < required {
-                    let (host, applied) = (self.host(number), status.applied.0);
-                    let evidence = format!(
-                        "{host} completed a linearizable read at index {applied}, but index \
-                         {required} was applied before the read started"
-                    );
-                    return violation("Stale read", UNKNOWN, evidence);
-                }
-            }
+    ) {
+        let number = self.member(machine.id);
+        let member = &mut self.members[number];
+        let offset_ms = machine.clock.unix_ms(now_ms * MILLISECOND) as i64 - now_ms as i64;
+        member.clock_skew_ms += offset_ms
+            - member
+                .clock_offset_ms
+                .replace(offset_ms)
+                .unwrap_or(offset_ms);
+        member
+            .process
+            .take_if(|it| it.incarnation != machine.incarnation || !machine.is_up());
+        member.is_paused = machine.is_paused;
+        let has_caught_up =
+            (member.process.as_ref()).is_some_and(|it| it.driver.confirmed_at_ms > 0);
+        member.disk =
+            (has_caught_up && !machine.may_see_corruption()).then(|| machine.disk.clone());
+        let Some(status) = machine.process.as_ref().map(|it| it.node.status()) else {
+            return;
+        };
+        if status.leader == Some(machine.id) {
+            self.elected_at_ms.entry(status.term.0).or_insert(now_ms);
         }
-        Ok(())
+        self.history.on_applied(status.applied.0, now_ms);
+        if member.process.is_none() {
+            self.members[number].process = Some(self.start_writer(number, machine, now_ms, store));
+        }
+        if let Some((process, now)) = self.members[number].running(now_ms) {
+            process.driver.observe(machine, &status, now);
+        }
     }
 
-    /// Lets each writer make progress.
-    pub(super) fn run_writers(&mut self, now_ms: u64) {
-        for member in &mut self.members {
-            if let Some((process, now)) = member.running(now_ms) {
-                process.driver.run(&mut self.cluster, now);
-            }
+    /// Lets a member's writer make progress.
+    pub(super) fn run_writer(&mut self, machine: &mut Machine, now_ms: u64) {
+        let number = self.member(machine.id);
+        if let Some((process, now)) = self.members[number].running(now_ms) {
+            process.driver.run(machine, now);
         }
     }
 
     /// Records each writer's notices and promises, and ends the shutdowns that are complete.
     pub(super) fn collect_reports(&mut self, now_ms: u64, journal: &mut Journal) {
-        for member in 0..MEMBERS {
+        for member in 0..self.members.len() {
             let host = self.host(member);
             let Some((process, _)) = self.members[member].running(now_ms) else {
                 continue;
             };
             for notice in process.driver.writer.take_notices() {
                 process.on_notice(&notice, journal);
-                match notice {
-                    Notice::Failed(_) => journal.trace(now_ms, &format!("{host} {notice:?}"), &[]),
-                    _ => journal.log(now_ms, format!("{host} reports {notice:?}")),
-                }
+                journal.log(format!("{host} reports {notice:?}"));
                 self.notices.push(notice);
             }
             let is_stopped = process.driver.writer.is_stopped();
@@ -261,49 +288,29 @@ impl Site {
                 }
             }
             if (process.shutdown).is_some_and(|(_, at_ms)| is_stopped || now_ms >= at_ms) {
-                journal.log(now_ms, format!("{host} exits"));
+                journal.log(format!("{host} exits"));
                 self.crash(member, now_ms);
             }
         }
     }
 
     pub(super) fn host(&self, member: usize) -> Host {
-        let site = self.number;
+        let (site, member) = (self.number, self.members[member].id);
         Host { site, member }
     }
 
-    fn update_faults(&mut self, now_ms: u64) {
-        let mut has_new_partition = false;
-        for (number, member) in self.members.iter_mut().enumerate() {
-            let is_up = self.cluster.is_up(number);
-            if !is_up && now_ms >= member.down_until_ms {
-                self.cluster.restart(number);
-            }
-            let is_paused = is_up && now_ms < member.paused_until_ms;
-            match (member.is_paused, is_paused) {
-                (false, true) => self.cluster.pause(number),
-                (true, false) => self.cluster.resume(number),
-                _ => {}
-            }
-            let is_partitioned = now_ms < member.partitioned_until_ms;
-            has_new_partition |= is_partitioned != member.is_partitioned;
-            (member.is_paused, member.is_partitioned) = (is_paused, is_partitioned);
-        }
-        if has_new_partition {
-            self.cluster.heal();
-            for number in (0..MEMBERS).filter(|it| self.members[*it].is_partitioned) {
-                self.cluster.partition(&[number]);
-            }
-        }
-    }
-
-    fn start_writer(&self, member: usize, now_ms: u64, store: &Rc<RefCell<Store>>) -> Process {
-        let identity = self.cluster.identity(member);
+    fn start_writer(
+        &self,
+        member: usize,
+        machine: &Machine,
+        now_ms: u64,
+        store: &Rc<RefCell<Store>>,
+    ) -> Process {
         let mut settings = Settings::default();
-        settings.cluster = identity.cluster.0;
-        settings.member = identity.member.0;
-        settings.writer = mix(self.seed ^ mix(identity.member.0 ^ now_ms));
-        settings.lease_ttl_min = lease_config().ttl_min;
+        settings.cluster = self.setup.cluster.0;
+        settings.member = machine.id.0;
+        settings.writer = mix(machine.settings.seed ^ mix(machine.id.0 ^ now_ms));
+        settings.lease_ttl_min = self.setup.lease_config().ttl_min;
         settings.image_interval = Duration::from_millis(self.schedule.snapshot_interval_ms);
         let retention_ms = Some(self.schedule.retention_ms).filter(|it| *it != u64::MAX);
         settings.retention = retention_ms.map(Duration::from_millis);
@@ -312,10 +319,11 @@ impl Site {
             sender: Some(self.host(member)),
         };
         Process {
-            driver: Driver::new(settings, member, connection, now_ms),
+            driver: Driver::new(settings, connection, now_ms),
             timeline: None,
             has_failed_to_remove: false,
             has_failed: false,
+            incarnation: machine.incarnation,
             shutdown: None,
         }
     }
@@ -334,6 +342,7 @@ impl Process {
     fn on_notice(&mut self, notice: &Notice, journal: &mut Journal) {
         match notice {
             Notice::Started(path, _) | Notice::Resumed(path, _) => {
+                journal.count("backup timeline chosen");
                 self.timeline = Some(path.clone());
             }
             Notice::Failed(_) => self.has_failed = true,

@@ -3,15 +3,14 @@
 use bytes::Bytes;
 use quorate_backup::RestorePoint;
 use quorate_backup::writer::{Notice, Writer};
-use quorate_core::boundary::Request;
 
-use crate::disaster::backup::restore::{Backups, RestoreResult};
-use crate::disaster::backup::site::{MEMBERS, Schedule};
-use crate::disaster::backup::world::{TICK_MS, World};
-use crate::disaster::component::{BACKUP, UNKNOWN, WRITER};
-use crate::disaster::journal::{Checked, OrViolation as _, violation};
-use crate::disaster::workload::put;
+use crate::check::outcome::{Checked, OrViolation as _, violation};
+use crate::world::backup::restore::{Listing, RestoreResult};
+use crate::world::backup::site::{Command, Schedule};
+use crate::world::backup::state::{Backups, TICK_MS};
+use crate::world::backup::writes::put;
 
+pub(super) const MEMBERS: usize = 3;
 /// Fifteen election timeouts, which allows for several split votes.
 pub(super) const ELECTION_TIMEOUT_MS: u64 = 30_000;
 /// The documented limit on the lag of a backup whose target keeps up.
@@ -31,55 +30,56 @@ impl Schedule {
     }
 }
 
-impl World {
+impl Backups {
     /// Writes a unique value to each of `sites` once per second.
-    pub(super) fn write_for(&mut self, sites: &[usize], seconds: u64) -> Checked {
+    pub(super) async fn write_for(&mut self, sites: &[usize], seconds: u64) {
         for _ in 0..seconds {
             for site in sites {
                 let value = Bytes::from(format!("{:016x}", self.random.next_u64()));
                 self.sites[*site].propose(put("key", value, 0));
             }
-            self.run(1_000)?;
+            self.run(1_000).await;
         }
-        Ok(())
     }
 
     /// Waits for a random time, to vary the phase of the writer's timers.
-    pub(super) fn idle_up_to(&mut self, ms: u64) -> Checked {
+    pub(super) async fn idle_up_to(&mut self, ms: u64) {
         let ms = self.random.below(ms);
-        self.run(ms)
+        self.run(ms).await
     }
 
     /// Waits for a leader that serves reads, and returns that member.
-    pub(super) fn await_leader(&mut self, site: usize) -> Checked<usize> {
+    pub(super) async fn await_leader(&mut self, site: usize) -> Checked<usize> {
         let is_led = |it: &Self| it.sites[site].healthy_leader(it.now_ms).is_ok();
-        self.run_until(ELECTION_TIMEOUT_MS, is_led)?;
+        self.run_until(ELECTION_TIMEOUT_MS, is_led).await;
         self.sites[site].healthy_leader(self.now_ms)?;
         Ok(self.sites[site].leader().expect("the leader is healthy"))
     }
 
     /// Transfers the leadership of the production cluster, and returns the new leader at once.
-    pub(super) fn change_leader(&mut self) -> Checked<usize> {
-        let new = (self.await_leader(0)? + 1) % MEMBERS;
-        self.elect(new).map(|()| new)
+    pub(super) async fn change_leader(&mut self) -> Checked<usize> {
+        let new = (self.await_leader(0).await? + 1) % MEMBERS;
+        self.elect(new).await.map(|()| new)
     }
 
     /// Transfers the leadership of the production cluster to `member`.
-    pub(super) fn elect(&mut self, member: usize) -> Checked {
-        let id = self.sites[0].cluster.identity(member).member;
+    pub(super) async fn elect(&mut self, member: usize) -> Checked {
+        let id = self.sites[0].members[member].id;
         let deadline_ms = self.now_ms + ELECTION_TIMEOUT_MS;
         // A transfer can be rejected or abandoned, for example right after an election.
         while self.now_ms < deadline_ms {
             let site = &mut self.sites[0];
             let leader = site.leader().unwrap_or(member);
-            site.cluster
-                .request(leader, Request::TransferLeader(Some(id)));
-            if self.run_until(1_000, |it| it.sites[0].leader() == Some(member))? {
+            site.command(0, leader, Command::TransferLeadership(Some(id)));
+            if self
+                .run_until(1_000, |it| it.sites[0].leader() == Some(member))
+                .await
+            {
                 return Ok(());
             }
         }
         let evidence = format!("the leadership transfer to m{} never completes", member + 1);
-        violation("No progress", UNKNOWN, evidence)
+        violation("converge.live", evidence)
     }
 
     /// Delays all requests of a member to the store until `until_ms`.
@@ -97,36 +97,37 @@ impl World {
     }
 
     /// Waits until the leader reports a complete backup, and has recorded that in its head.
-    pub(super) fn await_backup(&mut self, site: usize) -> Checked {
-        self.await_leader(site)?;
+    pub(super) async fn await_backup(&mut self, site: usize) -> Checked {
+        self.await_leader(site).await?;
         let is_complete = |it: &Self| {
             let leader = it.sites[site].leader_process();
             leader.is_some_and(|it| it.driver.is_up_to_date())
         };
-        if !self.run_until(LAG_MAX_MS, is_complete)? {
+        if !self.run_until(LAG_MAX_MS, is_complete).await {
             self.sites[site].healthy_leader(self.now_ms)?;
             let evidence = format!("the backup of c{} is behind for {LAG_MAX_MS} ms", site + 1);
-            return violation("Stalled backup", WRITER, evidence);
+            return violation("backup.live", evidence);
         }
-        self.run(2 * TICK_MS)
+        self.run(2 * TICK_MS).await;
+        Ok(())
     }
 
     /// Runs until `is_done` holds, for at most `timeout_ms`. Returns whether it holds.
-    pub(super) fn run_until(
+    pub(super) async fn run_until(
         &mut self,
         timeout_ms: u64,
         is_done: impl Fn(&Self) -> bool,
-    ) -> Checked<bool> {
+    ) -> bool {
         let deadline_ms = self.now_ms + timeout_ms;
         while !is_done(self) && self.now_ms < deadline_ms {
-            self.tick()?;
+            self.run(TICK_MS).await;
         }
-        Ok(is_done(self))
+        is_done(self)
     }
 
     /// Restores `point` without `--timeline`.
     pub(super) fn restore(&mut self, point: RestorePoint) -> Checked<RestoreResult> {
-        Backups::list(self).restore(self, point, None)
+        Listing::of(self).restore(self, point, None)
     }
 
     /// Checks that a restore without options returns the current state of `site`.
@@ -135,7 +136,7 @@ impl World {
         let restored = restored.map_err(|it| it.to_string());
         let latest = restored.and_then(|it| it.expect_latest(&self.sites[site]));
         let describe = |it| format!("a restore does not return the state of c{}: {it}", site + 1);
-        latest.map_err(describe).or_violation("Lost backup", BACKUP)
+        latest.map_err(describe).or_violation("backup.kept")
     }
 
     /// Checks that the result of restoring `point` satisfies `is_expected`, which `expected`
@@ -158,27 +159,23 @@ impl World {
             Err(error) => format!("the error \"{error}\""),
         };
         let evidence = format!("the restore of {point:?} returned {found}, expected {expected}");
-        violation("Wrong restore", BACKUP, evidence)
+        violation("backup.restore", evidence)
     }
 
     pub(super) fn expect_timelines(&self, expected: usize) -> Checked {
-        let found = Backups::list(self).timelines().len();
+        let found = Listing::of(self).timelines().len();
         if found == expected {
             return Ok(());
         }
         let evidence = format!("the backup has {found} timelines, expected {expected}");
-        violation("Wrong timeline", WRITER, evidence)
+        violation("backup.timeline", evidence)
     }
 
     /// Checks that a member of the production cluster has reported `event`.
     pub(super) fn expect_notice(&self, event: &str, is_it: impl Fn(&Notice) -> bool) -> Checked {
         match self.sites[0].notices.iter().any(is_it) {
             true => Ok(()),
-            false => violation(
-                "Missing alarm",
-                WRITER,
-                format!("no leader reported {event}"),
-            ),
+            false => violation("backup.alarms", format!("no leader reported {event}")),
         }
     }
 
@@ -190,12 +187,12 @@ impl World {
         expected: bool,
     ) -> Checked {
         let leader = self.sites[site].healthy_leader(self.now_ms)?;
-        let (anomaly, verb) = match (is_raised(&leader.driver.writer), expected) {
-            (false, true) => ("Missing alarm", "does not report"),
-            (true, false) => ("Stuck alarm", "still reports"),
+        let verb = match (is_raised(&leader.driver.writer), expected) {
+            (false, true) => "does not report",
+            (true, false) => "still reports",
             _ => return Ok(()),
         };
         let evidence = format!("the leader of c{} {verb} {alarm}", site + 1);
-        violation(anomaly, WRITER, evidence)
+        violation("backup.alarms", evidence)
     }
 }

@@ -4,11 +4,10 @@
 use bytes::Bytes;
 use quorate_backup::{Catalog, Kind, Moment, Object, Segment};
 
-use super::site::{Site, lease_config, wall_clock};
+use super::site::{Site, wall_clock};
 use super::store::{Change, Host};
-use crate::disaster::component::{TIMESTAMPS, WRITER};
-use crate::disaster::history::expect_equal;
-use crate::disaster::journal::{Checked, OrViolation as _, violation};
+use crate::check::outcome::{Checked, OrViolation as _, violation};
+use crate::check::restored::expect_equal;
 
 /// `skew_ms` is the largest error that any wall clock has had.
 pub(super) fn check(sites: &[Site], host: Host, change: &Change, skew_ms: u64) -> Checked {
@@ -24,7 +23,7 @@ pub(super) fn check(sites: &[Site], host: Host, change: &Change, skew_ms: u64) -
             let evidence = format!(
                 "retention on {host} deleted {path}, which {owner} of another cluster wrote"
             );
-            violation("Lost backup", WRITER, evidence)
+            violation("backup.kept", evidence)
         }
         Change::Removed(..) => Ok(()),
     }
@@ -45,31 +44,30 @@ fn check_upload(site: &Site, object: &Object, content: &Bytes, skew_ms: u64) -> 
     let revision = history.revision(object.last());
     let Kind::Segment { first, last } = object.kind else {
         let checked = check_time(object.last(), object.time);
-        checked.or_violation("Wrong timestamp", WRITER)?;
+        checked.or_violation("backup.timestamps")?;
         let is_known = object.last() <= history.last_index();
         let expected = if is_known { revision } else { object.revision };
         let name = format!("revision of {path}");
-        return expect_equal(&name, &object.revision, &expected)
-            .or_violation("Corrupt backup", WRITER);
+        return expect_equal(&name, &object.revision, &expected).or_violation("backup.content");
     };
     let segment = Segment::read(path, content.clone(), first, last);
-    let segment = segment.or_violation("Corrupt backup", WRITER)?;
+    let segment = segment.or_violation("backup.content")?;
     let (name, ttl_min) = (
         format!("minimum lease TTL in {path}"),
-        lease_config().ttl_min,
+        site.setup.lease_config().ttl_min,
     );
-    expect_equal(&name, &segment.lease_ttl_min, &ttl_min).or_violation("Corrupt backup", WRITER)?;
+    expect_equal(&name, &segment.lease_ttl_min, &ttl_min).or_violation("backup.content")?;
     if object.revision < revision {
         let evidence = format!("{path} ends at revision {revision}, later than its name says");
-        return violation("Corrupt backup", TIMESTAMPS, evidence);
+        return violation("backup.content", evidence);
     }
     for entry in &segment.entries {
         if entry.index <= history.last_index() && !history.contains(entry) {
             let evidence = format!("entry {} in {path} is not the committed one", entry.index);
-            return violation("Corrupt backup", WRITER, evidence);
+            return violation("backup.content", evidence);
         }
         let time = segment.time_of(entry.index).unwrap_or(object.time);
-        check_time(entry.index, time).or_violation("Wrong timestamp", TIMESTAMPS)?;
+        check_time(entry.index, time).or_violation("backup.timestamps")?;
     }
-    check_time(last, object.time).or_violation("Wrong timestamp", TIMESTAMPS)
+    check_time(last, object.time).or_violation("backup.timestamps")
 }

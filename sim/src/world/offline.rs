@@ -12,9 +12,10 @@ use quorate_core::offline::{
 use quorate_core::replica::{self, Opened};
 use quorate_core::wal;
 
-use super::component::{OFFLINE, OFFLINE_OR_STORAGE, UNKNOWN};
-use super::history::{History, expect_equal};
-use super::journal::{Checked, OrViolation as _, violation};
+use super::snapshots::stream_snapshot;
+use crate::check::outcome::{Checked, OrViolation as _, violation};
+use crate::check::rejected_changes::LEARNERS_MAX;
+use crate::check::restored::{History, expect_equal};
 use crate::disk::{DiskFaults, SimDisk};
 use crate::random::{Purpose, Stream};
 
@@ -41,9 +42,10 @@ impl RestoreObserver for Observer {
 impl<'a> Original<'a> {
     /// Takes a snapshot of `state`, which the caller has compared with `history`.
     pub(super) fn new(history: &'a History, state: Job) -> Checked<Self> {
-        let snapshot = encode(&SharedJob::new(state));
-        let state = load(snapshot.clone()).or_violation("Corrupt snapshot", UNKNOWN)?;
-        (history.compare(&state)).or_violation("Corrupt snapshot", UNKNOWN)?;
+        let (snapshot, _) =
+            stream_snapshot(&SharedJob::new(state)).or_violation("recover.works")?;
+        let state = load(snapshot.clone()).or_violation("recover.tools")?;
+        (history.compare(&state)).or_violation("recover.tools")?;
         Ok(Self {
             history,
             snapshot,
@@ -66,14 +68,20 @@ impl<'a> Original<'a> {
             let fingerprint = backup.fingerprint(revision);
             expect_equal("fingerprint", &fingerprint, &self.state.fingerprint())
         };
-        inspect().or_violation("Wrong snapshot status", OFFLINE)?;
+        inspect().or_violation("recover.tools")?;
         self.check_corruption_is_detected()
     }
 
     /// Flips a bit in a value, which leaves the file's structure valid.
     fn check_corruption_is_detected(&self) -> Checked {
         let revision = self.state.revision().0;
-        let Some(kv) = self.history.keys_at(revision).next() else {
+        // A short or uniform value could also match unused bytes of the file.
+        let is_distinct = |value: &[u8]| value.len() >= 8 && value.iter().any(|it| *it != value[0]);
+        let Some(kv) = self
+            .history
+            .keys_at(revision)
+            .find(|it| is_distinct(&it.value))
+        else {
             return Ok(());
         };
         let mut windows = self.snapshot.windows(kv.value.len());
@@ -83,7 +91,7 @@ impl<'a> Original<'a> {
         let (damaged, observer) = (Bytes::from(damaged), &mut Observer { approves: true });
         if offline::status(damaged.clone()).is_ok() || Backup::open(damaged, observer).is_ok() {
             let evidence = "a snapshot with a flipped bit in a value was accepted".to_owned();
-            return violation("Undetected corruption", OFFLINE_OR_STORAGE, evidence);
+            return violation("recover.tools", evidence);
         }
         Ok(())
     }
@@ -96,7 +104,7 @@ impl<'a> Original<'a> {
         };
         let disk = empty_disk(random);
         let before = disk.counts().operations;
-        restore(&disk, true).or_violation("Failed restore", OFFLINE_OR_STORAGE)?;
+        restore(&disk, true).or_violation("recover.works")?;
         let operations = disk.counts().operations - before;
         let disk = self.check_directory(&disk, plan)?;
 
@@ -111,7 +119,7 @@ impl<'a> Original<'a> {
         let rejected = empty_disk(random);
         if restore(&rejected, false).is_ok() || can_start(&rejected, plan) {
             let evidence = "a restore finished although its backup failed verification".to_owned();
-            return violation("Undetected corruption", OFFLINE, evidence);
+            return violation("recover.tools", evidence);
         }
         self.check_rewrite(disk, plan, random)
     }
@@ -125,18 +133,18 @@ impl<'a> Original<'a> {
         };
         let mut interrupted = disk.durable_copy();
         let before = disk.counts().operations;
-        rewrite(disk.clone()).or_violation("Failed rewrite", OFFLINE_OR_STORAGE)?;
+        rewrite(disk.clone()).or_violation("recover.works")?;
         interrupted.set_crash_point(random.below(disk.counts().operations - before));
         let _ = rewrite(interrupted.clone());
         interrupted = self.check_directory(&interrupted, plan)?;
-        rewrite(interrupted).or_violation("Failed rewrite", OFFLINE_OR_STORAGE)?;
+        rewrite(interrupted).or_violation("recover.works")?;
 
         let mut disk = self.check_directory(&disk, plan)?;
         let format = offline::storage_format(&mut disk);
-        let found = format.or_violation("Failed rewrite", OFFLINE_OR_STORAGE)?;
+        let found = format.or_violation("recover.works")?;
         let found = version.and(found.storage_version.as_deref());
         let is_stored = expect_equal("storage version after a power loss", &found, &version);
-        is_stored.or_violation("Lost write", OFFLINE)
+        is_stored.or_violation("recover.tools")
     }
 
     /// Cuts the power, and checks that `disk` holds the original state with the members, IDs and
@@ -145,7 +153,7 @@ impl<'a> Original<'a> {
         let disk = disk.lose_power();
         let read = read_directory(disk.clone(), &plan.log, lease::Config::default());
         let read = read.map_err(|it| format!("the new data directory cannot be opened: {it}"));
-        let member = read.or_violation("Failed restore", OFFLINE_OR_STORAGE)?;
+        let member = read.or_violation("recover.works")?;
         let compare = || {
             let mut members = plan.members.clone();
             members.sort_by_key(|it| it.id);
@@ -160,7 +168,7 @@ impl<'a> Original<'a> {
             self.history.compare_at(&restored, index, bumped)
         };
         let compared = compare().map_err(|it| format!("in the new data directory, {it}"));
-        compared.or_violation("Wrong restore", OFFLINE_OR_STORAGE)?;
+        compared.or_violation("recover.tools")?;
         Ok(disk)
     }
 }
@@ -180,15 +188,7 @@ pub(super) fn read_directory(
     log: &wal::Options,
     lease: lease::Config,
 ) -> Result<Survivor, OfflineError> {
-    Survivor::read(disk, log.clone(), lease, usize::MAX, |_, _| true)
-}
-
-/// Small segments keep a simulated disk cheap to copy.
-pub(super) fn wal_options() -> wal::Options {
-    wal::Options {
-        segment_bytes: 256 << 10,
-        ..wal::Options::default()
-    }
+    Survivor::read(disk, log.clone(), lease, LEARNERS_MAX, |_, _| true)
 }
 
 /// Returns a disk with only the `member` directory, which the real disk syncs as it creates it.
@@ -198,19 +198,6 @@ pub(super) fn empty_disk(random: &mut Stream) -> SimDisk {
     let created = disk.make_directory("member");
     (created.and_then(|()| disk.sync_directory(""))).expect("a new disk has no faults");
     disk
-}
-
-/// Returns the `db` file for a state.
-pub(super) fn encode(job: &SharedJob) -> Bytes {
-    let mut file = Vec::new();
-    let streamed = job.stream_header().and_then(|header| {
-        job.stream(&header, |chunk| {
-            file.extend_from_slice(chunk);
-            Ok(())
-        })
-    });
-    streamed.expect("no snapshot replaces the store while it is encoded");
-    file.into()
 }
 
 fn load(file: Bytes) -> Result<Replay, String> {

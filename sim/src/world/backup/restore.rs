@@ -8,15 +8,13 @@ use quorate_backup::{
     Inventory, NoRecipe, Plan, Restore, RestoreError, RestorePoint, RestoredState,
     SnapshotVerifier, Summary,
 };
-use quorate_core::offline::Replay;
 
 use super::driver::poll_once;
-use super::site::{Site, lease_config};
+use super::site::Site;
+use super::state::Backups;
 use super::store::{Connection, Store};
-use super::world::World;
-use crate::disaster::component::{BACKUP, OFFLINE, RESTORE, UNKNOWN};
-use crate::disaster::history::expect_equal;
-use crate::disaster::journal::{Checked, violation};
+use crate::check::outcome::{Checked, violation};
+use crate::check::restored::expect_equal;
 
 const SHA256_BYTES: usize = 32;
 
@@ -42,12 +40,12 @@ impl Verified {
 pub(super) type RestoreResult = Result<Verified, RestoreError>;
 
 /// The backups in the store at one instant.
-pub(super) struct Backups(Option<Inventory>);
+pub(super) struct Listing(Option<Inventory>);
 
-impl Backups {
-    pub(super) fn list(world: &World) -> Self {
+impl Listing {
+    pub(super) fn of(backups: &Backups) -> Self {
         let connection = Connection {
-            store: Rc::clone(&world.store),
+            store: Rc::clone(&backups.store),
             sender: None,
         };
         let loaded = poll_once(pin!(Inventory::load_all(&connection))).and_then(Result::ok);
@@ -66,7 +64,7 @@ impl Backups {
     /// intact object as damaged.
     pub(super) fn restore(
         &self,
-        world: &mut World,
+        backups: &mut Backups,
         point: RestorePoint,
         timeline: Option<&str>,
     ) -> Checked<RestoreResult> {
@@ -75,8 +73,9 @@ impl Backups {
             Ok(plan) => plan,
             Err(error) => return Ok(Err(error)),
         };
-        world.journal.count("restores");
-        let store = world.store.borrow();
+        backups.journal.count("restores");
+        backups.journal.pass("backup.restore");
+        let store = backups.store.borrow();
         let is_damaged = |path: &str| store.objects.get(path).is_some_and(|it| it.is_damaged);
         let request = format!("the restore of {point:?} from timeline {}", plan.timeline);
         let state = match replay(&store, plan.clone()) {
@@ -84,21 +83,21 @@ impl Backups {
             Err(RestoreError::Damaged(error)) if !is_damaged(&error.path) => {
                 let evidence =
                     format!("{request} failed, although no fault hit the object: {error}");
-                return violation("Corrupt backup", blame(world, &store, &plan), evidence);
+                return violation("backup.content", evidence);
             }
             Err(error) => return Ok(Err(error)),
         };
         if is_damaged(&state.snapshot.path) {
             let evidence = format!("{request} accepted the damaged {}", state.snapshot.path);
-            return violation("Undetected corruption", RESTORE, evidence);
+            return violation("backup.restore", evidence);
         }
         let (index, revision) = (state.replay.index().0, state.replay.revision().0);
         if matches!(point, RestorePoint::Revision(wanted) if wanted != revision) {
             let evidence = format!("{request} returned revision {revision}");
-            return violation("Wrong restore", RESTORE, evidence);
+            return violation("backup.restore", evidence);
         }
         let mut differences = Vec::new();
-        for (site, it) in world.sites.iter().enumerate() {
+        for (site, it) in backups.sites.iter().enumerate() {
             match it.history.compare(&state.replay) {
                 Ok(()) => return Ok(Ok(Verified { state, site })),
                 Err(difference) => differences.push(format!("in c{}, {difference}", site + 1)),
@@ -106,7 +105,7 @@ impl Backups {
         }
         let differences = differences.join("; ");
         let evidence = format!("{request} matches no cluster at index {index}: {differences}");
-        violation("Wrong restore", blame(world, &store, &plan), evidence)
+        violation("backup.restore", evidence)
     }
 }
 
@@ -123,29 +122,4 @@ fn replay(store: &Store, plan: Plan) -> Result<RestoredState, RestoreError> {
         restore.apply(read(&segment.path))?;
     }
     restore.finish()
-}
-
-/// Returns the component that caused a wrong restore. The audit has verified each segment, so the
-/// restore is at fault if the log's entries give the right state when they are replayed directly.
-fn blame(world: &World, store: &Store, plan: &Plan) -> &'static str {
-    let (recipe, snapshot) = (&plan.recipe, &store.objects[&plan.recipe.image.path]);
-    let history = &world.sites[snapshot.writer.site].history;
-    if history.check_replay(lease_config()).is_err() {
-        return OFFLINE;
-    }
-    let file = (snapshot.content).slice(..snapshot.content.len().saturating_sub(SHA256_BYTES));
-    let last = recipe.segments.last().unwrap_or(&recipe.image).last();
-    let loaded = Replay::begin(Some(file.into()), lease_config(), usize::MAX);
-    if !loaded.is_ok_and(|it| history.compare_after_replay(it, last).is_ok()) {
-        return UNKNOWN;
-    }
-    // Either fencing or the choice of objects has failed if several clusters wrote the objects.
-    let mut writers = recipe
-        .segments
-        .iter()
-        .map(|it| store.objects[&it.path].writer);
-    match writers.all(|it| it.site == snapshot.writer.site) {
-        true => RESTORE,
-        false => BACKUP,
-    }
 }

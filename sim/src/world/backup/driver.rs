@@ -11,11 +11,14 @@ use quorate_backup::{ClockReading, Moment, ObjectStore as _, Observation};
 use quorate_core::boundary::{Request, Response};
 use quorate_core::checkpoint::SharedJob;
 use quorate_core::node::Status;
+use quorate_core::types::Ticket;
 use sha2::{Digest as _, Sha256};
 
 use super::store::Connection;
-use crate::disaster::offline::encode;
-use crate::embedded::{Cluster, PendingRequest};
+use crate::world::machine::Machine;
+use crate::world::snapshots::stream_snapshot;
+
+pub(super) const MILLISECOND: u64 = 1_000_000;
 
 pub(super) struct Driver {
     pub(super) writer: Writer,
@@ -32,13 +35,12 @@ pub(super) struct Driver {
     copy_bytes_max: u64,
     /// The start time of the last linearizable read that succeeded.
     pub(super) confirmed_at_ms: u64,
-    member: usize,
     cluster_id: u64,
     connection: Connection,
     started_ms: u64,
     running: Vec<(Lane, Task)>,
     /// The linearizable read in progress, and the time at which it started.
-    confirmation: Option<(PendingRequest, Now)>,
+    confirmation: Option<(Ticket, Now)>,
     confirm_at_ms: u64,
     snapshot: Option<SharedJob>,
 }
@@ -47,7 +49,7 @@ type ActionResult = Result<Outcome, String>;
 
 enum Task {
     CopyLog((u64, u64), u64),
-    TakeSnapshot(PendingRequest),
+    TakeSnapshot(Ticket),
     Store(Pin<Box<dyn Future<Output = ActionResult>>>),
 }
 
@@ -59,7 +61,7 @@ pub(super) struct Now {
 }
 
 impl Driver {
-    pub(super) fn new(settings: Settings, member: usize, store: Connection, now_ms: u64) -> Self {
+    pub(super) fn new(settings: Settings, store: Connection, now_ms: u64) -> Self {
         Self {
             cluster_id: settings.cluster,
             wal_start: 0,
@@ -69,7 +71,6 @@ impl Driver {
             observed: Observation::default(),
             read_at_ms: 0,
             heads_written: Vec::new(),
-            member,
             connection: store,
             started_ms: now_ms,
             running: Vec::new(),
@@ -91,11 +92,11 @@ impl Driver {
     }
 
     /// Passes the member's status to the writer, and starts a linearizable read if one is due.
-    pub(super) fn observe(&mut self, cluster: &mut Cluster, status: &Status, now: Now) {
+    pub(super) fn observe(&mut self, machine: &mut Machine, status: &Status, now: Now) {
         let clock = self.clock(now);
         let mut confirmed = None;
         if let Some((request, started)) = &self.confirmation
-            && let Some(response) = cluster.response(request)
+            && let Some(response) = machine.take_response(*request)
         {
             if response.is_ok() {
                 (confirmed, self.confirmed_at_ms) = (Some(self.clock(*started)), started.ms);
@@ -103,28 +104,31 @@ impl Driver {
             self.confirmation = None;
             self.confirm_at_ms = now.ms + Observation::CONFIRM_INTERVAL.as_millis() as u64;
         }
-        let id = cluster.identity(self.member).member;
+        let id = machine.id;
         let times = (confirmed.unwrap_or(clock), clock);
         self.observed = Observation::new(id, status, times, confirmed.is_some());
         self.writer.observe(&self.observed);
         let is_due = self.confirmation.is_none() && now.ms >= self.confirm_at_ms;
         if is_due && Observation::can_confirm(status) {
-            self.confirmation = Some((cluster.request(self.member, Request::ReadIndex), now));
+            self.confirmation = Some((
+                machine.request(now.ms * MILLISECOND, |_| Request::ReadIndex),
+                now,
+            ));
         }
     }
 
     /// Starts and completes actions until each lane is idle or waits.
-    pub(super) fn run(&mut self, cluster: &mut Cluster, now: Now) {
+    pub(super) fn run(&mut self, machine: &mut Machine, now: Now) {
         let clock = self.clock(now);
         loop {
             while let Some((lane, action)) = self.writer.poll(clock) {
-                let task = self.start(cluster, action);
+                let task = self.start(machine, action, now);
                 self.running.push((lane, task));
             }
             let tasks = std::mem::take(&mut self.running);
             let count = tasks.len();
             for (lane, mut task) in tasks {
-                let Some(result) = self.poll(cluster, &mut task, now) else {
+                let Some(result) = self.poll(machine, &mut task, now) else {
                     self.running.push((lane, task));
                     continue;
                 };
@@ -144,7 +148,7 @@ impl Driver {
         ClockReading::new(now.wall, Duration::from_millis(now.ms - self.started_ms))
     }
 
-    fn start(&mut self, cluster: &mut Cluster, action: Action) -> Task {
+    fn start(&mut self, machine: &mut Machine, action: Action, now: Now) -> Task {
         let (store, cluster_id) = (self.connection.clone(), self.cluster_id);
         match action {
             Action::CopyLog {
@@ -157,12 +161,14 @@ impl Driver {
             }
             Action::TakeImage => {
                 assert!(self.snapshot.is_none(), "a snapshot was never released");
-                Task::TakeSnapshot(cluster.request(self.member, Request::Image))
+                Task::TakeSnapshot(machine.request(now.ms * MILLISECOND, |_| Request::Image))
             }
             Action::UploadImage(path) => {
                 let job = self.snapshot.take().expect("a snapshot is taken first");
-                let content = with_checksum(&encode(&job));
+                // A damaged value or a snapshot from the leader makes this fail.
+                let file = stream_snapshot(&job).map_err(|error| error.to_string());
                 Task::Store(Box::pin(async move {
+                    let content = with_checksum(&file?.0);
                     let bytes = content.len() as u64;
                     let stored = store.put(&path, content).await;
                     stored.map_err(|error| error.to_string())?;
@@ -187,16 +193,16 @@ impl Driver {
         }
     }
 
-    fn poll(&mut self, cluster: &mut Cluster, task: &mut Task, now: Now) -> Option<ActionResult> {
+    fn poll(&mut self, machine: &mut Machine, task: &mut Task, now: Now) -> Option<ActionResult> {
         match task {
             Task::CopyLog((first, _), _) if *first < self.wal_start => {
                 Some(Ok(Outcome::Entries(Vec::new())))
             }
             Task::CopyLog(range, bytes_max) => {
-                let entries = cluster.copy_log(self.member, *range, *bytes_max)?;
+                let entries = machine.copy_log(*range, *bytes_max)?;
                 Some(Ok(Outcome::Entries(entries)))
             }
-            Task::TakeSnapshot(request) => Some(match cluster.response(request)? {
+            Task::TakeSnapshot(request) => Some(match machine.take_response(*request)? {
                 Ok(Response::Image(job)) => {
                     let (index, revision) = (job.index().0, job.revision().0);
                     self.snapshot = Some(job);

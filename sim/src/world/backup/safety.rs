@@ -10,40 +10,43 @@ use quorate_backup::writer::Notice;
 use quorate_backup::{Moment, RestoreError, RestorePoint, Summary};
 
 use super::promises;
-use super::restore::{Backups, RestoreResult, Verified};
+use super::restore::{Listing, RestoreResult, Verified};
 use super::site::{START_UNIX_MS, wall_clock};
-use super::world::{TICK_MS, World};
-use crate::disaster::component::{BACKUP, RESTORE};
-use crate::disaster::journal::{Checked, violation};
+use super::state::{Backups, TICK_MS};
+use crate::check::outcome::{Checked, violation};
 
 /// The documented accuracy of `--time`, apart from clock skew.
 const TIME_PRECISION_MS: u64 = 1_000;
 /// The documented limit on the writes that a restore may omit with only a warning.
 const WARNED_LAG_MAX_MS: u64 = 10_000;
 
-pub(super) fn check(world: &mut World) -> Checked {
-    let backups = Backups::list(world);
-    promises::check(world, &backups)?;
-    for summary in backups.timelines() {
-        check_listing(world, &backups, summary)?;
+pub(super) fn check(backups: &mut Backups) -> Checked {
+    let listing = Listing::of(backups);
+    promises::check(backups, &listing)?;
+    for summary in listing.timelines() {
+        check_listing(backups, &listing, summary)?;
     }
-    let newest = backups.restore(world, RestorePoint::Newest, None)?;
-    if world.sites.len() == 1 {
-        check_newest(world, &newest)?;
-        let age_max_ms = world.sites[0].schedule.retention_ms.saturating_add(10_000);
-        let age_ms = world.random.below(age_max_ms.min(world.now_ms));
-        for time_ms in [world.now_ms - age_ms, world.now_ms] {
-            restore_time(world, &backups, time_ms, None).map(drop)?;
+    let newest = listing.restore(backups, RestorePoint::Newest, None)?;
+    if backups.sites.len() == 1 {
+        check_newest(backups, &newest)?;
+        let age_max_ms = backups.sites[0]
+            .schedule
+            .retention_ms
+            .saturating_add(10_000);
+        let age_ms = backups.random.below(age_max_ms.min(backups.now_ms));
+        for time_ms in [backups.now_ms - age_ms, backups.now_ms] {
+            restore_time(backups, &listing, time_ms, None).map(drop)?;
         }
     }
-    check_no_false_loss(world)
+    backups.journal.pass("backup.alarms");
+    check_no_false_loss(backups)
 }
 
 /// Restores a revision and a time from the range that the listing shows for a timeline.
-fn check_listing(world: &mut World, backups: &Backups, summary: &Summary) -> Checked {
+fn check_listing(backups: &mut Backups, listing: &Listing, summary: &Summary) -> Checked {
     let (name, timeline) = (summary.name(), &summary.timeline);
-    backups
-        .restore(world, RestorePoint::Newest, Some(name))
+    listing
+        .restore(backups, RestorePoint::Newest, Some(name))
         .map(drop)?;
     let (Some(earliest), Some(latest), None) =
         (summary.earliest(), summary.latest(), summary.missing())
@@ -54,26 +57,28 @@ fn check_listing(world: &mut World, backups: &Backups, summary: &Summary) -> Che
     // states up to the end of the log, and that snapshot itself, are on offer.
     let log_end = timeline.segments.iter().map(|it| it.revision).max();
     let log_end = log_end.unwrap_or(0).max(earliest.0);
-    let between = world.random.between(earliest.0 as u64, log_end as u64) as i64;
+    let between = backups.random.between(earliest.0 as u64, log_end as u64) as i64;
     for revision in [earliest.0, between, latest.0] {
         let point = RestorePoint::Revision(revision);
-        match backups.restore(world, point, Some(name))? {
-            Ok(_) | Err(RestoreError::Damaged(_)) => world.journal.count("listed revisions"),
+        match listing.restore(backups, point, Some(name))? {
+            Ok(_) | Err(RestoreError::Damaged(_)) => backups.journal.pass("backup.offered"),
             Err(error) => return false_offer(name, point, &error),
         }
     }
     let until = summary.complete.map_or(latest.1, |it| it.min(latest.1));
-    if !world.is_target_undisturbed() || until < earliest.1 {
+    if !backups.is_target_undisturbed() || until < earliest.1 {
         return Ok(());
     }
     let elapsed_ms = |time: Moment| (time.0 - START_UNIX_MS) as u64;
-    let time_ms = (world.random).between(elapsed_ms(earliest.1), elapsed_ms(until));
-    match restore_time(world, backups, time_ms, Some(name))? {
-        Ok(_) => world.journal.count("listed times"),
+    let time_ms = (backups.random).between(elapsed_ms(earliest.1), elapsed_ms(until));
+    match restore_time(backups, listing, time_ms, Some(name))? {
+        Ok(_) => backups.journal.pass("backup.offered"),
         Err(RestoreError::UnknownTime { .. } | RestoreError::ClockWentBack { .. })
-            if world.has_disturbed_members =>
+            if backups.has_disturbed_members =>
         {
-            world.journal.count("listed times: ambiguous");
+            backups
+                .journal
+                .count("exempt: restore to an ambiguous time");
         }
         Err(error) => return false_offer(name, RestorePoint::Moment(wall_clock(time_ms)), &error),
     }
@@ -83,14 +88,14 @@ fn check_listing(world: &mut World, backups: &Backups, summary: &Summary) -> Che
 fn false_offer(timeline: &str, point: RestorePoint, error: &RestoreError) -> Checked {
     let evidence =
         format!("the listing of {timeline} offers {point:?}, but its restore fails: {error}");
-    violation("Unrestorable backup", BACKUP, evidence)
+    violation("backup.offered", evidence)
 }
 
 /// Checks that a restore without options returns the last state that was reported as backed up.
-fn check_newest(world: &World, newest: &RestoreResult) -> Checked {
-    let site = &world.sites[0];
+fn check_newest(backups: &Backups, newest: &RestoreResult) -> Checked {
+    let site = &backups.sites[0];
     let promised = site.promises.values().map(|it| it.last).max();
-    let is_lossless = world.store.borrow().tampered.is_empty();
+    let is_lossless = backups.store.borrow().tampered.is_empty();
     let Some(promised) = promised.filter(|_| is_lossless) else {
         return Ok(());
     };
@@ -110,14 +115,14 @@ fn check_newest(world: &World, newest: &RestoreResult) -> Checked {
                  reported as backed up",
                 restored.revision()
             );
-            violation("Stale restore", BACKUP, evidence)
+            violation("backup.restore", evidence)
         }
-        Err(error) if world.skew_max_ms == 0 && is_up_to_date => {
+        Err(error) if backups.skew_max_ms == 0 && is_up_to_date => {
             let evidence = format!(
                 "the leader reports a complete backup, but a restore of the latest state fails: \
                  {error}"
             );
-            violation("Unrestorable backup", BACKUP, evidence)
+            violation("backup.offered", evidence)
         }
         _ => Ok(()),
     }
@@ -126,18 +131,18 @@ fn check_newest(world: &World, newest: &RestoreResult) -> Checked {
 /// Restores the only cluster to `time_ms`, and checks that a successful restore has the writes up
 /// to that time and no others.
 fn restore_time(
-    world: &mut World,
-    backups: &Backups,
+    backups: &mut Backups,
+    listing: &Listing,
     time_ms: u64,
     timeline: Option<&str>,
 ) -> Checked<RestoreResult> {
     let point = RestorePoint::Moment(wall_clock(time_ms));
-    let result = backups.restore(world, point, timeline)?;
+    let result = listing.restore(backups, point, timeline)?;
     let Ok(restored) = &result else {
         return Ok(result);
     };
-    world.journal.count("restores to a time");
-    let history = &world.sites[0].history;
+    backups.journal.count("restores to a time");
+    let history = &backups.sites[0].history;
     let revision_at = |time_ms| history.revision(history.index_at(time_ms));
     let has_warned = |text| restored.state.warnings.iter().any(|it| it.contains(text));
     let lag_ms = match (has_warned("may omit"), has_warned("only until")) {
@@ -145,9 +150,9 @@ fn restore_time(
         (false, true) => WARNED_LAG_MAX_MS,
         (false, false) => 0,
     };
-    let slack_ms = lag_ms + TIME_PRECISION_MS + TICK_MS + world.skew_max_ms;
+    let slack_ms = lag_ms + TIME_PRECISION_MS + TICK_MS + backups.skew_max_ms;
     let lowest = revision_at(time_ms.saturating_sub(slack_ms));
-    let highest = revision_at(time_ms + world.skew_max_ms);
+    let highest = revision_at(time_ms + backups.skew_max_ms);
     let revision = restored.revision();
     if (lowest..=highest).contains(&revision) {
         return Ok(result);
@@ -157,17 +162,15 @@ fn restore_time(
          between revisions {lowest} and {highest} at that time",
         wall_clock(time_ms)
     );
-    // The audit has verified that no timestamp is too early.
-    let component = if revision > highest { RESTORE } else { BACKUP };
-    violation("Wrong restore time", component, evidence)
+    violation("backup.restore", evidence)
 }
 
-fn check_no_false_loss(world: &World) -> Checked {
+fn check_no_false_loss(backups: &Backups) -> Checked {
     let is_missing = |it: &&Notice| matches!(it, Notice::Lost(why) if why.contains("missing"));
-    match world.sites[0].notices.iter().find(is_missing) {
-        Some(notice) if world.is_target_undisturbed() => {
+    match backups.sites[0].notices.iter().find(is_missing) {
+        Some(notice) if backups.is_target_undisturbed() => {
             let evidence = format!("the store lost nothing, but a leader reported {notice:?}");
-            violation("False alarm", BACKUP, evidence)
+            violation("backup.alarms", evidence)
         }
         _ => Ok(()),
     }
