@@ -10,8 +10,8 @@ thread_local! {
 }
 
 /// A size that [`vary`] can lower.
-#[derive(Clone, Copy)]
-pub(crate) struct Size {
+#[derive(Clone, Copy, Debug)]
+pub struct Size {
     /// A hash of the size's name, so that a new size does not change the choices for the others.
     salt: u64,
     value: usize,
@@ -19,7 +19,8 @@ pub(crate) struct Size {
 }
 
 impl Size {
-    pub(crate) const fn new(name: &str, value: usize) -> Self {
+    /// Declares a size with its production value.
+    pub const fn new(name: &str, value: usize) -> Self {
         let (mut salt, mut rest) = (0_u64, name.as_bytes());
         while let [byte, tail @ ..] = rest {
             (salt, rest) = ((salt ^ *byte as u64).wrapping_mul(ODD_FACTOR), tail);
@@ -32,12 +33,13 @@ impl Size {
     }
 
     /// Raises the smallest value from 1 to `min`.
-    pub(crate) const fn at_least(self, min: usize) -> Self {
+    pub const fn at_least(self, min: usize) -> Self {
         Self { min, ..self }
     }
 
+    /// Returns the value for this thread.
     #[inline]
-    pub(crate) fn get(self) -> usize {
+    pub fn get(self) -> usize {
         match SEED.get() {
             0 => self.value,
             seed => self.choose(seed),

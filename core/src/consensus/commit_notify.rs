@@ -59,11 +59,16 @@ impl Consensus {
             return self.raw.raft.bcast_append();
         }
         for (member, waiting) in &mut self.notifier.waiting {
-            if waiting.notified_index < committed.min(waiting.wanted_index) {
+            // Raft sends nothing to a follower whose window of appends is full.
+            let can_send = self
+                .raw
+                .raft
+                .prs()
+                .get(*member)
+                .is_some_and(|it| !it.is_paused());
+            if can_send && waiting.notified_index < committed.min(waiting.wanted_index) {
                 waiting.notified_index = committed;
-                if self.raw.raft.prs().get(*member).is_some() {
-                    self.raw.raft.send_append(*member);
-                }
+                self.raw.raft.send_append(*member);
             }
         }
     }
@@ -81,9 +86,10 @@ impl Consensus {
         let committed = self.raw.raft.raft_log.committed;
         self.notifier.notified_index = committed;
         self.notifier.pending_since = None;
-        self.notifier
-            .waiting
-            .retain(|_, waiting| waiting.wanted_index > committed);
+        let peers = self.raw.raft.prs();
+        self.notifier.waiting.retain(|member, waiting| {
+            waiting.wanted_index > committed || peers.get(*member).is_some_and(|it| it.is_paused())
+        });
     }
 
     /// Records that the follower `member` forwarded a request. As soon as the log's current last
