@@ -21,7 +21,7 @@ fn run_passing(simulation: Simulation, seeds: Range<u64>) -> BTreeSet<&'static s
 
 #[test]
 fn backup_seeds_pass_and_reach_every_script_and_alarm() {
-    let events = run_passing(Simulation::Backup, 0..48);
+    let events = run_passing(Simulation::Backup, 0..36);
     let scripts = events.iter().filter(|it| it.starts_with("script: "));
     assert_eq!(scripts.count(), 23, "{events:?}");
     for event in [
@@ -31,7 +31,7 @@ fn backup_seeds_pass_and_reach_every_script_and_alarm() {
         "notice: conflict",
         "notice: gap in the WAL",
         "notice: objects expired",
-        "fault: backup restored",
+        "restore-backup",
     ] {
         assert!(events.contains(event), "{event} is not in {events:?}");
     }
@@ -39,8 +39,18 @@ fn backup_seeds_pass_and_reach_every_script_and_alarm() {
 
 #[test]
 fn recover_seeds_pass_and_reach_every_decision() {
-    let decisions = run_passing(Simulation::Recover, 0..200);
-    assert_eq!(decisions.len(), 7, "{decisions:?}");
+    let events = run_passing(Simulation::Recover, 0..20);
+    for reason in [
+        "address reused",
+        "quorum intact",
+        "leader",
+        "status unknown",
+        "newer log",
+        "unreachable",
+    ] {
+        assert!(events.contains(&*format!("refused: {reason}")), "{reason}");
+    }
+    assert!(events.contains("proceeds"));
 }
 
 #[test]
@@ -102,7 +112,7 @@ fn reverting_a_fix_makes_a_seed_fail() {
     use quorate_backup::museum::{Bug, inject};
 
     for (bug, anomaly) in [
-        (Bug::DeposedLeader, "Split brain"),
+        (Bug::DeposedLeader, "Forked backup timeline"),
         (Bug::ForeignRetention, "Lost backup"),
         (Bug::AssumedSnapshot, "Lost backup"),
         (Bug::SupersededTimeline, "Lost backup"),

@@ -140,9 +140,10 @@ pub(super) async fn simultaneous_leaders(backups: &mut Backups) -> Checked {
     backups.await_backup(0).await?;
     start_copy(backups)?;
     let until_ms = backups.now_ms + 8_000;
-    for member in 0..MEMBERS {
-        backups.stall(0, member, until_ms);
-        backups.stall(1, member, until_ms);
+    for site in [0, 1] {
+        for member in 0..backups.sites[site].members.len() {
+            backups.stall(site, member, until_ms);
+        }
     }
     backups.change_leader().await?;
     for _ in 0..5 {
