@@ -48,6 +48,18 @@ const LABELS: &[(&str, &str, &str)] = &[
     ("resize", "cluster resize", "starting with"),
     ("update-urls", "peer URL change", "on"),
     ("scrub", "frequent scrubbing", "on"),
+    ("offload", "file-backed values", "on"),
+    ("auto-rejoin", "--auto-rejoin", "on"),
+    ("wipe-disk", "emptied disk", "on"),
+    ("delete-file", "deleted file", "on"),
+    ("truncate-file", "truncated file", "on"),
+    ("old-disk", "old copy of the disk", "on"),
+    ("unmounted-volume", "unmounted volume", "on"),
+    ("partial-restore", "partial restore", "on"),
+    ("second-process", "second process", "of"),
+    ("old-version", "version without rejoins", "on"),
+    ("retire", "removal and empty restart", "of"),
+    ("other-flags", "different flags", "on"),
 ];
 
 /// Returns the display name of a kind of fault, and the preposition that reports put before the

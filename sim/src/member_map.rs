@@ -54,8 +54,11 @@ impl<T> MemberMap<T> {
         self.values.insert(position, value);
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.ids.len()
+    /// Exchanges the values of two members.
+    pub(crate) fn swap(&mut self, one: MemberId, other: MemberId) {
+        let [one, other] =
+            [one, other].map(|it| self.position(it).expect("the member is in the map"));
+        self.values.swap(one, other);
     }
 
     pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &MemberId> {

@@ -30,6 +30,7 @@ const fn point(name: &'static str, count: &'static str, meaning: &'static str) -
 /// All coverage points. A coverage point is a situation that the simulator counts, such as a leader
 /// change. A scenario file can require that the situation occurs in at least one of the scenario's
 /// runs.
+#[rustfmt::skip]
 pub const POINTS: &[Point] = &[
     point(
         "backup.restored",
@@ -542,6 +543,15 @@ pub const POINTS: &[Point] = &[
         "snapshot received",
         "a follower stored a snapshot, before installing it",
     ),
+    point("repair.started", "damage found while running", "a running member found a damaged file"),
+    point("rejoin.started", "rejoin started", "a member started without the data that it had"),
+    point("rejoin.set-aside", "sets its files aside", "a joining member gave up its files"),
+    point("rejoin.joined", "joins", "a member started under the ID that it was granted"),
+    point("rejoin.refused", "gives up", "a joining member gave up"),
+    point("rejoin.old-disk", "old disk restored", "a member restarted from an old disk"),
+    point("rejoin.remounted", "volume mounted again", "a member's volume returned"),
+    point("rejoin.fork-stopped", "second cluster stopped", "a second cluster was stopped"),
+    point("rejoin.done", "cluster repaired itself", "all members were back without an operator"),
     point(
         "wal.purged",
         "log purged",

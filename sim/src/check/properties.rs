@@ -372,6 +372,71 @@ const ALL: &[Property] = &[
         "A recovered cluster accepts a write within two minutes, at a revision that the old cluster never reached.",
     ),
     property(
+        "repair.new-id",
+        "Amnesia",
+        "A member that has lost its state never runs Raft under its old ID.",
+    ),
+    property(
+        "repair.one-cluster",
+        "Second cluster",
+        "No member bootstraps while a peer that it knows has data, and a second cluster stops once the first reaches it.",
+    ),
+    property(
+        "repair.justified",
+        "Needless rejoin",
+        "A member gives up its data only if a fault has damaged it.",
+    ),
+    property(
+        "repair.quorum",
+        "Repair without a quorum",
+        "A member is replaced, or exits because of a damaged value, only while the others form a quorum.",
+    ),
+    property(
+        "repair.last-copy",
+        "Data discarded without a quorum",
+        "A member sets its files aside only after it has reached a leader with a quorum.",
+    ),
+    property(
+        "repair.source",
+        "Spread of corruption",
+        "A leader with corrupt data that no quorum shares replaces no member.",
+    ),
+    property(
+        "repair.eviction",
+        "Evicted member",
+        "A rejoin removes only a member that has given up its data.",
+    ),
+    property(
+        "repair.one-at-a-time",
+        "Concurrent rejoins",
+        "No member is replaced while another one is rejoining.",
+    ),
+    property(
+        "repair.stays-out",
+        "Zombie member",
+        "A duplicate process, or a member that the operator removed, gets no place in the cluster.",
+    ),
+    property(
+        "repair.old-files",
+        "Old files leaked",
+        "A member keeps the files of at most one rejoin.",
+    ),
+    property(
+        "repair.completes",
+        "Unfinished repair",
+        "If a quorum has its data, all members return without an operator and stop using damaged files.",
+    ),
+    property(
+        "majority.leader",
+        "Disrupted majority",
+        "A leader that a healthy majority follows stays leader, whatever happens to the other members.",
+    ),
+    property(
+        "majority.progress",
+        "Stalled majority",
+        "A healthy majority responds to reads, writes and lease renewals, whatever happens to the other members.",
+    ),
+    property(
         "corruption.no-false-alarm",
         "False corruption alarm",
         "No corruption check reports damage and no member raises CORRUPT unless data was corrupted.",

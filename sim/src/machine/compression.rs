@@ -26,6 +26,7 @@ const COPY_LIMITS: [usize; 2] = [0, 1 << 30];
 
 /// The background jobs of one process, with thresholds that even small values reach.
 pub(crate) struct Compression {
+    is_enabled: bool,
     seed: u64,
     compressor: Compressor,
     offloader: Option<Offloader<SimDisk>>,
@@ -34,13 +35,20 @@ pub(crate) struct Compression {
 }
 
 impl Compression {
-    pub(super) fn new(seed: u64, view: &View, disk: &SimDisk, wal_options: wal::Options) -> Self {
-        let offloader = mix(seed).is_multiple_of(RUNS_PER_OFFLOAD).then(|| {
+    pub(super) fn new(
+        seed: u64,
+        view: &View,
+        disk: &SimDisk,
+        wal_options: wal::Options,
+        offloads: bool,
+    ) -> Self {
+        let offloader = (offloads || mix(seed).is_multiple_of(RUNS_PER_OFFLOAD)).then(|| {
             let limit = COPY_LIMITS[(mix(seed) >> 63) as usize];
             let offloader = Offloader::new(view, disk.clone(), wal_options);
             offloader.eager().with_copy_limit(limit)
         });
         Self {
+            is_enabled: offloads || mix(seed).is_multiple_of(RUNS_PER_COMPRESSION),
             seed,
             compressor: match offloader {
                 Some(_) => view.compressor().eager_skipping_half(),
@@ -59,8 +67,7 @@ impl Compression {
     /// Occasionally does some work. `step_id` decides whether this call does, so it must differ for
     /// each call.
     pub(super) fn step(&mut self, step_id: u64) {
-        let is_enabled = mix(self.seed).is_multiple_of(RUNS_PER_COMPRESSION);
-        if !is_enabled || !mix(self.seed ^ step_id).is_multiple_of(STEPS_PER_COMPRESSION) {
+        if !self.is_enabled || !mix(self.seed ^ step_id).is_multiple_of(STEPS_PER_COMPRESSION) {
             return;
         }
         self.compressor.step();

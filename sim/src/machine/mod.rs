@@ -65,6 +65,12 @@ pub(crate) struct Machine<S, E> {
     pub(crate) joiner: Option<Joiner>,
     /// Whether the member's most recent startup failed because its hash differed from a peer's.
     pub(crate) failed_initial_check: bool,
+    /// Whether the disk may lack files that the member wrote under its current ID.
+    pub(crate) has_lost_files: bool,
+    /// Whether the member reads values from files, whatever the seed.
+    pub(crate) offloads: bool,
+    /// Whether the next process starts with other flags than its peers.
+    pub(crate) has_other_flags: bool,
     pub(crate) is_paused: bool,
     /// Events that became due while the process was paused.
     deferred: Vec<E>,
@@ -158,6 +164,9 @@ impl<S, E> Machine<S, E> {
             startup: None,
             joiner: None,
             failed_initial_check: false,
+            has_lost_files: false,
+            offloads: false,
+            has_other_flags: false,
             is_paused: false,
             deferred: Vec::new(),
             scheduled: Vec::new(),
@@ -244,10 +253,12 @@ impl<S, E> Machine<S, E> {
     }
 
     /// Returns whether the member's process could see corrupted data. That is possible if its disk
-    /// is corrupted now, or if the disk was corrupted earlier while this process was running.
+    /// has lost files or is corrupted now, or was corrupted earlier while this process was running.
     pub(crate) fn may_see_corruption(&self) -> bool {
         let process = self.process.as_ref();
-        process.is_some_and(|it| it.was_corrupted) || self.disk.is_corrupted()
+        process.is_some_and(|it| it.was_corrupted)
+            || self.has_lost_files
+            || self.disk.is_corrupted()
     }
 
     pub(crate) fn wal_options(&self) -> wal::Options {

@@ -68,7 +68,7 @@ pub(crate) struct Process<S> {
     /// The snapshot messages that wait for `checkpoint`, because one thread does both jobs.
     pub(super) queued_snapshots: Vec<(MemberId, Message)>,
     /// Whether the node has emitted `Output::Stop`.
-    pub(super) has_stopped: bool,
+    pub(crate) has_stopped: bool,
     /// Whether the simulator repaired a corrupted disk while this process was running. The process
     /// might still hold corrupted data that it read before the repair.
     pub(super) was_corrupted: bool,

@@ -2,13 +2,14 @@
 //! [`Joiner`] in place of a node, and the host carries its requests.
 
 use quorate_core::boundary::Config;
-use quorate_core::checkpoint::MemberRecord;
-use quorate_core::disk::DiskError;
+use quorate_core::checkpoint::{self, DATABASE, MemberRecord};
+use quorate_core::disk::{Disk as _, DiskError};
 use quorate_core::rejoin::{self, Joiner, Journal, Step};
 use quorate_core::repair::{Cause, PeerState};
 use quorate_core::replica::{OpenError, Opened};
 
 use super::{Machine, StartupState};
+use crate::random::mix;
 
 /// The probability that the disk is too small to keep the old files, in parts per million.
 const SHORT_DISK_PPM: u32 = 100_000;
@@ -41,9 +42,8 @@ impl<S, E> Machine<S, E> {
                 return Ok(Boot::Joiner(Journal::new(cause)));
             }
             if let Opened::Ready(found) = &directory.0 {
-                self.id = found.replica.metadata().member;
+                config.member = found.replica.metadata().member;
             }
-            config.member = self.id;
             Ok(Boot::Node(Box::new(self.load(directory, config, &[])?)))
         });
         match opened {
@@ -69,7 +69,9 @@ impl<S, E> Machine<S, E> {
         settings.initial_peers = peers.collect();
         settings.may_bootstrap = !self.joins;
         settings.wal = self.wal_options();
-        let (entropy, now) = (self.choices.next_u64(), self.clock.read(now_ns));
+        // The shrinker can fix the stream, and the entropy must still differ for every process.
+        let entropy = self.choices.next_u64() ^ mix(self.number << 32 | self.incarnation);
+        let now = self.clock.read(now_ns);
         self.joiner = Some(Joiner::new(settings, journal, entropy, now));
     }
 
@@ -89,8 +91,7 @@ impl<S, E> Machine<S, E> {
             Step::Bootstrap => JoinStep::Bootstrap,
             Step::Join(replica) => {
                 self.joiner = None;
-                self.id = replica.metadata().member;
-                config.member = self.id;
+                config.member = replica.metadata().member;
                 self.free_space_if_short()?;
                 JoinStep::Join(Box::new(StartupState::joining(config, *replica)))
             }
@@ -104,6 +105,23 @@ impl<S, E> Machine<S, E> {
             rejoin::remove_old_files(&mut self.disk, &wal)?;
         }
         Ok(())
+    }
+
+    /// Returns the paths of all files in the checkpoint and WAL directories.
+    pub(crate) fn files(&self) -> Vec<String> {
+        let wal = self.wal_options();
+        let paths = [checkpoint::DIRECTORY, &wal.directory].map(|directory| {
+            let names = self.disk.list(directory).unwrap_or_default();
+            names.into_iter().map(move |it| format!("{directory}/{it}"))
+        });
+        paths.into_iter().flatten().collect()
+    }
+
+    /// Returns the paths of the checkpoint and of the WAL segments, oldest first.
+    pub(crate) fn files_in_use(&self) -> Vec<String> {
+        let mut paths = self.files();
+        paths.retain(|path| path == DATABASE || path.ends_with(".wal"));
+        paths
     }
 
     /// Forbids the next process to use the member's data. The host must then end this one.

@@ -8,6 +8,7 @@ use quorate_core::checkpoint::{self, MemberRecord};
 use quorate_core::lease;
 use quorate_core::node::{LogContents, Node, Recovered};
 use quorate_core::replica::{self, OpenError, Opened, PreloadedCheckpoint, Replica, Work};
+use quorate_core::types::MemberId;
 use quorate_core::wal::{Metadata, WalError};
 use quorate_core::watch::{Hub, HubConfig};
 
@@ -42,6 +43,10 @@ impl StartupState {
             wal_contents: None,
             was_torn: false,
         }
+    }
+
+    pub(crate) fn member(&self) -> MemberId {
+        self.config.member
     }
 
     /// Appends `writes` to the WAL and syncs them.
@@ -173,7 +178,13 @@ impl<S, E> Machine<S, E> {
         self.process = Some(Process {
             member,
             damage_search,
-            compression: Compression::new(seed, &node.view(), &self.disk, wal_options),
+            compression: Compression::new(
+                seed,
+                &node.view(),
+                &self.disk,
+                wal_options,
+                self.offloads,
+            ),
             node,
             replica,
             hub,

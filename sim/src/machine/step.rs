@@ -9,6 +9,7 @@ use quorate_core::error::RequestError;
 use quorate_core::node::{ETCD_VERSION, Node, ProposalBatcher};
 use quorate_core::replica::Work;
 use quorate_core::types::{MemberId, Revision, Ticket, Time};
+use quorate_core::wal::WalError;
 use quorate_core::watch::StreamId;
 use quorate_proto::raftpb::Message;
 
@@ -184,6 +185,35 @@ impl<S, E> Machine<S, E> {
             self.schedule_step(at_ns.max(now_ns + STEP_NS_MIN));
         }
         ready
+    }
+
+    /// Runs `task` for a member without peers or clients, and drops its effects.
+    pub(crate) fn run_alone(&mut self, now_ns: u64, task: Task) -> Result<(), WalError> {
+        match task {
+            Task::NodeStep => {
+                if let Some(mut outputs) = self.step(now_ns, |_, _, _, _| {}) {
+                    for output in outputs.drain(..) {
+                        self.execute(now_ns, output);
+                    }
+                    self.finish_step(now_ns, outputs);
+                }
+            }
+            Task::AppendWal => self.append_wal_batch(now_ns)?,
+            Task::FinishWal => {
+                let (completions, finished) = self.finish_wal_batch(now_ns);
+                completions
+                    .into_iter()
+                    .for_each(|it| self.push_input(now_ns, it));
+                finished?;
+            }
+            Task::PreallocateSegment(request) => drop(self.preallocate_segment(&request)),
+            Task::PurgeSegment => self.purge_segment(now_ns)?,
+            Task::Checkpoint => {
+                let completion = self.write_checkpoint().completion;
+                self.push_input(now_ns, completion);
+            }
+        }
+        Ok(())
     }
 
     /// Tells the watches that the store has advanced. As in the server, a hub that does not follow

@@ -346,6 +346,21 @@ impl Network {
         link.apply_faults(&options);
     }
 
+    /// Applies the faults on the links of `old` to those of `new`, a later ID of the same machine.
+    pub(crate) fn copy_faults(&mut self, old: MemberId, new: MemberId) {
+        let rename = |id| if id == old { new } else { id };
+        let links = self
+            .links
+            .iter()
+            .filter(|((from, to), _)| *from == old || *to == old);
+        let faults = links.flat_map(|(ends, link)| link.faults.iter().map(|it| (*ends, *it)));
+        for ((from, to), (number, fault)) in faults.collect::<Vec<_>>() {
+            if rename(from) != rename(to) {
+                self.add_fault(number, rename(from), rename(to), fault);
+            }
+        }
+    }
+
     /// Resets the connections between two members in both directions. Returns the number of
     /// in-flight messages that are dropped.
     pub fn reset(&mut self, one: MemberId, other: MemberId) -> u64 {

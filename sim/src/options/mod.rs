@@ -47,6 +47,9 @@ const SMALL_BATCHES_PPM: u32 = 300_000;
 /// The fraction of runs with a storage quota small enough to be reached, in parts per million.
 const QUOTA_PPM: u32 = 140_000;
 
+/// The fraction of runs with `--auto-rejoin`, in parts per million.
+const REJOIN_PPM: u32 = 120_000;
+
 /// The rate, in operations per second, at which clients send requests in the simulator's benchmark
 /// configuration (`--standard`). Because of faults, only about 20 operations per second complete.
 const STANDARD_RATE: u64 = 30;
@@ -193,10 +196,22 @@ impl Case {
     }
 
     /// Generates the random test case of `seed`. It extends [`Options::sample`] with the policies
-    /// for automatic membership management, and with faults that make them act.
+    /// for automatic membership management and with rejoins, and with faults that make them act.
     pub fn sample(seed: u64) -> Self {
+        Self::sample_with(
+            seed,
+            Stream::new(seed, Purpose::Plan, 31).chance(REJOIN_PPM),
+        )
+    }
+
+    fn sample_with(seed: u64, has_rejoins: bool) -> Self {
         let mut options = Options::sample(seed);
         let policies = options.add_policies(seed);
+        options.add_engine_themes(seed);
+        if has_rejoins {
+            options.add_rejoins(seed);
+        }
+        options.fit_values_to_quota();
         options.sample_backups(seed);
         if Stream::new(seed, Purpose::Plan, 23).chance(SMALL_BATCHES_PPM) {
             options.add_setting(Action::SmallBatches);

@@ -39,7 +39,7 @@ impl Suite {
     pub fn case(self, seed: u64) -> Case {
         match self {
             Self::Random => Case::sample(seed),
-            Self::Repair => super::repair::case(seed),
+            Self::Repair => Case::sample_with(seed, true),
             Self::Backup => super::backup::backup_case(seed),
             Self::Recover => super::backup::recover_case(seed),
         }

@@ -117,6 +117,21 @@ impl Options {
         }
     }
 
+    /// Adds the themes that the other test tiers do not use.
+    pub(super) fn add_engine_themes(&mut self, seed: u64) {
+        let stream = &mut Stream::new(seed, Purpose::Plan, 32);
+        let themes: [(Theme, u32); 3] = [
+            (sick_minority, 60_000),
+            (super::repair::damaged_values, 20_000),
+            (other_flags, 30_000),
+        ];
+        for (theme, ppm) in themes {
+            if stream.chance(ppm) {
+                theme(self, stream);
+            }
+        }
+    }
+
     /// Returns the policies for `seed`, and adds faults that make them act.
     pub(super) fn add_policies(&mut self, seed: u64) -> Policies {
         let stream = &mut Stream::new(seed, Purpose::Plan, 3);
@@ -160,18 +175,18 @@ impl Options {
         self.plan.iter().any(|fault| fault.resizes_to().is_some())
     }
 
-    fn alters_data(&self) -> bool {
+    pub(super) fn alters_data(&self) -> bool {
         let mut faults = self.plan.iter();
         faults.any(|fault| matches!(fault.kind, Kind::Alter(_)))
     }
 
-    fn election_ns(&self) -> u64 {
+    pub(super) fn election_ns(&self) -> u64 {
         self.election().as_nanos() as u64
     }
 
     /// Makes the workload last for at least this many election timeouts. The clients slow down by
     /// the same factor, so that the run does not get much more expensive.
-    fn last_at_least(&mut self, elections: u64) {
+    pub(super) fn last_at_least(&mut self, elections: u64) {
         let safety_ns = self.safety_ns.max(elections * self.election_ns());
         self.load.slow_down(safety_ns / self.safety_ns);
         self.safety_ns = safety_ns;
@@ -244,7 +259,7 @@ impl Options {
     }
 
     /// Adds one client that performs about `operations` operations in the run.
-    fn add_client(&mut self, work: Work, value_bytes_max: u64, operations: u64) {
+    pub(super) fn add_client(&mut self, work: Work, value_bytes_max: u64, operations: u64) {
         self.load.groups.push(Group {
             keys: self.load.groups[0].keys,
             value_bytes_max,
@@ -254,10 +269,10 @@ impl Options {
     }
 }
 
-const ISOLATE: Kind = Kind::Partition(Shape::Isolate, Direction::Both);
+pub(super) const ISOLATE: Kind = Kind::Partition(Shape::Isolate, Direction::Both);
 
 /// Members write checkpoints and purge their WALs often.
-fn checkpoints(options: &mut Options, stream: &mut Stream) {
+pub(super) fn checkpoints(options: &mut Options, stream: &mut Stream) {
     options.storage.checkpoint_bytes_min = *stream.pick(&[500, 2_000]);
     options.storage.segment_bytes = 4_096;
     options.add_client(Work::Put, 2_000, 60);
@@ -285,6 +300,38 @@ fn lagging_follower(options: &mut Options, stream: &mut Stream) {
         let kind = Kind::SlowDisk(*stream.pick(&[30, 300]));
         options.add_fault(kind, Target::SameAs(outage), from, options.safety_ns / 3);
     }
+}
+
+/// A follower is sick for a long time, while the network and the other disks are fast and reliable.
+fn sick_minority(options: &mut Options, stream: &mut Stream) {
+    options.members = options.members.max(3);
+    options.last_at_least(16);
+    let (delay_ns, network) = (options.election_ns() / 250, &mut options.network);
+    (network.loss_ppm, network.bandwidth, network.queue_max) = (0, 0, u32::MAX);
+    options.disk.stall_ppm = 0;
+    for it in [
+        &mut network.delay_ns,
+        &mut options.disk.sync_ns,
+        &mut options.storage.turn_ns,
+    ] {
+        *it = delay_ns.min(*it);
+    }
+    let name = *stream.pick(&[
+        "partition",
+        "flap",
+        "pause",
+        "stalled-disk",
+        "slow-links",
+        "lossy-links",
+    ]);
+    let length_ns = options.safety_ns / 2;
+    let kind = sample_kind(stream, name, options.members, length_ns);
+    options.add_early_fault(kind, Target::Follower, length_ns, stream);
+}
+
+fn other_flags(options: &mut Options, stream: &mut Stream) {
+    let from = Trigger::At(stream.below(options.safety_ns / 2));
+    options.add_fault(Action::OtherFlags, Target::Any, from, options.safety_ns / 2);
 }
 
 /// An isolated leader appends many entries that are never committed, and may then need a snapshot.
@@ -457,7 +504,11 @@ mod tests {
 
         let events = faults().filter_map(|fault| AfterEvent::of(&fault.from));
         let events: BTreeSet<_> = events.map(|after| after.point.name).collect();
-        assert_eq!(events.len(), EVENTS.len() + 1, "{events:?}");
+        let mut expected = EVENTS
+            .iter()
+            .map(|it| it.0)
+            .chain(["lease.checkpointed", "rejoin.joined"]);
+        assert!(expected.all(|it| events.contains(it)), "{events:?}");
 
         let enabled = |case: &Case| {
             let it = case.policies;

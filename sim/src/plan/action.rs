@@ -103,6 +103,30 @@ actions! {
     /// Sets the longest pause between two passes of every member's scrubber.
     Scrub { interval: Unit::Duration(1_000_000) => Number::Fixed(500_000_000) }
         = "scrub", Setting, targets_all;
+    /// Makes every member read half of its values from files, as it otherwise does for some seeds.
+    Offload = "offload", Setting, targets_all;
+    /// Gives every member `--auto-rejoin`. The next nine actions have no effect without it.
+    AutoRejoin = "auto-rejoin", Setting, targets_all;
+    /// Restarts the machine with an empty disk.
+    WipeDisk = "wipe-disk", Instant;
+    /// Deletes the checkpoint, a closed WAL segment or the whole WAL.
+    DeleteFile = "delete-file", Instant;
+    /// Truncates the checkpoint or a closed WAL segment.
+    TruncateFile = "truncate-file", Instant;
+    /// Copies the disk, and restarts the member from that copy when the fault ends.
+    OldDisk = "old-disk", Interval;
+    /// Restarts the member on an empty directory, and again on its volume when the fault ends.
+    Unmount = "unmounted-volume", Interval;
+    /// Restores a backup on this member alone. Its own data returns when the fault ends.
+    PartialRestore = "partial-restore", Interval;
+    /// Starts a second process with the member's flags, on an empty disk.
+    SecondProcess = "second-process", Instant;
+    /// Makes the member respond to rejoin requests as etcd does.
+    OldVersion = "old-version", Interval;
+    /// Removes the member, and then starts its process on an empty disk.
+    Retire = "retire", Instant;
+    /// Restarts the member with the opposite `--pre-vote`, and without membership policies.
+    OtherFlags = "other-flags", Interval, needs_process;
 }
 
 impl From<Kind> for Action {

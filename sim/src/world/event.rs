@@ -6,6 +6,7 @@ use quorate_core::types::MemberId;
 
 use super::hash_queries::HashQueryStep;
 use super::machine::Machines;
+use super::rejoin::{Query, RejoinEvent};
 use super::slow_reads::SlowRead;
 use super::snapshots::{Download, SnapshotTransfer};
 use crate::machine::Task;
@@ -39,6 +40,12 @@ pub(crate) enum Event {
     FaultSteps(usize),
     /// The fault with this index in the run's list of faults ends.
     FaultEnds(usize),
+    /// An event in a process that runs no member of the cluster. The number is as in `Process`.
+    Rejoin(MemberId, u64, RejoinEvent),
+    /// A joiner's request or its response arrives.
+    RejoinQuery(Box<Query>),
+    /// Checks that a healthy majority works while faults are active.
+    CheckMajority,
     /// Notifies each member of the peer links that have gone up or down.
     PollLinks,
     /// The simulated operator takes the next step in changing the membership.

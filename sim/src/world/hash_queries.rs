@@ -11,7 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::boundary::{GatheredHashes, Input};
-use quorate_core::corruption::{MemberHash, PeerHash, PeerHashError, compare_at_start};
+use quorate_core::corruption::{
+    MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
+};
 use quorate_core::error::RequestError;
 use quorate_core::mvcc::View;
 use quorate_core::types::{MemberId, Revision};
@@ -120,7 +122,8 @@ impl World {
         if revision.is_none() && !peers.is_empty() {
             let process = self.machines.process(requester);
             let leads = process.was_leader || self.checks.raft.position(requester).leads;
-            self.checks.expect("corruption.asked", leads, || {
+            let is_allowed = leads || self.checks.timeliness.is_repairing(requester);
+            self.checks.expect("corruption.asked", is_allowed, || {
                 let member = show::member(requester);
                 format!("{member} started the full corruption check, but it is not the leader")
             })?;
@@ -359,6 +362,24 @@ impl World {
         checks.check_corruption_findings(member, &findings, recorder)?;
         let is_damaged = findings.iter().any(|finding| finding.kind.is_corruption());
         checks.check_initial_hash_verdict(member, (own_hash, peers), !is_damaged, recorder)?;
+        let mismatch = findings.iter().find(|it| it.kind.is_corruption());
+        if let Some(mismatch) = mismatch.filter(|_| self.setup.auto_rejoin) {
+            let voters = startup
+                .recovered
+                .members()
+                .into_iter()
+                .filter(|it| !it.is_learner);
+            let voters: Vec<_> = voters.map(|it| it.id).collect();
+            if let Some(cause) = find_divergence(own_hash.hash, peers, &voters) {
+                return self.condemn(member, cause);
+            }
+            self.start(member, *startup)?;
+            self.machines
+                .process_mut(member)
+                .node
+                .on_hash_mismatch(mismatch.member);
+            return Ok(());
+        }
         self.machines[&member].failed_initial_check = is_damaged;
         if is_damaged {
             self.count("start refused: other data");

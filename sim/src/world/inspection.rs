@@ -81,7 +81,7 @@ impl World {
     /// Returns the metadata in the member's durable checkpoint, if there is one that no injected
     /// fault can have altered.
     pub(crate) fn checkpoint_contents(&self, member: MemberId) -> Option<Contents> {
-        if self.checks.corruption.any_altered() {
+        if self.checks.corruption.is_altered(member) || self.machines[&member].has_lost_files {
             return None;
         }
         let disk = self.machines[&member].disk.durable_copy_of(DATABASE);
@@ -90,13 +90,16 @@ impl World {
 
     /// Runs the part of [`Self::inspect`] that checks the member's WAL.
     pub(crate) fn inspect_wal(&self, member: MemberId) -> Result<(), Violation> {
+        if self.machines[&member].has_lost_files {
+            return Ok(());
+        }
         let disk = &self.machines[&member].disk;
         self.checks.inspect_wal(member, disk)
     }
 
     /// Runs the part of [`Self::inspect`] that checks the member's checkpoint.
     pub(crate) fn inspect_checkpoint(&self, member: MemberId) -> Result<(), Violation> {
-        if self.checks.corruption.any_altered() {
+        if self.checks.corruption.is_altered(member) || self.machines[&member].has_lost_files {
             return Ok(());
         }
         let machine = &self.machines[&member];

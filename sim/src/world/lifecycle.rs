@@ -21,9 +21,13 @@ impl World {
     /// scheduled. If the count has changed since then, the start is outdated and is skipped.
     pub(super) fn boot(&mut self, member: MemberId, incarnation: u64) -> Result<(), Violation> {
         let machine = &self.machines[&member];
-        let has_begun = machine.process.is_some() || machine.startup.is_some();
+        let has_begun =
+            machine.process.is_some() || machine.startup.is_some() || machine.joiner.is_some();
         if has_begun || machine.incarnation != incarnation || machine.is_off || machine.is_lost {
             return Ok(());
+        }
+        if self.setup.auto_rejoin {
+            return self.boot_or_rejoin(member);
         }
         let config = self.setup.node_config(member, machine, 0);
         let opened = self.machines[&member].open(config, &self.setup.initial_members);
@@ -44,6 +48,15 @@ impl World {
                 return Err(Violation::new("durable.recovered", detail));
             }
         };
+        self.on_opened(member, startup)
+    }
+
+    /// Checks the state that a member has loaded, and continues its startup.
+    pub(super) fn on_opened(
+        &mut self,
+        member: MemberId,
+        startup: StartupState,
+    ) -> Result<(), Violation> {
         let empty = LogContents::default();
         let log = startup.wal_contents.as_ref().unwrap_or(&empty);
         let (facts, ledger) = (&mut self.checks.facts, &self.checks.ledger);
@@ -78,8 +91,9 @@ impl World {
         startup: StartupState,
     ) -> Result<(), Violation> {
         self.start_process(member, startup);
+        let machine = &self.machines[&member];
         self.checks
-            .start_timers(self.now_ns, &self.machines[&member], self.setup.policies);
+            .start_timers(self.now_ns, machine, self.setup.policies_of(machine));
         self.checks.on_start(&self.machines[&member])
     }
 
@@ -91,8 +105,12 @@ impl World {
         self.drive(member, |it, now_ns| {
             it.start(now_ns, startup, ProcessState::default())
         });
+        let policies = self.setup.policies_of(&self.machines[&member]);
         let node = &mut self.machines.process_mut(member).node;
-        node.set_policies(self.setup.policies);
+        node.set_policies(policies);
+        if self.setup.auto_rejoin {
+            node.stop_if_diverged();
+        }
         if let Some(rows) = self.setup.rows_per_flush(member) {
             node.set_rows_per_flush(rows);
         }

@@ -41,6 +41,10 @@ pub(crate) struct ProcessState {
     pub(super) promotions: Vec<Promotion>,
     pub(super) held_proposals: HeldProposals,
     pub(super) links: PeerLinks,
+    /// When the node last handled a Raft message from each peer, in runs with `--auto-rejoin`.
+    pub(super) last_heard: MemberMap<Time>,
+    /// Whether a query for a damaged value has reached a quorum of other voters.
+    pub(super) was_dispensable: bool,
     /// Whether the simulator has run the Raft node at least once since this process started.
     pub(super) has_stepped: bool,
     /// The index of the watcher that owns each watch stream.
@@ -150,9 +154,9 @@ impl Machines {
         self.members_where(|_, machine| machine.process.is_some())
     }
 
-    /// Returns the members whose disks have no corrupted sectors.
+    /// Returns the members whose disks have no corrupted sectors and no missing files.
     pub(super) fn intact(&self) -> Vec<MemberId> {
-        self.members_where(|_, machine| !machine.disk.is_corrupted())
+        self.members_where(|_, machine| !machine.disk.is_corrupted() && !machine.has_lost_files)
     }
 
     pub(super) fn peers_of(&self, member: MemberId) -> Vec<MemberId> {
@@ -161,8 +165,14 @@ impl Machines {
 
     /// Returns the member with this 1-based number.
     pub(super) fn by_number(&self, number: u64) -> Option<MemberId> {
-        let found = self.iter().find(|(_, machine)| machine.number == number);
-        found.map(|(member, _)| *member)
+        let entries = self.iter().filter(|(_, machine)| machine.number == number);
+        entries
+            .min_by_key(|(_, machine)| machine.is_lost)
+            .map(|(member, _)| *member)
+    }
+
+    pub(super) fn next_number(&self) -> u64 {
+        self.values().map(|it| it.number).max().unwrap_or(0) + 1
     }
 
     /// Returns whether `member` is running and has no probe pending. A probe is a request from the
@@ -195,7 +205,8 @@ impl Machine {
             watch_progress_interval: progress_interval(options),
             scrub_interval: scrub_interval.unwrap_or(SCRUB_INTERVAL),
         };
-        let machine = Self::new(id, number, settings, disk_stream);
+        let mut machine = Self::new(id, number, settings, disk_stream);
+        machine.offloads = options.actions().any(|it| it == Action::Offload);
         if let Some(point) = options.crash_point.filter(|it| it.member == number) {
             machine.disk.set_crash_point(point.operation);
         }

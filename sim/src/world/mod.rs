@@ -25,12 +25,14 @@ mod inspection;
 mod lifecycle;
 mod links;
 mod machine;
+mod majority;
 mod node_step;
 mod observation;
 mod offline;
 mod operator;
 mod recorder;
 mod recover;
+mod rejoin;
 mod requests;
 mod setup;
 mod slow_reads;
@@ -68,7 +70,7 @@ use workload::Workload;
 
 pub use crate::compat::world::*;
 pub use event::StepKind;
-pub(crate) use faults::alteration::replace_checkpoint;
+
 pub(crate) use inspection::Reference;
 
 /// The maximum number of events in a run. A run that exceeds it fails as non-terminating.
@@ -86,6 +88,10 @@ pub struct World {
     operator: Operator,
     backups: Option<backup::BackupRun>,
     hash_queries: HashQueries,
+    rejoins: rejoin::Rejoins,
+    majority: majority::Majority,
+    /// Whether the run has reached a state that no property covers.
+    is_over: bool,
     healing: Healing,
     checks: Checkers,
     recorder: Recorder,
@@ -131,6 +137,9 @@ impl World {
             operator: Operator::new(seed),
             backups: None,
             hash_queries: HashQueries::new(seed),
+            rejoins: rejoin::Rejoins::new(&setup),
+            majority: majority::Majority::default(),
+            is_over: false,
             healing: Healing::new(seed),
             checks: Checkers::new(&setup),
             recorder: Recorder::new(&setup, verbose),
@@ -169,10 +178,7 @@ impl World {
             decisions::on_event(self.events());
             match self.step() {
                 Ok(true) => {}
-                // The run is over. Check that the clients' history is linearizable. Skip the check
-                // if the simulator has corrupted a member's data, because clients can then receive
-                // wrong results without any bug.
-                Ok(false) if self.checks.corruption.any_altered() => return None,
+
                 Ok(false) => return self.checks.check_client_history().err(),
                 Err(violation) => return Some(violation),
             }
@@ -224,14 +230,11 @@ impl World {
     pub(crate) fn inspect(&mut self, member: MemberId) -> Result<(), Violation> {
         let _sizes = self.setup.vary_sizes();
         let machine = &self.machines[&member];
-        self.checks.inspect_wal(member, &machine.disk)?;
-        if self.checks.corruption.any_altered() {
-            return Ok(());
-        }
-        self.checks.inspect_checkpoint(member, machine)?;
-        let has_bit_rot = self.has_bit_rot(member);
+        self.inspect_wal(member)?;
+        self.inspect_checkpoint(member)?;
+
         match &machine.process {
-            Some(process) if !has_bit_rot => {
+            Some(process) if self.must_match_model(member) => {
                 self.checks.inspect_memory(process, &self.workload.watchers)
             }
             _ => Ok(()),
@@ -262,6 +265,7 @@ impl World {
         if self.setup.strict_reconfig_check {
             self.schedule(0, Event::PollLinks);
         }
+        self.watch_majority();
         self.schedule_drill();
         self.schedule_backups();
         self.schedule(self.setup.options.safety_ns, Event::Heal);
@@ -283,12 +287,10 @@ impl World {
         }
         self.observe_event(&event);
         let source = event.member();
-        if matches!(event, Event::Heal) {
-            self.crash_members_with_damaged_values();
-        }
+
         let continues = self.handle(event)?;
-        self.after_step(source);
-        Ok(continues)
+        self.after_step(source)?;
+        Ok(continues && !self.is_over)
     }
 
     fn handle(&mut self, event: Event) -> Result<bool, Violation> {
@@ -310,6 +312,11 @@ impl World {
             Event::FaultBegins(fault) => self.begin_fault(fault)?,
             Event::FaultSteps(fault) => self.step_fault(fault),
             Event::FaultEnds(fault) => self.end_fault(fault),
+            Event::Rejoin(member, incarnation, event) => {
+                self.on_rejoin_event(member, incarnation, event)?
+            }
+            Event::RejoinQuery(query) => self.on_rejoin_query(*query)?,
+            Event::CheckMajority => self.check_majority()?,
             Event::PollLinks => self.poll_links(),
             Event::Reconfigure => self.reconfigure()?,
             Event::OperatorStep => self.run_operator()?,
@@ -401,6 +408,13 @@ impl World {
 
     fn count(&mut self, kind: &'static str) {
         self.checks.coverage.count(kind);
+    }
+
+    /// Ends the run at a known limit of the product, which is counted as `exemption`.
+    fn end_early(&mut self, exemption: &'static str) {
+        self.count(exemption);
+        self.recorder.cluster_event(16, exemption, exemption);
+        self.is_over = true;
     }
 
     fn leader(&self) -> Option<MemberId> {

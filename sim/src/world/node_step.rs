@@ -3,7 +3,7 @@
 
 use quorate_core::boundary::{Input, Output};
 use quorate_core::policy::Step;
-use quorate_core::repair::is_damage_report;
+
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
@@ -47,6 +47,9 @@ impl World {
             machine.process_mut().save_size_before_step();
         }
         let stepped = machine.step(now_ns, |it, node, input, now| {
+            if let (true, Input::Receive { from, .. }) = (self.setup.auto_rejoin, input) {
+                it.last_heard.insert(*from, now);
+            }
             it.on_input(member, node, input, now)
         });
         let Some(mut outputs) = stepped else {
@@ -62,14 +65,15 @@ impl World {
             self.trace_policy_decision(member, decision.step);
         }
         self.observe_damage(member)?;
-        self.fetch_values(member);
-        if let Some(Output::Stop(reason)) = outputs.iter().find(|it| matches!(it, Output::Stop(_)))
-            && is_damage_report(reason)
-            && self.machines.process(member).awaits_values()
-        {
-            self.count("stopped by damage");
-            self.exit_on_corruption(member, reason);
-            return Ok(());
+        self.fetch_values(member)?;
+        if let Some(cause) = self.machines.process(member).node.lost_state().cloned() {
+            if self.check_exit_for_value(member, &cause)? && !self.setup.auto_rejoin {
+                self.exit_on_corruption(member, &cause.with_remedy());
+                return Ok(());
+            }
+            if self.setup.auto_rejoin {
+                return self.condemn(member, cause);
+            }
         }
         self.observe_step(member, &outputs, &promotions)?;
         let at = (now_ns, self.mishandled_messages());
@@ -154,6 +158,11 @@ impl World {
             Step::Remove(id) => ("lost member removed by its leader", id),
             Step::HandOver(id) => ("slow disk left by its leader", id),
         };
+        match step {
+            Step::Remove(id) => drop(self.rejoins.dismissed.insert(id)),
+            Step::HandOver(_) => self.majority.on_transfer(),
+            Step::Promote(_) => {}
+        }
         self.count(count);
         self.recorder.member_event(count, leader, subject.0);
     }
@@ -178,6 +187,9 @@ impl World {
             }
             // The simulated network reaches every machine.
             Effect::Peers(_) => {}
+            Effect::Stop(_) if self.checks.is_removed(member) && self.may_return(member) => {
+                self.resume_removed(member)?
+            }
             Effect::Stop(_) if self.checks.is_removed(member) => {
                 self.count("removed member said farewell");
                 self.switch_off(member);
@@ -216,6 +228,7 @@ impl World {
         let checks = &mut self.checks;
         checks.raft.on_send(&mut checks.facts, from, message)?;
         checks.coverage.on_message(message);
+        self.majority.on_send(from, message);
         let before = self.network.counts();
         let sent = self.network.send(self.now_ns, from, to, message);
         self.recorder.trace_send(from, to, message, &sent);
@@ -254,7 +267,11 @@ impl World {
         let message = self.network.arrive(delivery);
         let counts = (before, self.network.counts());
         self.recorder.arrival(link, counts, is_up);
-        message.filter(|_| is_up)
+        if !is_up {
+            self.deliver_to_fork(link.1, message?);
+            return None;
+        }
+        message
     }
 
     /// Notifies the sender, with probability `UNREACHABLE_PPM`, that a message to `to` was not

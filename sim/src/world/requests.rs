@@ -102,7 +102,14 @@ impl World {
         let Some(client) = self.workload.clients.get_mut(number) else {
             return Ok(()); // The simulator's own requests and those of the simulated operator have no `Client` to update.
         };
-        client.current = None;
+        // A wrong response from an altered member would spread to the checks of histories and locks.
+        let server = client.current.take().map(|(member, _)| member);
+        let is_altered = server.is_some_and(|it| self.checks.corruption.is_altered(it));
+        let result = if is_altered {
+            &ClientResult::Failed
+        } else {
+            result
+        };
         self.checks
             .history_complete(self.now_ns, client.number, result);
         self.recorder.operation_end(client.operation_id(), result);

@@ -31,6 +31,8 @@ pub(crate) struct Setup {
     sizes_seed: u64,
     pub(super) options: Options,
     pub(super) policies: Policies,
+    /// Whether the members run with `--auto-rejoin`.
+    pub(super) auto_rejoin: bool,
     pub(super) cluster: ClusterId,
     /// The initial cluster configuration, which every initial member starts with.
     pub(super) initial_members: Vec<MemberRecord>,
@@ -55,8 +57,10 @@ impl Setup {
         };
         let strict_reconfig_check = Stream::new(seed, Purpose::Options, 3).chance(strict_ppm);
         let has_small_batches = options.actions().any(|it| it == Action::SmallBatches);
+        let auto_rejoin = options.actions().any(|it| it == Action::AutoRejoin);
         Self {
             seed,
+            auto_rejoin,
             sizes_seed: if has_small_batches { mix(seed) | 1 } else { 0 },
             options,
             policies: Policies::default(),
@@ -64,6 +68,13 @@ impl Setup {
             initial_members,
             lease_checkpoints,
             strict_reconfig_check,
+        }
+    }
+
+    pub(super) fn policies_of(&self, machine: &Machine) -> Policies {
+        match machine.has_other_flags {
+            true => Policies::default(),
+            false => self.policies,
         }
     }
 
@@ -138,7 +149,7 @@ impl Setup {
             seed: mix(self.seed ^ mix(machine.number ^ machine.incarnation << 8)),
             tick: self.options.tick,
             election_ticks: self.options.election_ticks,
-            pre_vote: self.options.pre_vote,
+            pre_vote: self.options.pre_vote != machine.has_other_flags,
             request_bytes_max: 1 << 20,
             quota_bytes: self.quota_bytes(),
             learners_max: LEARNERS_MAX,

@@ -114,7 +114,7 @@ impl World {
             true => SLOW_READ_WITH_FILES_PPM,
             false => SLOW_READ_PPM,
         };
-        if !machine.choices.chance(ppm) || self.checks.corruption.any_altered() {
+        if !machine.choices.chance(ppm) || self.checks.exempts_altered(member) {
             return Ok(());
         }
         let (view, polls) = (
@@ -176,7 +176,7 @@ impl World {
         member: MemberId,
         mut read: Box<SlowRead>,
     ) -> Result<(), Violation> {
-        if self.checks.corruption.any_altered() {
+        if self.checks.exempts_altered(member) {
             return Ok(());
         }
         let machine = &mut self.machines[&member];

@@ -240,7 +240,7 @@ impl World {
         };
         let (found, expected) = (job.revision().0, self.checks.ledger.revisions_at(index));
         let is_right =
-            expected.is_none_or(|it| it.0 == found) || self.checks.corruption.any_altered();
+            expected.is_none_or(|it| it.0 == found) || self.checks.exempts_altered(member);
         self.checks.expect("snapshot.content", is_right, || {
             format!("a backup at index {index} reports the wrong revision {found}")
         })?;

@@ -25,7 +25,7 @@ impl World {
         number: usize,
     ) -> Result<(), Violation> {
         let machine = &mut self.machines[&member];
-        if !machine.choices.chance(TEST_PPM) || self.checks.corruption.any_altered() {
+        if !machine.choices.chance(TEST_PPM) || self.checks.exempts_altered(member) {
             return Ok(());
         }
         let client = machine

@@ -98,8 +98,8 @@ impl World {
             }
             self.recorder.watch_response(member, number, &response);
             watcher.events += response.events.len() as u64;
-            if self.checks.corruption.any_altered() {
-                continue; // A member's data was deliberately corrupted and the events may reflect that, so skip the checks.
+            if self.checks.exempts_altered(member) {
+                continue; // The watcher later resumes from the last event that was checked.
             }
             let bytes_max = self.setup.options.load.watch_response_bytes_max;
             let (facts, ledger) = (&mut self.checks.facts, &self.checks.ledger);

@@ -79,6 +79,18 @@ const ROWS: &[Row] = &[
     ("raft.purge-order", "", "WAL purge", &[NODE_CHECKPOINTS, CONSENSUS, REPLICA]),
     ("raft.purged", "", "WAL purge", &[WAL, REPLICA]),
 
+    ("repair.new-id", "", "rejoin", &[REJOIN, NODE_REPLACEMENT]),
+    ("repair.one-cluster", "still runs", "rejoin", &[NODE, CONSENSUS]),
+    ("repair.one-cluster", "", "rejoin", &[REJOIN, NODE]),
+    ("repair.quorum", "replace", "rejoin", &[NODE_REPLACEMENT]),
+    ("repair.last-copy", "", "rejoin", &[REJOIN, NODE_REPLACEMENT]),
+    ("repair.source", "", "rejoin", &[NODE, MVCC]),
+    ("repair.eviction", "", "rejoin", &[NODE_REPLACEMENT]),
+    ("repair.one-at-a-time", "", "rejoin", &[NODE_REPLACEMENT]),
+    ("repair.stays-out", "", "rejoin", &[NODE_REPLACEMENT, REJOIN]),
+    ("repair.old-files", "", "rejoin", &[REJOIN]),
+    ("repair.quorum", "", "value repair", &[NODE, MVCC]),
+
     ("members.intersection", "", "membership change", &[CONSENSUS, NODE_PROPOSALS]),
     ("members.urls", "", "membership change", &[NODE_ANNOUNCER, MEMBER]),
     ("members.promotion", "", "learner promotion", &[NODE_MEMBERSHIP, CONSENSUS]),

@@ -25,6 +25,7 @@ pub(crate) const MVCC: Module = module("core/src/mvcc");
 pub(crate) const NODE: Module = module("core/src/node");
 pub(crate) const OFFLINE: Module = module("core/src/offline");
 pub(crate) const POLICY: Module = module("core/src/policy");
+pub(crate) const REJOIN: Module = module("core/src/rejoin");
 pub(crate) const REPLICA: Module = module("core/src/replica");
 pub(crate) const REQUEST: Module = module("core/src/request");
 pub(crate) const REQUEST_IDS: Module = module("core/src/request_ids.rs");
@@ -32,9 +33,9 @@ pub(crate) const WAL: Module = module("core/src/wal");
 pub(crate) const WATCH: Module = module("core/src/watch");
 
 #[rustfmt::skip]
-const ALL: [Module; 17] = [
+const ALL: [Module; 18] = [
     APPLY, AUTH, CHECKPOINT, CONSENSUS, CORRUPTION, LEASE, MEMBER, MVCC, NODE, OFFLINE, POLICY,
-    REPLICA, REQUEST, REQUEST_IDS, WAL, WATCH, BACKUP,
+    REJOIN, REPLICA, REQUEST, REQUEST_IDS, WAL, WATCH, BACKUP,
 ];
 
 // Every feature has a part in the node, and some have a distinct part in another module.
@@ -56,6 +57,7 @@ pub(crate) const NODE_PROPOSALS: Module = NODE.at("proposals.rs");
 pub(crate) const NODE_QUERIES: Module = NODE.at("queries.rs");
 pub(crate) const NODE_READS: Module = NODE.at("reads.rs");
 pub(crate) const NODE_RECOVER: Module = NODE.at("recover.rs");
+pub(crate) const NODE_REPLACEMENT: Module = NODE.at("replacement.rs");
 pub(crate) const NODE_SNAPSHOTS: Module = NODE.at("snapshots.rs");
 pub(crate) const NODE_UPKEEP: Module = NODE.at("upkeep.rs");
 pub(crate) const REPLICA_OFFLOAD: Module = REPLICA.at("offload");

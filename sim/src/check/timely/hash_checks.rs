@@ -33,6 +33,8 @@ pub(crate) struct HashCheckSchedule {
     uncompared: Option<(Revision, Time)>,
     /// The time of the last step before which the member was not the leader, or had no peers.
     leader_since: Time,
+    /// The number of further full comparisons that may belong to a repair instead of the schedule.
+    unscheduled: u8,
 }
 
 #[derive(Debug)]
@@ -60,6 +62,7 @@ impl HashCheckSchedule {
             compared: Revision(0),
             uncompared: None,
             leader_since: now,
+            unscheduled: 0,
         }
     }
 
@@ -78,6 +81,16 @@ impl HashCheckSchedule {
         if gathered.peers.iter().all(is_comparable) {
             self.compared = self.compared.max(revision);
         }
+    }
+
+    /// Records a rejoin request or an alarm. The member then compares hashes to find out whether it
+    /// has diverged and whether a quorum has its data, which looks like a scheduled check.
+    pub(crate) fn on_repair(&mut self) {
+        self.unscheduled = 3;
+    }
+
+    pub(crate) fn is_repairing(&self) -> bool {
+        self.unscheduled > 0
     }
 
     /// Records that the member had no peers until `now`. A check that came due had no effect.
@@ -105,15 +118,21 @@ impl HashCheckSchedule {
             };
             self.is_gathering = true;
             let previous = self.requested.take();
+            let is_scheduled = !self.is_repairing();
+            if !is_scheduled {
+                self.leader_since = step.now;
+            }
             let Some(revision) = *revision else {
                 // The second hash of a full check involves no peers.
-                if !peers.is_empty() {
+                if !peers.is_empty() && is_scheduled {
                     self.full.on_started(facts, step)?;
+                } else if !peers.is_empty() {
+                    self.unscheduled -= 1;
                 }
                 continue;
             };
             // A check that falls back to an older compaction is still the same check.
-            if previous.is_none_or(|(previous, _)| revision >= previous) {
+            if is_scheduled && previous.is_none_or(|(previous, _)| revision >= previous) {
                 self.compaction.on_started(facts, step)?;
             }
             self.uncompared.take_if(|(newest, _)| revision >= *newest);

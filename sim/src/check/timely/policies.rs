@@ -27,6 +27,9 @@ const DEAD_TIMEOUTS_MIN: u32 = 3;
 /// The start and the end of a duration are each rounded to a tick.
 const ROUNDING_TICKS: u32 = 2;
 
+/// The time after a joiner's last request for which the leader may take no action.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The policy timers of one process.
 #[derive(Debug)]
 pub(crate) struct PolicyTimers {
@@ -44,6 +47,7 @@ pub(crate) struct PolicyTimers {
     /// The last entry that may be a conf change. The leader takes no action until it is applied.
     change_index: u64,
     change: Pending,
+    suspended_until: Time,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -99,11 +103,16 @@ impl PolicyTimers {
             written: 0,
             change_index: 0,
             change: Pending::default(),
+            suspended_until: Time(0),
         }
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
         self.policies != Policies::default()
+    }
+
+    pub(crate) fn on_rejoin_request(&mut self, now: Time) {
+        self.suspended_until = now.after(REJOIN_TIMEOUT);
     }
 
     pub(crate) fn on_input(&mut self, input: &Input) {
@@ -329,7 +338,8 @@ impl PolicyTimers {
                 && 2 * peer.lag_max + rounding <= lag
         };
         let cooldown = election * TRANSFER_COOLDOWN_TIMEOUTS;
-        let is_due = lag >= threshold + rounding
+        let is_due = step.now >= self.suspended_until
+            && lag >= threshold + rounding
             && step.now.since(tenure.steady_since) >= cooldown + rounding
             && members.voters.contains(&step.member)
             && tenure.peers.iter().any(is_successor);
@@ -356,7 +366,8 @@ impl PolicyTimers {
         members: &Members,
         is_up: impl Fn(MemberId) -> Option<bool>,
     ) -> Result<(), Violation> {
-        let is_judged = self.is_enabled() && health.is_fast(step.now_ns);
+        let is_judged =
+            self.is_enabled() && health.is_fast(step.now_ns) && step.now >= self.suspended_until;
         let due = is_judged.then(|| self.due_change(members, is_up)).flatten();
         let cooldown = self.election * CHANGE_COOLDOWN_TIMEOUTS;
         let wait = due.map(|(_, wait)| wait + cooldown);

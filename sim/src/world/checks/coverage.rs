@@ -38,6 +38,15 @@ impl Coverage {
         *self.counts.entry(kind).or_default() += 1;
     }
 
+    /// Returns `is_exempt`, and counts the skipped check as `kind` if it is true. Every such name
+    /// starts with "exempt: ".
+    pub(crate) fn exempts(&mut self, is_exempt: bool, kind: &'static str) -> bool {
+        if is_exempt {
+            self.count(kind);
+        }
+        is_exempt
+    }
+
     pub(crate) fn get(&self, kind: &'static str) -> u64 {
         self.counts.get(kind).copied().unwrap_or(0)
     }

@@ -31,17 +31,20 @@ impl Checkers {
             self.unaudited.insert(*member);
         }
         if self.audit_stream.chance(AUDIT_DURABLE_PPM) {
-            self.audit_durable_wal(*member, &machine.disk)?;
+            self.audit_durable_wal(machine)?;
         }
         Ok(())
     }
 
     /// Checks that the member's WAL would keep all synced entries if power were lost now.
-    pub(crate) fn audit_durable_wal(
-        &mut self,
-        member: MemberId,
-        disk: &SimDisk,
-    ) -> Result<(), Violation> {
+    pub(crate) fn audit_durable_wal(&mut self, machine: &Machine) -> Result<(), Violation> {
+        let (member, disk) = (machine.id, &machine.disk);
+        if self.coverage.exempts(
+            machine.has_lost_files,
+            "exempt: one audit of a WAL whose files were tampered with",
+        ) {
+            return Ok(());
+        }
         let options = self.setup.wal_options();
         let shadow = self.raft.shadow(member);
         durability::check_power_loss(&mut self.facts, member, disk, &options, shadow)
@@ -93,7 +96,7 @@ impl Checkers {
         index: u64,
         bytes: Bytes,
     ) -> Result<(), Violation> {
-        if self.corruption.is_altered(member) {
+        if self.exempts_altered(member) {
             return Ok(());
         }
         self.count("image looked into");

@@ -120,6 +120,14 @@ impl Checkers {
         self.coverage.count(kind);
     }
 
+    /// Returns whether to skip a check of the member's data, because a fault has altered that data.
+    pub(crate) fn exempts_altered(&mut self, member: MemberId) -> bool {
+        self.coverage.exempts(
+            self.corruption.is_altered(member),
+            "exempt: one check of the data of an altered member",
+        )
+    }
+
     /// Returns the member that acts as leader in the highest term, if any.
     pub(crate) fn leader(&self, machines: &Machines) -> Option<MemberId> {
         let term = |member: &MemberId| self.raft.position(*member).term;
@@ -186,9 +194,7 @@ impl Checkers {
         let terms = machines.keys().map(|it| self.raft.position(*it).term);
         self.coverage
             .on_lock_acquired(client, terms.max().unwrap_or_default());
-        if self.corruption.any_altered() {
-            return Ok(());
-        }
+
         self.locks
             .on_acquired(&mut self.facts, &self.ledger, client, acquisition)
     }
@@ -254,7 +260,11 @@ impl Checkers {
         // store had no keys at the hashed revision. As in etcd, such a hash depends on whether the
         // member has compacted yet (see `core/src/mvcc/hash.rs`).
         let has_stable_hash = !self.ledger.model().is_empty_at(hash.hash_revision.0);
-        if self.corruption.is_altered(member) || !has_stable_hash {
+        if self.exempts_altered(member)
+            || self
+                .coverage
+                .exempts(!has_stable_hash, "exempt: one hash of a store without keys")
+        {
             return Ok(());
         }
         self.hashes.record(&mut self.facts, member, hash)

@@ -61,7 +61,7 @@ impl Checkers {
         let view = process.node.view();
         let (revision, compacted) = (view.revision().0, view.compact_revision().0);
         let mut check = |reading| {
-            if self.corruption.is_altered(member) {
+            if self.exempts_altered(member) {
                 return Ok(());
             }
             let read = linearizability::ObservedRead {

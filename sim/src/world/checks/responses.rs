@@ -108,7 +108,10 @@ impl Checkers {
         if *error == RequestError::Stopped && self.is_removed(member) {
             return Ok(()); // This error is legitimate: a removed member fails all pending requests and exits.
         }
-        if process.is_excused(error) {
+        if self.coverage.exempts(
+            process.is_excused(error),
+            "exempt: one request that needs a damaged value",
+        ) {
             return Ok(());
         }
         let kind = match &pending.call {
@@ -268,7 +271,7 @@ impl Checkers {
         if is_no_space && self.check_no_space_error(process, ticket.0, request)? {
             return Ok(());
         }
-        if !self.corruption.is_altered(process.member) {
+        if !self.exempts_altered(process.member) {
             let committed = pending.commit_at_arrival;
             linearizability::on_write(&mut self.facts, &self.ledger, ticket.0, committed, result)?;
         }

@@ -269,7 +269,7 @@ impl Checkers {
         contract::check_once(&mut self.facts, &self.ledger, new, first_recovered_index)?;
         self.leases.follow(&mut self.facts, now_ns, &self.ledger)?;
         let (before, applied) = (process.applied_before, process.node.applied().0);
-        if applied <= before || self.corruption.is_altered(member) {
+        if applied <= before || self.exempts_altered(member) {
             return Ok(());
         }
         let view = process.node.view();
@@ -324,7 +324,7 @@ impl Checkers {
             self.audit_content(process, recorder)?;
         }
         if self.audit_stream.chance(AUDIT_DURABLE_PPM) {
-            self.audit_durable_wal(process.member, &machine.disk)?;
+            self.audit_durable_wal(machine)?;
         }
         Ok(())
     }
@@ -341,7 +341,7 @@ impl Checkers {
         recorder: &mut Recorder,
     ) -> Result<(), Violation> {
         let member = process.member;
-        if self.corruption.is_altered(member) {
+        if self.exempts_altered(member) {
             return Ok(());
         }
         let applied = process.node.applied().0;
@@ -368,7 +368,10 @@ impl Checkers {
                 .check_status(facts, known, member, &node.status())?;
         }
         self.audit_auth(process)?;
-        if process.has_damaged_value() {
+        if self.coverage.exempts(
+            process.has_damaged_value(),
+            "exempt: one audit of a store with a damaged value",
+        ) {
             return Ok(());
         }
         let view = process.node.view();
@@ -442,7 +445,7 @@ impl Checkers {
         for member in machines.members() {
             let process = machines.process(member);
             self.audit_content(process, recorder)?;
-            self.audit_durable_wal(member, &machines[&member].disk)?;
+            self.audit_durable_wal(&machines[&member])?;
             let view = process.node.view();
             let hash = view.hash_kv(Revision(0));
             let final_state = FinalState {

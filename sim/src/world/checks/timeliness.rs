@@ -83,6 +83,17 @@ impl Timeliness {
         }
     }
 
+    /// Records that `leader` has handled a joiner's request, which suspends its policies.
+    pub(crate) fn on_rejoin_request(&mut self, leader: MemberId, now: Time) {
+        self.processes[&leader].hash_checks.on_repair();
+        self.processes[&leader].policies.on_rejoin_request(now);
+    }
+
+    /// Returns whether `member` has a reason to compare hashes outside of the schedule.
+    pub(crate) fn is_repairing(&self, member: MemberId) -> bool {
+        self.processes[&member].hash_checks.is_repairing()
+    }
+
     pub(super) fn on_exit(&mut self) {
         self.exits += 1;
     }
@@ -167,7 +178,21 @@ impl Checkers {
         }
         let incidents = mishandled + self.raft.history.changes() as u64 + self.timeliness.exits;
         let is_new = std::mem::replace(&mut self.timeliness.incidents, incidents) != incidents;
-        if is_new || !decisions.is_empty() || self.are_revocations_blocked() {
+        let is_corrupt = self.coverage.exempts(
+            self.are_revocations_blocked(),
+            "exempt: deadlines in one step, while CORRUPT is raised",
+        );
+        let is_stalled = self.coverage.exempts(
+            machine.process().awaits_values(),
+            "exempt: deadlines in one step, while a value is fetched",
+        );
+        if self.setup.auto_rejoin
+            && self.corruption.any_altered()
+            && !machine.process().node.status().alarms.is_empty()
+        {
+            self.timeliness.processes[&member].hash_checks.on_repair();
+        }
+        if is_new || !decisions.is_empty() || is_corrupt || is_stalled {
             self.timeliness.health.on_disturbance(now_ns);
         }
         self.update_health(machines, step)?;
@@ -183,9 +208,9 @@ impl Checkers {
         Ok(())
     }
 
-    /// Returns whether a CORRUPT alarm makes the revocation of an expired lease fail, or may do so.
-    fn are_revocations_blocked(&self) -> bool {
-        self.corruption.any_altered() || self.ledger.model().has_alarm(pb::AlarmType::Corrupt)
+    /// Returns whether a CORRUPT alarm makes the revocation of an expired lease fail.
+    pub(crate) fn are_revocations_blocked(&self) -> bool {
+        self.ledger.model().has_alarm(pb::AlarmType::Corrupt)
     }
 
     /// Ends or begins a healthy period, and checks that the step does not unsettle the leadership.

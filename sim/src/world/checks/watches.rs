@@ -24,7 +24,7 @@ impl Checkers {
         process: &Process,
         watchers: &[Watcher],
     ) -> Result<(), Violation> {
-        if self.corruption.any_altered() {
+        if self.exempts_altered(process.member) {
             return Ok(());
         }
         let (facts, timely) = (&mut self.facts, &mut self.timeliness);

@@ -64,10 +64,10 @@ impl World {
 
     pub(super) fn run_drill(&mut self) -> Result<(), Violation> {
         let mut stream = Stream::new(self.setup.seed, Purpose::Audit, MEMBER_STREAM);
-        let members = self
-            .machines
-            .members_where(|_, it| it.is_up() && !it.may_see_corruption());
-        if members.is_empty() || self.checks.corruption.any_altered() {
+        let members = self.machines.members_where(|id, it| {
+            !self.checks.corruption.is_altered(id) && it.is_up() && !it.may_see_corruption()
+        });
+        if members.is_empty() {
             return Ok(());
         }
         let member = *stream.pick(&members);

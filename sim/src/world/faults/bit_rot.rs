@@ -3,9 +3,10 @@
 //!
 //! Requests that need a damaged value may fail until it is repaired. Serving one fails the run.
 
-use quorate_core::repair::ValueCopy;
+use quorate_core::repair::{Cause, ValueCopy};
 use quorate_core::types::MemberId;
 
+use crate::check::{Violation, show};
 use crate::world::World;
 
 impl World {
@@ -29,12 +30,21 @@ impl World {
     }
 
     /// Sends the member's new value queries to the members that it can reach.
-    pub(crate) fn fetch_values(&mut self, member: MemberId) {
+    pub(crate) fn fetch_values(&mut self, member: MemberId) -> Result<(), Violation> {
         if self.machines.process(member).damage_search.repaired_values > 0 {
             self.count("damaged value repaired");
         }
         for query in self.machines.process_mut(member).node.take_value_queries() {
             self.count("borrowed value refused");
+            let is_real = self.machines.process(member).awaits_values();
+            self.checks.expect("repair.justified", is_real, || {
+                format!(
+                    "{} requested a copy of an intact value: {query:?}",
+                    show::member(member)
+                )
+            })?;
+            let is_dispensable = self.is_dispensable(member);
+            self.machines.process_mut(member).was_dispensable |= is_dispensable;
             let respond = |&peer: &MemberId| {
                 let is_linked = peer == member || self.network.is_linked(member, peer);
                 let machine = self.machines.get(&peer).filter(|_| is_linked);
@@ -47,16 +57,62 @@ impl World {
             let time = (self.now_ns, 2 * self.setup.options.network.delay_ns);
             self.machines[&member].finish_value_query(time, &query, copies);
         }
+        Ok(())
     }
 
-    /// Crashes each member that still has a damaged value when the faults end and disks are repaired.
-    /// A simulated value is a copy, so only a restart lets the member see its repaired file.
-    pub(crate) fn crash_members_with_damaged_values(&mut self) {
-        let damaged = self
+    /// Returns whether `member` reaches a quorum of other voters.
+    fn is_dispensable(&self, member: MemberId) -> bool {
+        let responds =
+            |id| id != member && self.node(id).is_some() && self.network.is_linked(member, id);
+        let applied = self.machines.process(member).node.applied().0;
+        self.checks.raft.history.at(applied).have_quorum(responds)
+    }
+
+    /// Returns whether `member` stops because of a damaged value, and checks that it may.
+    pub(crate) fn check_exit_for_value(
+        &mut self,
+        member: MemberId,
+        cause: &Cause,
+    ) -> Result<bool, Violation> {
+        let (machine, process) = (&self.machines[&member], self.machines.process(member));
+        if !process.awaits_values() || machine.has_lost_files || !matches!(cause, Cause::Damaged(_))
+        {
+            return Ok(false);
+        }
+        let is_allowed = process.was_dispensable || self.is_dispensable(member);
+        self.count("stopped by damage");
+        self.checks.expect("repair.quorum", is_allowed, || format!("{} exited because of a damaged value, but reaches no quorum of other voters: {cause}", show::member(member)))?;
+        Ok(true)
+    }
+
+    /// Restores the files of each member that waits for a value which no member can supply, as an
+    /// operator would from a backup. A simulated value is a copy, so the member must also restart.
+    pub(crate) fn restore_lost_values(&mut self) {
+        let waiting = self
             .machines
-            .members_where(|_, it| it.process.as_ref().is_some_and(|it| it.has_damaged_value()));
-        for member in damaged {
-            self.crash(member);
+            .members_where(|_, it| it.process.as_ref().is_some_and(|it| it.awaits_values()));
+        for member in waiting {
+            let Some(id) = self.machines.process(member).damage_search.last_wanted else {
+                continue;
+            };
+            let copy = |peer| {
+                self.node(peer)
+                    .filter(|_| self.network.is_linked(member, peer))
+                    .map(|it| it.view().copy_value(id))
+            };
+            let is_found = self
+                .machines
+                .keys()
+                .any(|it| matches!(copy(*it), Some(ValueCopy::Found(_))));
+            let may_exit = self
+                .applied_membership(member)
+                .have_quorum(|it| copy(it) == Some(ValueCopy::Gone));
+            if !is_found && !may_exit {
+                self.count("exempt: value repair, for a value that no member can supply");
+                self.crash(member);
+                self.machines[&member].repair_disk();
+                self.schedule_boot(0, member);
+            }
         }
     }
 }

@@ -6,6 +6,7 @@
 use quorate_core::types::MemberId;
 
 use super::state::FaultStage;
+use crate::check::Violation;
 use crate::plan::Target;
 use crate::world::World;
 use crate::world::event::Event;
@@ -21,7 +22,9 @@ impl Event {
     /// Returns the member whose code handles this event, if any.
     pub(in crate::world) fn member(&self) -> Option<MemberId> {
         match self {
-            Self::Process(member, ..) | Self::Boot(member, _) => Some(*member),
+            Self::Process(member, ..) | Self::Boot(member, _) | Self::Rejoin(member, ..) => {
+                Some(*member)
+            }
             Self::Snapshot(transfer) => Some(transfer.delivery.to),
             _ => None,
         }
@@ -30,13 +33,16 @@ impl Event {
 
 impl World {
     /// Reacts to the effects of a simulation step. `source` is the member that took the step.
-    pub(in crate::world) fn after_step(&mut self, source: Option<MemberId>) {
-        self.follow_membership();
+    pub(in crate::world) fn after_step(
+        &mut self,
+        source: Option<MemberId>,
+    ) -> Result<(), Violation> {
+        self.follow_membership()?;
         if let Some(member) = source {
             self.note_settled(member);
         }
         if self.faults.awaiting_events.is_empty() {
-            return;
+            return Ok(());
         }
         let coverage = &self.checks.coverage;
         let waiting = &mut self.faults.awaiting_events;
@@ -44,6 +50,7 @@ impl World {
         for (number, _) in due.collect::<Vec<_>>() {
             self.trigger_after_event(number, source);
         }
+        Ok(())
     }
 
     fn trigger_after_event(&mut self, number: usize, source: Option<MemberId>) {

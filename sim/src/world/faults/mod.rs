@@ -5,6 +5,7 @@
 
 pub(super) mod alteration;
 mod bit_rot;
+mod data_loss;
 mod events;
 mod links;
 pub(super) mod state;
@@ -46,7 +47,18 @@ impl World {
         };
         let fault = &mut self.faults.states[number];
         let (action, spec) = (fault.action.clone(), fault.action.spec());
-        if !self.machines.is_running(member) && spec.needs_process {
+        let hits_joiner = self.machines[&member].joiner.is_some()
+            && matches!(
+                action,
+                Action::Basic(
+                    Kind::Crash
+                        | Kind::PowerLoss
+                        | Kind::Fuse(_)
+                        | Kind::FailedSync
+                        | Kind::FullDisk(_)
+                )
+            );
+        if !self.machines.is_running(member) && spec.needs_process && !hits_joiner {
             return Ok(()); // The target is down, so skip the fault.
         }
         fault.target = Some(member);
@@ -56,7 +68,11 @@ impl World {
             let duration_ns = self.faults.activate(number);
             self.schedule_after(duration_ns, Event::FaultEnds(number));
         }
-        if self.inject(number, member, &action)? {
+        self.majority
+            .on_fault(self.machines[&member].number, &action);
+        let has_effect = self.inject(number, member, &action)?;
+        self.drop_unhealthy_voters();
+        if has_effect {
             self.count(spec.name);
         } else if matches!(action, Action::Basic(Kind::Alter(_))) {
             // `Kind::Alter` corrupts a live (undeleted) key in the member's checkpoint. The member
@@ -94,9 +110,31 @@ impl World {
             Action::Backups { .. } | Action::BackupScript { .. } | Action::SmallBatches => {}
             Action::Basic(ref kind) => return self.inject_basic(number, member, kind),
             Action::Resize { voters } => self.begin_resize(voters, member),
-            Action::Scrub { .. } => unreachable!("a setting is never injected"),
+            Action::OtherFlags if self.setup.auto_rejoin && !self.is_formed() => return Ok(false),
+            Action::OtherFlags => self.set_other_flags(member, true),
+            Action::WipeDisk
+            | Action::DeleteFile
+            | Action::TruncateFile
+            | Action::OldDisk
+            | Action::Unmount
+            | Action::PartialRestore
+            | Action::SecondProcess
+            | Action::OldVersion
+            | Action::Retire => return self.inject_data_loss(number, member, action),
+            Action::AutoRejoin | Action::Offload | Action::Scrub { .. } => {
+                unreachable!("a setting is never injected")
+            }
         }
         Ok(true)
+    }
+
+    fn set_other_flags(&mut self, member: MemberId, has_other_flags: bool) {
+        if std::mem::replace(&mut self.machines[&member].has_other_flags, has_other_flags)
+            != has_other_flags
+        {
+            self.crash(member);
+            self.schedule_boot(0, member);
+        }
     }
 
     fn inject_basic(
@@ -127,6 +165,8 @@ impl World {
             }
             Kind::LostDisk => return Ok(self.begin_replacement(member, true)),
             Kind::ReplaceMember => return Ok(self.begin_replacement(member, false)),
+            // Joiners find their peers by URL, and this fault moves no machine.
+            Kind::UpdateUrls if self.setup.auto_rejoin => return Ok(false),
             Kind::UpdateUrls => self.change_urls(member)?,
             Kind::Alter(alteration) => return self.corrupt_checkpoint(number, member, alteration),
             Kind::LoseQuorum => {
@@ -256,7 +296,8 @@ impl World {
     ) -> Result<bool, Violation> {
         let machine = &self.machines[&member];
         let checkpoint_bytes = machine.disk.read_file(DATABASE);
-        let checkpoint_bytes = checkpoint_bytes.filter(|_| !machine.disk.is_corrupted());
+        let checkpoint_bytes =
+            checkpoint_bytes.filter(|_| !machine.disk.is_corrupted() && !machine.has_lost_files);
         let Some(Ok(Loaded { contents, rows })) = checkpoint_bytes.map(checkpoint::load) else {
             return Ok(false);
         };
@@ -291,6 +332,7 @@ impl World {
             Kind::Flap(shape, direction, period_ns) => {
                 if step.is_multiple_of(2) {
                     self.partition(number, shape, direction);
+                    self.drop_unhealthy_voters();
                 } else {
                     self.heal_links(number);
                 }
@@ -329,7 +371,18 @@ impl World {
             .member_event("is rid of", member, number as u64);
         let now_ns = self.now_ns;
         let machine = &mut self.machines[&member];
-        match fault.plan.kind {
+        let kind = match &fault.action {
+            Action::Basic(kind) => kind,
+            Action::OldDisk | Action::PartialRestore | Action::Unmount => {
+                return self.restore_disk(number, member);
+            }
+            Action::OtherFlags => return self.set_other_flags(member, false),
+            Action::OldVersion if self.setup.auto_rejoin => {
+                return self.site_mut(member).lacks_protocol = false;
+            }
+            _ => return,
+        };
+        match kind {
             Kind::Crash | Kind::PowerLoss => {
                 self.schedule(now_ns, Event::Boot(member, incarnation))
             }

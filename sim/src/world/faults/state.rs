@@ -34,6 +34,7 @@ pub(crate) struct FaultState {
     pub(super) stage: FaultStage,
     /// The number of steps taken by a multi-step fault.
     pub(super) steps: u64,
+    pub(super) saved_disk: Option<super::data_loss::SavedDisk>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +64,7 @@ impl Faults {
                 false => FaultStage::Pending,
             },
             steps: 0,
+            saved_disk: None,
         };
         let event = |number: usize| Some((number, AfterEvent::of(&plan[number].from)?));
         let is_conditional = |number: &usize| {
@@ -102,6 +104,13 @@ impl Faults {
         self.conditional.retain(|waiting| *waiting != number);
         self.states[number].stage = FaultStage::Ended;
         true
+    }
+
+    /// Makes the faults on `old` follow its machine, which now runs as `new`.
+    pub(crate) fn retarget(&mut self, old: MemberId, new: MemberId) {
+        for fault in self.states.iter_mut().filter(|it| it.target == Some(old)) {
+            fault.target = Some(new);
+        }
     }
 
     /// Makes fault `number` active, and returns its maximum duration.

@@ -10,7 +10,8 @@
 //! 5. The idle cluster must serve a few requests promptly; see `quiet.rs`.
 //! 6. The remaining leases must expire on time.
 //!
-//! A run with injected data corruption ends differently; see `corruption.rs`.
+//! A run with injected data corruption ends differently; see `corruption.rs`. A run with
+//! `--auto-rejoin` replaces phase 1; see `repair.rs`.
 //!
 //! The healed members have *converged* when:
 //!
@@ -22,6 +23,7 @@
 
 mod corruption;
 mod quiet;
+mod repair;
 pub(super) mod state;
 mod stranded;
 
@@ -80,7 +82,12 @@ impl World {
         }
         // This applies to machines that are added later.
         self.setup.options.disk.stall_ppm = 0;
+        if self.setup.auto_rejoin {
+            self.begin_self_repair();
+            return Ok(());
+        }
         if self.checks.corruption.any_altered() {
+            self.count("exempt: convergence, with altered data and no --auto-rejoin");
             self.begin_corruption_detection();
             return Ok(());
         }
@@ -141,6 +148,7 @@ impl World {
         let (intact, members) = (self.machines.intact().len(), self.machines.members().len());
         convergence::check_stall_is_justified(&mut self.checks.facts, intact, members)?;
         self.count("liveness excused by damage");
+        self.count("exempt: progress of a quorum alone, while most disks are damaged");
         self.heal_all();
         Ok(())
     }
@@ -270,11 +278,14 @@ impl World {
         }
         if self.is_stranded() {
             self.count("cluster stranded by a removal");
+            self.count("exempt: convergence, after a leader exited before its removal was known");
             return Ok(false);
         }
         self.include_new_members();
+        self.restore_lost_values();
         match &self.healing.phase {
             Phase::FaultInjection => Ok(true),
+            Phase::Repairing { possible_ns } => self.poll_self_repair(*possible_ns).map(|()| true),
             Phase::Converging(round) => self.poll_convergence(&round.clone()).map(|()| true),
             Phase::DetectingCorruption(detection) => {
                 self.poll_corruption_detection(detection.steps, detection.compacted)
@@ -334,6 +345,12 @@ impl World {
         }
         for member in &round.healed {
             let process = self.machines[member].process.as_ref();
+            if process.is_some_and(|it| it.has_damaged_value()) {
+                return Some(format!(
+                    "{} has not repaired a value",
+                    show::member(*member)
+                ));
+            }
             if let Some(damage) = process.and_then(|it| it.node.damage().first()) {
                 let member = show::member(*member);
                 return Some(format!("{member} has not repaired a file: {damage}"));

@@ -52,6 +52,8 @@ pub(crate) enum Phase {
     /// The injected faults have ended, and the members that are healthy again must converge to the
     /// same state.
     Converging(Round),
+    /// The members must repair their data by themselves, which last seemed possible at this time.
+    Repairing { possible_ns: u64 },
     /// A member's data was silently corrupted, and the cluster must detect it.
     DetectingCorruption(Detection),
     /// All members write a checkpoint, so that the simulator can compare the files. If `is_final`

@@ -45,12 +45,13 @@ pub(super) struct Reconfiguration {
     /// The number of member IDs that the operator has generated.
     new_members: u64,
     /// The removed members whose machines are still on.
-    removed: Vec<MemberId>,
+    pub(super) removed: Vec<MemberId>,
     /// The number of committed membership changes that the machines reflect.
     followed: usize,
     is_step_scheduled: bool,
 }
 
+#[derive(Default)]
 struct Job {
     goals: Vec<Goal>,
     /// A replacement meets its goals in order. A resize requests all of them concurrently.
@@ -217,9 +218,43 @@ impl World {
         let remains = |member| member != old && voters.contains(&member);
         let mut last_two = history.since(0).skip(history.changes().saturating_sub(1));
         state.job.is_none()
+            && (!self.setup.auto_rejoin || self.is_formed())
             && voters.contains(&old)
             && state.replacements < (voters.len() - 1) / 2
             && last_two.all(|members| members.have_quorum(remains))
+    }
+
+    /// Starts removing the voter `old`. Returns `false` and does nothing if that would be unsafe.
+    pub(in crate::world) fn begin_removal(&mut self, old: MemberId) -> bool {
+        let is_safe = self.may_replace(old);
+        if is_safe {
+            self.add_goal(Goal::Remove(old));
+        }
+        is_safe
+    }
+
+    /// Adds a voter with the peer URLs of a machine that has dropped out of the cluster.
+    pub(in crate::world) fn add_again(&mut self, peer_urls: Vec<String>) {
+        let new = self.operator.reconfiguration.new_member(false);
+        self.add_goal(Goal::Add(MemberRecord { peer_urls, ..new }));
+    }
+
+    fn add_goal(&mut self, goal: Goal) {
+        self.operator
+            .reconfiguration
+            .job
+            .get_or_insert_default()
+            .goals
+            .push(goal);
+        self.schedule_reconfiguration();
+    }
+
+    /// Records that the machine of `old` now runs as `new`.
+    pub(in crate::world) fn on_id_changed(&mut self, old: MemberId, new: MemberId) {
+        let removed = &mut self.operator.reconfiguration.removed;
+        removed.retain(|it| *it != old);
+        removed.extend(self.checks.is_removed(new).then_some(new));
+        self.schedule_reconfiguration();
     }
 
     /// Queues a resize to `voters` voters. If the cluster shrinks, `first` is removed first.
@@ -241,13 +276,15 @@ impl World {
     pub(in crate::world) fn reconfigure(&mut self) -> Result<(), Violation> {
         self.operator.reconfiguration.is_step_scheduled = false;
         let members = self.checks.raft.history.last().clone();
-        self.retire_removed_members();
+        self.retire_removed_members()?;
         self.update_job(&members);
         let mut goals = Vec::new();
         if let Some(job) = &self.operator.reconfiguration.job {
             let count = if job.is_replacement { 1 } else { usize::MAX };
             goals.extend(job.goals.iter().take(count).cloned());
-            if !job.is_replacement && self.healing.is_injecting_faults() {
+            // A rejoin frees a peer URL for a moment, which would make an invalid change valid.
+            if !job.is_replacement && self.healing.is_injecting_faults() && !self.setup.auto_rejoin
+            {
                 self.maybe_request_invalid_change(&members)?;
             }
         }
@@ -280,8 +317,11 @@ impl World {
         }
         if let Some(job) = &mut state.job {
             let was_added = |id: &MemberId| self.machines.contains_key(id);
+            let urls = self.checks.raft.addresses.at(u64::MAX);
             job.goals.retain(|goal| match goal {
-                Goal::Add(new) => !was_added(&new.id),
+                Goal::Add(new) => {
+                    !was_added(&new.id) && !urls.values().any(|it| *it == new.peer_urls)
+                }
                 Goal::Promote(id) => !was_added(id) || members.learners.contains(id),
                 Goal::Remove(id) | Goal::AwaitRemoval(id) => {
                     contains(members, *id) && members.voters.iter().any(|voter| voter != id)
@@ -347,6 +387,9 @@ impl World {
         if Some(member) == leader && change == MembersChange::Remove(member) {
             self.count("leader asked to remove itself");
         }
+        if let MembersChange::Remove(id) = change {
+            self.rejoins.dismissed.insert(id);
+        }
         self.count("change of members asked for");
         self.probe(member, Call::ChangeMembers(change))
     }
@@ -362,17 +405,17 @@ impl World {
             }
     }
 
-    fn applied_membership(&self, member: MemberId) -> &Members {
+    pub(in crate::world) fn applied_membership(&self, member: MemberId) -> &Members {
         let raft = &self.checks.raft;
         raft.history.at(raft.position(member).applied)
     }
 
     /// Creates machines for the members that the last event added, and notes those that it removed.
-    pub(in crate::world) fn follow_membership(&mut self) {
+    pub(in crate::world) fn follow_membership(&mut self) -> Result<(), Violation> {
         let history = &self.checks.raft.history;
         let state = &mut self.operator.reconfiguration;
         if state.followed == history.changes() {
-            return;
+            return Ok(());
         }
         let followed = std::mem::replace(&mut state.followed, history.changes());
         let before = history.since(0).nth(followed);
@@ -382,6 +425,9 @@ impl World {
             let removed = &mut self.operator.reconfiguration.removed;
             if !contains(&members, member) && !removed.contains(&member) {
                 removed.push(member);
+                if self.setup.auto_rejoin {
+                    self.check_removal(member)?;
+                }
                 if self.checks.raft.position(member).leads {
                     self.count("leader committed its own removal");
                 }
@@ -390,15 +436,19 @@ impl World {
         for &member in members.voters.union(&members.learners) {
             if !self.machines.contains_key(&member) {
                 self.add_machine(member);
+                if self.setup.auto_rejoin {
+                    self.place_member(member)?;
+                }
             }
         }
         self.count_membership(voters_before, &members);
         self.extend_convergence_deadline();
         self.schedule_reconfiguration();
+        Ok(())
     }
 
     fn add_machine(&mut self, member: MemberId) {
-        let number = self.machines.len() as u64 + 1;
+        let number = self.machines.next_number();
         let mut machine =
             Machine::with_options(member, self.setup.seed, number, &self.setup.options);
         machine.joins = true;
@@ -424,12 +474,16 @@ impl World {
 
     /// Shuts down some of the removed members, once the leader has applied their removal. Until
     /// then, the cluster may still need their votes.
-    fn retire_removed_members(&mut self) {
+    fn retire_removed_members(&mut self) -> Result<(), Violation> {
         let Some(leader) = self.leader().filter(|it| !self.checks.is_removed(*it)) else {
-            return;
+            return Ok(());
         };
         for member in self.operator.reconfiguration.removed.clone() {
             if contains(self.applied_membership(leader), member) {
+                continue;
+            }
+            if self.may_return(member) {
+                self.resume_removed(member)?;
                 continue;
             }
             if self.machines.is_running(member) && contains(self.applied_membership(member), member)
@@ -441,6 +495,7 @@ impl World {
                 self.switch_off(member);
             }
         }
+        Ok(())
     }
 
     /// Stops a removed member. While faults are injected, a supervisor sometimes restarts it from

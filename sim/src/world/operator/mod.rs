@@ -48,6 +48,10 @@ impl Operator {
         self.reconfiguration.is_idle()
     }
 
+    pub(super) fn note_removed(&mut self, member: MemberId) {
+        self.reconfiguration.removed.push(member);
+    }
+
     /// Returns a request that frees space: a compaction, or a deletion of all keys that start with
     /// `key-`. The keys of the lock, election and linearizability workloads have other prefixes,
     /// and are kept.

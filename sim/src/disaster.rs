@@ -1,20 +1,41 @@
-//! Simulations of the features that deal with lost data: automatic backups with point-in-time
-//! restore, `quorateutl recover` with the other offline tools, and the members' repair from their
-//! peers.
-//!
-//! All run the production code on simulated machines, and are pure functions of a seed.
+//! The released interface to the backup, recover and repair suites. New code uses [`Suite`].
 
-mod component;
-mod journal;
-mod repair;
-mod workload;
+use std::collections::BTreeMap;
 
 use crate::check::source_hints::source_paths;
 use crate::options::Suite;
+use crate::record::record;
 use crate::run::run_at_most;
 use crate::trace::TraceHash;
 
-pub use journal::{Finding, Report};
+/// The number of events that a report shows, which fits on a screen.
+const RECENT_EVENTS_MAX: usize = 30;
+
+/// The result of running one seed.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Report {
+    /// The hash of all events.
+    pub hash: TraceHash,
+    /// How often each fault was injected and each check was made.
+    pub counts: BTreeMap<&'static str, u64>,
+    /// The last events of a failed run, oldest first.
+    pub recent_events: Vec<String>,
+    /// The violation, or `None` if the run passed.
+    pub finding: Option<Finding>,
+}
+
+/// A violated property.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The usual name of the anomaly, such as "Split brain".
+    pub anomaly: &'static str,
+    /// The component that the evidence implicates, or "unknown".
+    pub component: &'static str,
+    /// The observed and the expected behavior.
+    pub evidence: String,
+}
 
 /// One of the simulations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,13 +64,19 @@ impl Simulation {
         match self {
             Self::Backup => run_suite(Suite::Backup, seed, is_verbose),
             Self::Recover => run_suite(Suite::Recover, seed, is_verbose),
-            Self::Repair => repair::run(seed, is_verbose),
+            Self::Repair => run_suite(Suite::Repair, seed, is_verbose),
         }
     }
 }
 
 fn run_suite(suite: Suite, seed: u64, is_verbose: bool) -> Report {
     let report = run_at_most(suite.case(seed), is_verbose, u64::MAX);
+    let mut recent_events = Vec::new();
+    if report.failure.is_some() {
+        let (_, record) = record(|| run_at_most(suite.case(seed), false, u64::MAX));
+        let recent = record.events.len().saturating_sub(RECENT_EVENTS_MAX)..record.events.len();
+        recent_events.extend(recent.map(|index| record.describe(index)));
+    }
     let finding = report.failure.map(|failure| Finding {
         anomaly: failure.property().map_or("Panic", |it| it.anomaly()),
         component: source_paths(&failure.checker).first().unwrap_or(&"unknown"),
@@ -58,7 +85,7 @@ fn run_suite(suite: Suite, seed: u64, is_verbose: bool) -> Report {
     Report {
         hash: report.hash.unwrap_or(TraceHash(0)),
         counts: report.counts,
-        recent_events: Vec::new(),
+        recent_events,
         finding,
     }
 }
