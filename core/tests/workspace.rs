@@ -14,6 +14,7 @@ fn root() -> PathBuf {
 /// the layers below `b`.
 ///
 /// - `server -> proxy -> net -> core -> proto`
+/// - `net -> client -> proto`
 /// - `sim -> backup -> core`
 /// - `ctl -> net` and `bench -> net`
 ///
@@ -31,16 +32,19 @@ fn dependencies_point_down() {
     let allowed = BTreeMap::from([
         ("proto", ""),
         ("core", "proto"),
-        ("net", "core proto"),
+        ("client", "proto"),
+        ("client-tests", ""),
+        ("net", "client core proto"),
         ("testkit", "net core proto"),
         ("etcd-cli", ""),
         ("daemon", ""),
         ("backup", "net core proto"),
         ("proxy", "daemon etcd-cli net proto"),
         ("server", "proxy backup daemon etcd-cli net core proto"),
-        ("ctl", "etcd-cli net proto"),
+        ("ctl", "etcd-cli net client proto"),
         ("utl", "server backup etcd-cli net core proto"),
         ("release", ""),
+        ("scheduler", "client"),
         ("sim-search", ""),
         ("sim", "sim-search backup core proto"),
         ("mutants", ""),

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io::{Write as _, stderr};
 use std::process::ExitCode;
 
+use quorate_client::Error;
 use quorate_net::client::ClientError;
 use tonic::Code;
 
@@ -105,6 +106,15 @@ impl Failure {
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         Self::general(describe_error(&error))
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::SessionLost(_) | Error::WatchError(_) => Self::general(error),
+            _ => ClientError::from(error).into(),
+        }
     }
 }
 

@@ -1,25 +1,13 @@
 //! Builds range requests: key ranges, pagination and batched reads.
 
 use bytes::Bytes;
+pub(crate) use quorate_client::prefix_end;
 use quorate_net::client::{Client, ClientError};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::{request_op::Request, response_op::Response};
 
 /// The `range_end` that makes a range unbounded above.
 pub(crate) const NO_END: &[u8] = b"\0";
-
-/// Returns the exclusive end of the range of keys that start with `prefix`.
-pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let last = prefix.iter().rposition(|&byte| byte != 0xff);
-    match last {
-        Some(last) => {
-            let mut end = prefix[..=last].to_vec();
-            end[last] += 1;
-            end
-        }
-        None => NO_END.to_vec(),
-    }
-}
 
 /// Returns the first key of the range for `prefix`. An empty prefix yields `\0`, because etcd
 /// rejects an empty key.

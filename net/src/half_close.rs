@@ -17,8 +17,7 @@ use std::task::{Context, Poll};
 use futures_util::task::AtomicWaker;
 use http::{Method, Request};
 use hyper::body::Body;
-
-use crate::intercept::{Intercepted, Interceptor};
+use quorate_client::socket::{Intercepted, Interceptor};
 
 /// The path of the CPU profiling endpoint. Unlike other `GET` requests, a profiling request is
 /// canceled when the client closes its write side (EOF). The client chooses the profile's duration,

@@ -1,9 +1,10 @@
-//! Quorate's networking: gRPC stubs, a client library, the peer transport and TLS.
+//! Quorate's networking: gRPC stubs, the peer transport and TLS. This crate is internal to
+//! Quorate. Applications use `quorate-client`.
 //!
 //! Both the client and the peer protocol are wire-compatible with etcd. This crate only encodes,
 //! decodes and transfers messages; it contains no storage or consensus logic.
 //!
-//! - [`client`] is a client for the etcd v3 API, with failover and retries.
+//! - [`client`] adapts `quorate-client` to protobuf messages and etcdctl's TLS rules.
 //! - [`grpc`] holds the generated client and server stubs.
 //! - [`peer`] carries Raft messages and snapshots between members (etcd's rafthttp protocol).
 //! - `tls` applies etcd's certificate rules on top of rustls.
@@ -44,7 +45,6 @@ pub mod half_close;
 pub mod http2;
 #[cfg(not(madsim))]
 pub mod http_get;
-mod intercept;
 pub mod peer;
 pub mod rt;
 #[cfg(not(madsim))]

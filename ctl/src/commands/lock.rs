@@ -3,15 +3,13 @@
 
 use std::ffi::OsString;
 
-use bytes::Bytes;
 use clap::Args;
 
-use super::lease_session::{Ownership, ShutdownSignal};
+use super::lease_session::{ShutdownSignal, acquire, print_ownership};
 use super::process_tree;
 use super::watch::describe_exit;
 use crate::failure::{Failure, print_stderr};
 use crate::globals::{CallTimeout, Context, parse_int_flag};
-use crate::output::Output;
 
 /// Arguments of `lock`.
 #[derive(Debug, Args)]
@@ -34,28 +32,27 @@ impl Lock {
         };
         let mut shutdown = ShutdownSignal::new()?;
         let session = context.open(CallTimeout::Unlimited).await?;
-        let acquire =
-            Ownership::acquire(&session.client, name, Bytes::new(), self.ttl, &mut shutdown);
-        let mut lock = acquire.await?.ok_or_else(session_expired)?;
+        let acquire = acquire(session.client.inner(), name, b"", self.ttl, &mut shutdown);
+        let lock = acquire.await?.ok_or_else(session_expired)?;
         let report_loss = |reason| print_stderr(format_args!("lost the lock {name:?}: {reason}"));
         let Some((program, arguments)) = exec.split_first() else {
-            session.printer.print(Output::Range(&lock.acquired))?;
+            print_ownership(&session.printer, &lock)?;
             tokio::select! {
-                () = shutdown.recv() => return lock.release().await,
-                reason = lock.hold() => report_loss(reason),
+                () = shutdown.recv() => return Ok(lock.release().await?),
+                reason = lock.lost() => report_loss(reason),
             }
             return Err(session_expired());
         };
-        let revision = lock.acquired.header.map_or(0, |header| header.revision);
+        let revision = lock.acquired().header().map_or(0, |it| it.revision());
         let child = tokio::process::Command::new(program)
             .args(arguments)
-            .env("ETCD_LOCK_KEY", &*String::from_utf8_lossy(lock.key.bytes()))
+            .env("ETCD_LOCK_KEY", &*String::from_utf8_lossy(lock.key()))
             .env("ETCD_LOCK_REV", revision.to_string())
             .spawn();
         let exit_status = match child {
             Ok(mut child) => tokio::select! {
                 exit_status = child.wait() => exit_status,
-                reason = lock.hold() => {
+                reason = lock.lost() => {
                     report_loss(reason);
                     process_tree::terminate(child).await;
                     return Err(session_expired());
@@ -65,7 +62,7 @@ impl Lock {
         };
         let released = lock.release().await;
         let Some(message) = describe_exit(program, &exit_status) else {
-            return released;
+            return Ok(released?);
         };
         let code = exit_status.map_or(1, |status| status.code().unwrap_or(255));
         Err(Failure::from_child_exit(code, &message))

@@ -21,7 +21,6 @@ mod move_leader;
 mod options;
 mod process_tree;
 mod put;
-mod queue;
 mod role;
 mod snapshot;
 mod top;

@@ -1,37 +1,70 @@
-//! A gRPC channel whose response streams fail when the client abandons their member. A stream from
-//! a frozen member would otherwise look like an idle one.
+//! Lets callers make their own RPCs, on the member that the client chooses.
 
-use std::pin::Pin;
+use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
-use hyper::body::Frame;
-use tokio::sync::futures::OwnedNotified;
+use quorate_client::raw;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::{Channel, Error};
 
-use super::Endpoint;
-use super::error::abandoned_status;
-use super::pool::Pool;
+use super::endpoint::Connection;
+use super::{Client, ClientError, Config, Endpoint};
+
+impl Client {
+    /// Makes an idempotent RPC on behalf of another client, and tries each endpoint at most once.
+    /// The caller supplies the credentials and the timeout.
+    pub async fn forward_idempotent<T, F>(
+        &self,
+        mut send: impl FnMut(MemberChannel) -> F,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let send = |channel| send(self.adapt(channel));
+        Ok(self.raw.forward_idempotent(send).await?)
+    }
+
+    /// Makes an RPC that cannot be repeated, on a healthy member if there is one. The caller
+    /// supplies the credentials and the timeout.
+    pub async fn forward_once<T, F>(
+        &self,
+        send: impl FnOnce(MemberChannel) -> F,
+    ) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let send = |channel| send(self.adapt(channel));
+        Ok(self.raw.forward_once(send).await?)
+    }
+
+    pub(super) fn adapt(&self, raw: raw::MemberChannel) -> MemberChannel {
+        let connection = (raw.connection() as &dyn Any).downcast_ref::<Connection>();
+        let connection = connection.expect("the adapter supplies every transport");
+        MemberChannel {
+            channel: connection.channel.clone(),
+            raw,
+            config: Arc::clone(&self.config),
+        }
+    }
+}
 
 /// A gRPC channel to one member. Its response streams fail with `Unavailable` if that member stops
 /// serving while another endpoint is healthy.
 #[derive(Clone, Debug)]
 pub struct MemberChannel {
     pub(super) channel: Channel,
-    pub(super) pool: Arc<Pool>,
-    pub(super) index: usize,
+    pub(super) raw: raw::MemberChannel,
+    config: Arc<Config>,
 }
 
 impl MemberChannel {
     /// Returns the member's endpoint.
     pub fn endpoint(&self) -> &Endpoint {
-        &self.pool.config.endpoints[self.index]
+        &self.config.endpoints[self.raw.index()]
     }
 
     /// Sends requests over `channel`, which must be another connection to the same member.
@@ -51,51 +84,7 @@ impl tower::Service<Request<Body>> for MemberChannel {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let response = self.channel.call(request);
-        let (pool, index) = (Arc::clone(&self.pool), self.index);
-        Box::pin(async move {
-            Ok(response.await?.map(|body| {
-                Body::new(MonitoredBody {
-                    body,
-                    abandoned: Box::pin(pool.slots[index].abandoned()),
-                    pool,
-                    index,
-                })
-            }))
-        })
-    }
-}
-
-struct MonitoredBody {
-    body: Body,
-    abandoned: Pin<Box<OwnedNotified>>,
-    pool: Arc<Pool>,
-    index: usize,
-}
-
-impl hyper::body::Body for MonitoredBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
-            ready!(self.abandoned.as_mut().poll(context));
-            let endpoint = &self.pool.config.endpoints[self.index];
-            return Poll::Ready(Some(Err(abandoned_status(endpoint))));
-        };
-        if let Some(Ok(frame)) = &frame
-            && let Some(data) = frame.data_ref()
-        {
-            let received_bytes = &self.pool.slots[self.index].received_bytes;
-            received_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        let (response, raw) = (self.channel.call(request), self.raw.clone());
+        Box::pin(async move { Ok(response.await?.map(|body| raw.monitor(body))) })
     }
 }

@@ -8,14 +8,17 @@ use std::io;
 use std::str::FromStr;
 use std::time::Duration;
 
-#[cfg(not(madsim))]
-use http::Response;
-use http::uri::InvalidUri;
+use futures_util::future::BoxFuture;
+use http::{Request, Response};
 use hyper_util::rt::TokioIo;
+use quorate_client::socket::{self, Target, TlsPolicy, TlsRejection, root_cause};
+use quorate_client::transport;
+use tonic::Status;
+use tonic::body::Body;
 use tonic::transport::Channel;
+use tower::ServiceExt as _;
 
-use super::security::{Security, TlsPolicy, TlsRejection};
-use super::target::{self, Target};
+use super::{Config, Security};
 use crate::rt::{BoxedStream, Executor, Stream, dial};
 
 /// Lower bound on the keepalive ping interval, as in Go's gRPC client. etcd treats frequent pings
@@ -74,7 +77,7 @@ impl FromStr for Endpoint {
 
     fn from_str(text: &str) -> Result<Self, EndpointError> {
         let (target, tls_policy) =
-            target::parse(text).map_err(|expected| EndpointError::Malformed {
+            socket::parse(text).map_err(|expected| EndpointError::Malformed {
                 text: text.to_string(),
                 expected,
             })?;
@@ -93,16 +96,45 @@ pub(super) struct Connection {
     rejection: TlsRejection,
 }
 
+impl transport::Connection for Connection {
+    fn call(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Status>> {
+        let response = self.channel.clone().oneshot(request);
+        Box::pin(async {
+            response
+                .await
+                .map_err(|error| Status::from_error(error.into()))
+        })
+    }
+
+    /// Detects a TLS alert from the server, and a channel that failed to reconnect.
+    fn unsent_reason(&self, status: &Status) -> Option<String> {
+        let mut causes =
+            std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+        let reconnect = causes.find(|cause| cause.is::<tonic::ConnectError>());
+        self.rejection
+            .reason()
+            .or_else(|| Some(root_cause(reconnect?)))
+    }
+}
+
 impl Endpoint {
+    pub(super) fn transport(&self, config: &Config) -> transport::Endpoint {
+        let (endpoint, security) = (self.clone(), config.security.clone());
+        let (timeout, keep_alive) = (config.dial_timeout, config.keep_alive);
+        transport::Endpoint::new(&self.text, move || {
+            let (endpoint, security) = (endpoint.clone(), security.clone());
+            async move { endpoint.connect(timeout, keep_alive, &security).await }
+        })
+    }
+
     /// Connects to the endpoint. `keep_alive` is the interval and timeout of HTTP/2 pings.
-    pub(super) async fn connect(
+    async fn connect(
         &self,
         timeout: Duration,
         keep_alive: Option<(Duration, Duration)>,
         security: &Security,
-    ) -> Result<Connection, EndpointError> {
+    ) -> io::Result<Connection> {
         let authority = self.target.authority();
-        let unreachable = |reason| self.unreachable(reason);
         // `scheme` is used only for the `:scheme` header of requests, through the call to `origin`
         // below. The channel's own URI always uses `http`, because with `https` tonic would perform
         // its own TLS handshake.
@@ -111,11 +143,10 @@ impl Endpoint {
         } else {
             "http"
         };
-        let malformed = |error: &dyn fmt::Display| unreachable(error.to_string());
-        let origin = format!("{scheme}://{authority}").parse();
+        let origin = format!("{scheme}://{authority}").parse::<http::Uri>();
         let endpoint = Channel::from_shared(format!("http://{authority}"))
-            .map_err(|error| malformed(&error))?
-            .origin(origin.map_err(|error: InvalidUri| malformed(&error))?)
+            .map_err(io::Error::other)?
+            .origin(origin.map_err(io::Error::other)?)
             // Only the streams' own windows apply, so unread streams cannot stall other calls.
             .initial_connection_window_size(i32::MAX as u32)
             .executor(Executor::new());
@@ -147,7 +178,7 @@ impl Endpoint {
                 let opened = async {
                     let secure =
                         |stream| security.secure(tls_policy, target.host(), stream, rejection_slot);
-                    let stream = target.open_secured(tls_policy, secure).await?;
+                    let stream = open_secured(&target, tls_policy, secure).await?;
                     io::Result::Ok(TokioIo::new(stream))
                 };
                 let opened = tokio::time::timeout(timeout, opened).await;
@@ -155,7 +186,7 @@ impl Endpoint {
             }
         });
         let connected = endpoint.connect_with_connector(connector).await;
-        let channel = connected.map_err(|error| unreachable(root_cause(&error)))?;
+        let channel = connected.map_err(|error| io::Error::other(root_cause(&error)))?;
         Ok(Connection { channel, rejection })
     }
 
@@ -169,108 +200,50 @@ impl Endpoint {
         let read = async {
             let host = self.target.host();
             let secure = |stream| security.secure_http1(self.tls_policy, host, stream);
-            let connection = self.target.open_secured(self.tls_policy, secure).await?;
+            let connection = open_secured(&self.target, self.tls_policy, secure).await?;
             crate::http_get::fetch(connection, self.target.authority(), path).await
         };
         let read = read.await.map_err(|error| root_cause(&*error));
         read.map(Response::into_body)
-            .map_err(|reason| self.unreachable(reason))
-    }
-
-    /// Returns an error if the call that failed with `status` never reached the server: either the
-    /// server rejected `connection` with a TLS alert, or the channel failed to reconnect.
-    pub(super) fn connect_error(
-        &self,
-        connection: &Connection,
-        status: &tonic::Status,
-    ) -> Option<EndpointError> {
-        let mut causes =
-            std::iter::successors(std::error::Error::source(status), |cause| cause.source());
-        let reconnect = causes.find(|cause| cause.is::<tonic::ConnectError>());
-        let reason = connection
-            .rejection
-            .reason()
-            .or_else(|| Some(root_cause(reconnect?)))?;
-        Some(self.unreachable(reason))
-    }
-
-    fn unreachable(&self, reason: String) -> EndpointError {
-        EndpointError::Unreachable {
-            endpoint: self.text.clone(),
-            reason,
-        }
+            .map_err(|reason| EndpointError::Unreachable {
+                endpoint: self.text.clone(),
+                reason,
+            })
     }
 }
 
-impl Target {
-    /// Opens a connection and passes it to `secure`, which performs the TLS handshake if one is
-    /// needed. With `TlsPolicy::IfSupported`, reconnects in plaintext if the server does not
-    /// support TLS.
-    async fn open_secured<F: Future<Output = io::Result<BoxedStream>>>(
-        &self,
-        tls_policy: TlsPolicy,
-        secure: impl FnOnce(Stream) -> F,
-    ) -> io::Result<BoxedStream> {
-        match secure(self.open().await?).await {
-            Err(error)
-                if tls_policy == TlsPolicy::IfSupported
-                    && error.kind() == io::ErrorKind::Unsupported =>
-            {
-                Ok(Box::new(self.open().await?))
-            }
-            secured => secured,
+/// Opens a connection and passes it to `secure`, which performs the TLS handshake if one is
+/// needed. With `TlsPolicy::IfSupported`, reconnects in plaintext if the server does not
+/// support TLS.
+async fn open_secured<F: Future<Output = io::Result<BoxedStream>>>(
+    target: &Target,
+    tls_policy: TlsPolicy,
+    secure: impl FnOnce(Stream) -> F,
+) -> io::Result<BoxedStream> {
+    match secure(open(target).await?).await {
+        Err(error)
+            if tls_policy == TlsPolicy::IfSupported
+                && error.kind() == io::ErrorKind::Unsupported =>
+        {
+            Ok(Box::new(open(target).await?))
         }
-    }
-
-    /// Opens the socket. All client connections are created here.
-    async fn open(&self) -> io::Result<Stream> {
-        match self {
-            Self::Tcp(address) => {
-                let stream = dial(address).await?;
-                stream.set_nodelay(true)?;
-                Ok(stream.into())
-            }
-            #[cfg(not(madsim))]
-            Self::Unix(path) => {
-                let path = match path.strip_prefix('@') {
-                    Some(name) => format!("\0{name}"),
-                    None => path.clone(),
-                };
-                Ok(Stream::Unix(tokio::net::UnixStream::connect(path).await?))
-            }
-            #[cfg(madsim)]
-            Self::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
-        }
-    }
-
-    /// Returns the `:authority` or `Host` value for requests.
-    fn authority(&self) -> &str {
-        match self {
-            Self::Tcp(address) => address,
-            Self::Unix(_) => "localhost",
-        }
-    }
-
-    /// Returns the host name that the server's certificate must match.
-    fn host(&self) -> &str {
-        let authority = match self {
-            Self::Tcp(address) => address,
-            // As in etcd, a socket's file name serves as its host name.
-            Self::Unix(path) => path.rsplit('/').next().unwrap_or_default(),
-        };
-        authority
-            .rsplit_once(':')
-            .map_or(authority, |(host, _)| host)
+        secured => secured,
     }
 }
 
-/// Returns the message of the innermost error, because tonic wraps OS errors in several layers.
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
+/// Opens the socket.
+async fn open(target: &Target) -> io::Result<Stream> {
+    match target {
+        Target::Tcp(address) => {
+            let stream = dial(address).await?;
+            stream.set_nodelay(true)?;
+            Ok(stream.into())
+        }
+        #[cfg(not(madsim))]
+        Target::Unix(path) => Ok(Stream::Unix(socket::dial_unix(path).await?)),
+        #[cfg(madsim)]
+        Target::Unix(_) => Err(io::ErrorKind::Unsupported.into()),
     }
-    cause.to_string()
 }
 
 #[cfg(test)]
@@ -299,7 +272,7 @@ mod tests {
         let name = unique.path().display();
         let _listener = tokio::net::UnixListener::bind(format!("\0{name}")).unwrap();
         let endpoint: Endpoint = format!("unix:@{name}").parse().unwrap();
-        endpoint.target.open().await.unwrap();
+        open(&endpoint.target).await.unwrap();
     }
 
     #[test]

@@ -1,15 +1,9 @@
-//! Client errors, and their classification for the retry policy.
+//! The adapter's error type.
 
-use std::error::Error as _;
-
+use quorate_client::Error;
 use tonic::{Code, Status};
 
-use super::endpoint::{Endpoint, EndpointError};
-use super::login::is_token_error;
-use super::policy::Fault;
-
-/// A learner's rejection. Its status code differs between etcd versions.
-const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
+use super::endpoint::EndpointError;
 
 /// Error from a client call.
 #[derive(Debug, thiserror::Error)]
@@ -37,46 +31,33 @@ impl From<Status> for ClientError {
     }
 }
 
-/// Maps every transport error to `Unavailable`, as Go's gRPC client does. tonic reports some
-/// transport errors with other codes, for example when a server exits during a response.
-pub(super) fn normalize_status(status: Status) -> Status {
-    let source = status.source();
-    let is_broken = source.is_some_and(|source| {
-        source.is::<tonic::transport::Error>() || source.is::<hyper::Error>()
-    });
-    if is_broken
-        && matches!(
-            status.code(),
-            Code::Unknown | Code::Internal | Code::Cancelled
-        )
-    {
-        return Status::unavailable(status.message());
+impl From<Error> for ClientError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::OutcomeUnknown(cause) => Self::from(*cause),
+            Error::Unreachable { endpoint, reason } => {
+                Self::Connect(EndpointError::Unreachable { endpoint, reason })
+            }
+            Error::GRpcStatus(status) => status.into(),
+            Error::Timeout => Self::Deadline,
+            // The adapter validates all other arguments itself.
+            Error::InvalidArgs(_) => Self::Token,
+            other => Status::new(other.code(), other.to_string()).into(),
+        }
     }
-    status
-}
-
-/// Returns the error for a call or stream that the client has stopped waiting for.
-pub(super) fn abandoned_status(endpoint: &Endpoint) -> Status {
-    Status::unavailable(format!(
-        "the member at {endpoint} has stopped serving requests"
-    ))
 }
 
 impl ClientError {
-    pub(super) fn fault(&self) -> Fault {
-        match self {
-            Self::Connect(_) => Fault::Unreachable,
-            Self::Status(status) if status.message() == NOT_FOR_LEARNER => Fault::Learner,
-            Self::Status(status) if is_token_error(status.message()) => Fault::Token,
-            Self::Status(status) if status.code() == Code::Unavailable => Fault::Unavailable,
-            Self::Deadline => Fault::Unavailable,
-            Self::Status(_) | Self::NoEndpoints | Self::Token => Fault::Permanent,
-        }
-    }
-
     /// Returns whether the cause is an outage that may pass. The call may have been executed.
     pub fn is_transient(&self) -> bool {
-        matches!(self.fault(), Fault::Unreachable | Fault::Unavailable)
+        match self {
+            Self::Status(status) => {
+                status.code() == Code::Unavailable
+                    && Error::from(Status::clone(status)).is_transient()
+            }
+            Self::Connect(_) | Self::Deadline => true,
+            Self::NoEndpoints | Self::Token => false,
+        }
     }
 
     /// Returns the gRPC status code that etcd's Go client would report.
@@ -114,7 +95,7 @@ mod tests {
         let channel = Endpoint::from_static("http://member").connect_with_connector_lazy(connector);
         let mut kv = KvClient::new(channel);
         let call = kv.range(pb::RangeRequest::default()).await;
-        let status = normalize_status(call.unwrap_err());
+        let status = quorate_client::raw::normalize_status(call.unwrap_err());
         assert_eq!(status.code(), Code::Unavailable, "{status:?}");
     }
 }

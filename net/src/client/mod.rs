@@ -1,46 +1,28 @@
-//! Client for the full etcd v3 API, with endpoint failover, retries and automatic login.
+//! An adapter for [`quorate_client`], which does all failover, retries and login. Applications
+//! should use that crate directly.
 //!
-//! Calls go to one endpoint at a time. The client moves to another if that member is unreachable,
-//! frozen, cut off from its peers or a learner. `policy.rs` makes these decisions.
-//!
-//! **A write whose outcome is unknown is never sent again.** A write is retried only if it was not
-//! sent, or if the member rejected it without executing it. A read is retried until its deadline.
-//! [`Watches`] and [`LeaseKeeper`] resume on the new endpoint. A raw stream fails with
-//! `Unavailable`, and its caller must open another.
+//! The adapter has one method per protobuf request. Its transport applies etcdctl's TLS rules and
+//! error messages, exposes tonic channels to the proxy, and runs under madsim.
 
-#[cfg(not(madsim))]
-mod alert;
 mod calls;
 mod channel;
 mod endpoint;
 mod error;
-mod execute;
-mod lease;
-mod login;
-mod monitor;
-mod policy;
-mod pool;
 mod security;
-mod target;
-mod watch;
+mod streams;
 
-use std::sync::{Arc, Once};
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-use tonic::Request;
-use tonic::metadata::MetadataValue;
+use quorate_client::raw;
 use tonic::transport::Channel;
 
 pub use channel::MemberChannel;
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::ClientError;
-pub use lease::LeaseKeeper;
-pub use login::User;
-use policy::Persistence;
-use pool::Pool;
 pub use security::Security;
-pub use watch::Watches;
+pub use streams::{LeaseKeeper, Watches};
 
 /// Client configuration: endpoints, timeouts, size limits and credentials.
 #[derive(Clone, Debug)]
@@ -69,13 +51,14 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
+        let defaults = raw::Config::default();
         Self {
             endpoints: vec![Endpoint::default()],
-            dial_timeout: Duration::from_secs(2),
-            call_timeout: Some(Duration::from_secs(5)),
+            dial_timeout: defaults.dial_timeout,
+            call_timeout: defaults.call_timeout,
             keep_alive: None,
-            request_bytes_max: 2 << 20,
-            response_bytes_max: i32::MAX as usize,
+            request_bytes_max: defaults.request_bytes_max,
+            response_bytes_max: defaults.response_bytes_max,
             user: None,
             token: None,
             security: Security::default(),
@@ -83,41 +66,77 @@ impl Default for Config {
     }
 }
 
+impl Config {
+    fn transports(&self) -> Result<Vec<quorate_client::transport::Endpoint>, ClientError> {
+        if self.endpoints.is_empty() {
+            return Err(ClientError::NoEndpoints);
+        }
+        Ok(self.endpoints.iter().map(|it| it.transport(self)).collect())
+    }
+}
+
+/// Credentials for a cluster with authentication enabled.
+#[derive(Clone)]
+pub struct User {
+    /// The user's name.
+    pub name: String,
+    /// The password, which is never printed.
+    pub password: String,
+}
+
+impl fmt::Debug for User {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "User({:?})", self.name)
+    }
+}
+
 /// An etcd v3 client. Calls may run concurrently.
 #[derive(Debug)]
 pub struct Client {
-    pool: Arc<Pool>,
-    /// Starts the health monitor on the first call, because `new` may run outside a runtime.
-    monitor: Once,
-    without_deadline: Persistence,
+    raw: raw::Client,
+    config: Arc<Config>,
 }
 
 impl Client {
     /// Creates a client that connects lazily, on first use.
     pub fn new(config: Config) -> Result<Self, ClientError> {
-        if config.endpoints.is_empty() {
-            return Err(ClientError::NoEndpoints);
-        }
-        let token = config.token.as_deref().map(str::parse).transpose();
-        let token = token.map_err(|_| ClientError::Token)?;
-        Ok(Self {
-            pool: Arc::new(Pool::new(config, token)),
-            monitor: Once::new(),
-            without_deadline: Persistence::Forever,
-        })
+        let mut settings = raw::Config::default();
+        settings.dial_timeout = config.dial_timeout;
+        settings.call_timeout = config.call_timeout;
+        settings.request_bytes_max = config.request_bytes_max;
+        settings.response_bytes_max = config.response_bytes_max;
+        settings.user = config
+            .user
+            .clone()
+            .map(|User { name, password }| raw::User { name, password });
+        let raw = raw::Client::new(config.transports()?, settings)?;
+        raw.set_token(config.token.as_deref())?;
+        let config = Arc::new(config);
+        Ok(Self { raw, config })
+    }
+
+    /// Returns the underlying client, which shares this client's connections and auth token.
+    pub fn inner(&self) -> quorate_client::Client {
+        self.raw.clone().into()
+    }
+
+    /// Obtains a token for the configured user, within the dial timeout. This is optional, and only
+    /// reports login errors earlier than the first request would.
+    pub async fn log_in(&self) -> Result<(), ClientError> {
+        Ok(self.raw.log_in().await?)
     }
 
     /// Makes writes wait unsent while no endpoint is healthy, instead of timing out on a member
     /// with an unknown outcome. Applies only to a client without a call timeout.
     #[must_use]
     pub fn holding_writes(mut self) -> Self {
-        self.without_deadline = Persistence::HoldingWrites;
+        self.raw = self.raw.holding_writes();
         self
     }
 
     /// Returns the configured endpoints, in order.
     pub fn endpoints(&self) -> &[Endpoint] {
-        &self.pool.config.endpoints
+        &self.config.endpoints
     }
 
     /// Returns a new client with the same settings that uses only `endpoint`.
@@ -128,18 +147,12 @@ impl Client {
     /// Returns a new client for `endpoints`, with the same settings and auth token as this client.
     /// The two clients share no connections.
     pub fn with_endpoints(&self, endpoints: Vec<Endpoint>) -> Result<Self, ClientError> {
-        let mut client = Self::new(Config {
+        let config = Arc::new(Config {
             endpoints,
-            ..self.pool.config.clone()
-        })?;
-        client.pool.set_token(self.pool.token());
-        client.without_deadline = self.without_deadline;
-        Ok(client)
-    }
-
-    /// Returns the deadline of a call that starts now.
-    fn deadline(&self) -> Option<Instant> {
-        Some(Instant::now() + self.pool.config.call_timeout?)
+            ..Config::clone(&self.config)
+        });
+        let raw = self.raw.with_endpoints(config.transports()?)?;
+        Ok(Self { raw, config })
     }
 
     /// Fetches the first endpoint's metrics, in the Prometheus text format.
@@ -152,8 +165,8 @@ impl Client {
     /// of the status code.
     #[cfg(not(madsim))]
     pub async fn http_get(&self, path: &str) -> Result<String, ClientError> {
-        let body = self.pool.config.endpoints[0].http_get(path, &self.pool.config.security);
-        match with_deadline(self.deadline(), body).await {
+        let body = self.config.endpoints[0].http_get(path, &self.config.security);
+        match raw::with_deadline(self.raw.deadline(), body).await {
             Some(Ok(body)) => Ok(String::from_utf8_lossy(&body).into_owned()),
             Some(Err(error)) => Err(ClientError::Connect(error)),
             None => Err(ClientError::Deadline),
@@ -165,34 +178,20 @@ impl Client {
     /// that endpoint's index, to pass to [`Client::discard_connection`]. The caller is responsible
     /// for retrying its RPCs.
     pub async fn channel(&self) -> Result<(usize, Channel), ClientError> {
-        let take = |member: MemberChannel| std::future::ready(Ok((member.index, member.channel)));
+        let take =
+            |member: MemberChannel| std::future::ready(Ok((member.raw.index(), member.channel)));
         self.forward_idempotent(take).await
     }
 
     /// Switches to the next endpoint for later calls, without closing the current connection.
     pub fn rotate_endpoint(&self) {
-        self.pool.move_past(self.pool.current());
+        self.raw.rotate_endpoint();
     }
 
     /// Drops the connection to the endpoint at `index`. If that is the current endpoint, switches
     /// to the next one.
     pub async fn discard_connection(&self, index: usize) {
-        self.pool.avoid(index);
-    }
-}
-
-/// Adds etcd's `hasleader` metadata. A member rejects such a request while it has no leader.
-fn require_leader<T>(mut request: Request<T>) -> Request<T> {
-    let value = MetadataValue::from_static("true");
-    request.metadata_mut().insert("hasleader", value);
-    request
-}
-
-/// Awaits `future`. Returns `None` if the deadline passes first.
-async fn with_deadline<T>(deadline: Option<Instant>, future: impl Future<Output = T>) -> Option<T> {
-    match deadline {
-        Some(deadline) => crate::rt::timeout_at(deadline, future).await.ok(),
-        None => Some(future.await),
+        self.raw.discard_connection(index);
     }
 }
 

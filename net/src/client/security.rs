@@ -10,7 +10,8 @@
 
 use std::fmt;
 use std::io;
-use std::sync::{Arc, OnceLock};
+
+use quorate_client::socket::{TlsPolicy, TlsRejection};
 
 use crate::rt::{BoxedStream, Stream};
 
@@ -19,42 +20,13 @@ pub use self::real::Security;
 #[cfg(madsim)]
 pub use self::simulated::Security;
 
-/// The TLS requirement that an endpoint's scheme implies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TlsPolicy {
-    /// Always use TLS.
-    Required,
-    /// Never use TLS.
-    Disabled,
-    /// Use TLS if the client has TLS settings.
-    IfConfigured,
-    /// Like [`TlsPolicy::IfConfigured`], but falls back to plaintext if the server does not support
-    /// TLS. This is for Unix sockets only, where no network attacker can force the downgrade.
-    IfSupported,
-}
-
-/// A shared slot for the reason in a TLS alert with which the server rejected this client. The slot
-/// is filled when a read from the connection fails with an alert (see `alert.rs`). The client
-/// checks the slot after a call fails. Clones refer to the same slot.
-#[derive(Clone, Debug, Default)]
-pub(super) struct TlsRejection(Arc<OnceLock<String>>);
-
-impl TlsRejection {
-    pub(super) fn reason(&self) -> Option<String> {
-        self.0.get().cloned()
-    }
-
-    #[cfg(not(madsim))]
-    pub(super) fn record(&self, reason: String) {
-        let _ = self.0.set(reason);
-    }
-}
-
 #[cfg(not(madsim))]
 mod real {
-    use super::super::alert::AlertRecorder;
+    use std::sync::{Arc, OnceLock};
+
+    use quorate_client::socket::{AlertRecorder, Intercepted};
+
     use super::*;
-    use crate::intercept::Intercepted;
     use crate::tls::{self, ClientTls, TlsError, TlsInfo};
 
     /// ALPN protocol ID for gRPC.
@@ -105,7 +77,9 @@ mod real {
             }
             match self.client()?.connect(host, stream).await {
                 Ok(stream) => {
-                    let recorder = AlertRecorder(Some(rejection));
+                    let recorder = AlertRecorder::new(rejection, |error| {
+                        tls::is_alert(error).then(|| tls::reason(error))
+                    });
                     Ok(Box::new(Intercepted::new(stream, recorder)))
                 }
                 Err(error) => Err(handshake_error(&error)),

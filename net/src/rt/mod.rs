@@ -9,8 +9,6 @@
 
 mod connection_limit;
 #[cfg(not(madsim))]
-mod dial;
-#[cfg(not(madsim))]
 mod keepalive;
 #[cfg(not(madsim))]
 mod listen;
@@ -19,10 +17,6 @@ pub mod simulated;
 mod socket;
 
 pub use self::connection_limit::{ConnectionLimit, ConnectionPermit};
-#[cfg(not(madsim))]
-pub use self::dial::dial;
-#[cfg(not(madsim))]
-pub(crate) use self::dial::dial_from;
 #[cfg(not(madsim))]
 pub use self::keepalive::enable_tcp_keepalive;
 #[cfg(not(madsim))]
@@ -42,8 +36,16 @@ pub use crate::compat::rt::*;
 #[cfg(not(madsim))]
 pub use hyper_util::rt::{TokioExecutor as Executor, TokioTimer as Timer};
 #[cfg(not(madsim))]
+pub(crate) use quorate_client::socket::dial_from;
+#[cfg(not(madsim))]
 pub use tokio::net::{TcpListener, TcpStream};
 #[cfg(not(madsim))]
 pub use tokio::task::JoinSet;
 #[cfg(not(madsim))]
 pub use tokio::time::timeout_at;
+
+/// Connects to the first address of `host:port` that accepts. The caller sets the timeout.
+#[cfg(not(madsim))]
+pub async fn dial(address: &str) -> std::io::Result<TcpStream> {
+    dial_from(None, address).await
+}

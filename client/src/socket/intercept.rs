@@ -26,7 +26,8 @@ pub struct Intercepted<S, I> {
 }
 
 impl<S, I> Intercepted<S, I> {
-    pub(crate) fn new(stream: S, interceptor: I) -> Self {
+    /// Wraps `stream`.
+    pub fn new(stream: S, interceptor: I) -> Self {
         Self {
             stream,
             interceptor,

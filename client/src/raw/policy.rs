@@ -21,7 +21,8 @@ const WRITE_GRACE: Duration = Duration::from_secs(5);
 
 /// Whether a request may be sent more than once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CallKind {
+#[non_exhaustive]
+pub enum CallKind {
     /// Executing the call twice is harmless.
     Idempotent,
     /// The call is sent again only if the member certainly did not execute it.
@@ -109,6 +110,10 @@ impl CallPolicy {
         };
         let is_write = matches!(self.kind, CallKind::AtMostOnce | CallKind::SingleUse);
         is_write && has_alternative && !is_recent(since_healthy)
+    }
+
+    pub(super) fn is_write(&self) -> bool {
+        self.kind != CallKind::Idempotent
     }
 
     /// Returns whether a response makes a probe unnecessary. Other kinds of call include some that

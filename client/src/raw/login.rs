@@ -8,10 +8,13 @@ use std::fmt;
 
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::Instant;
+use tonic::Request;
+use tonic::metadata::AsciiMetadataValue;
 
 use super::policy::CallKind;
-use super::{Client, ClientError};
-use crate::grpc::etcdserverpb::auth_client::AuthClient;
+use super::rpc::{Rpc as _, decode, encode};
+use super::{Client, MemberChannel};
+use crate::error::{Error, Result};
 
 /// etcd's error message when authentication is disabled.
 const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
@@ -45,28 +48,33 @@ impl Client {
     ///
     /// Calling this method is optional, because the client logs in automatically when a request
     /// needs it. An explicit call only reports login errors earlier.
-    pub async fn log_in(&self) -> Result<(), ClientError> {
+    pub async fn log_in(&self) -> Result<()> {
         let deadline = Instant::now() + self.pool.config.dial_timeout;
         self.log_in_until(Some(deadline)).await
     }
 
-    pub(super) async fn log_in_until(&self, deadline: Option<Instant>) -> Result<(), ClientError> {
+    pub(crate) async fn log_in_until(&self, deadline: Option<Instant>) -> Result<()> {
         let Some(User { name, password }) = self.pool.config.user.clone() else {
             return Ok(());
         };
-        let request = pb::AuthenticateRequest { name, password };
-        let authenticate = |channel| {
-            let request = request.clone();
-            async move { AuthClient::new(channel).authenticate(request).await }
+        let request = encode(&pb::AuthenticateRequest { name, password });
+        let authenticate = |channel: MemberChannel| {
+            channel.unary(pb::AuthenticateRequest::PATH, Request::new(request.clone()))
         };
         let mut policy = self.policy(CallKind::Idempotent, deadline);
         let token = match self.execute(&mut policy, deadline, authenticate).await {
-            Ok(response) => Some(response.into_inner().token),
+            Ok(response) => Some(decode::<pb::AuthenticateResponse>(response)?.token),
             Err((error, _)) if error.to_string() == AUTH_NOT_ENABLED => None,
             Err((error, _)) => return Err(error),
         };
-        let token = token.as_deref().map(str::parse).transpose();
-        self.pool.set_token(token.map_err(|_| ClientError::Token)?);
+        self.set_token(token.as_deref())
+    }
+
+    /// Replaces the auth token.
+    pub fn set_token(&self, token: Option<&str>) -> Result<()> {
+        let invalid = |_| Error::InvalidArgs("the token is not printable ASCII".to_owned());
+        let token = token.map(str::parse::<AsciiMetadataValue>).transpose();
+        self.pool.set_token(token.map_err(invalid)?);
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use tokio::time::sleep;
 
 /// The head start of an attempt over the next one, as RFC 8305 recommends.
@@ -18,13 +18,17 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// All attempts start within this time, which is less than every default dial timeout.
 const ALL_ATTEMPTS_DELAY: Duration = Duration::from_secs(1);
 
-/// Connects to the first address of `host:port` that accepts. The caller sets the timeout.
-pub async fn dial(address: &str) -> io::Result<TcpStream> {
-    dial_from(None, address).await
+/// Connects to a Unix socket. A leading `@` selects the abstract namespace.
+pub async fn dial_unix(path: &str) -> io::Result<UnixStream> {
+    match path.strip_prefix('@') {
+        Some(name) => UnixStream::connect(format!("\0{name}")).await,
+        None => UnixStream::connect(path).await,
+    }
 }
 
-/// Like [`dial`]. If `local` is set, it is the source address, and only its IP family is tried.
-pub(crate) async fn dial_from(local: Option<IpAddr>, address: &str) -> io::Result<TcpStream> {
+/// Connects to the first address of `host:port` that accepts. The caller sets the timeout. If
+/// `local` is set, it is the source address, and only its IP family is tried.
+pub async fn dial_from(local: Option<IpAddr>, address: &str) -> io::Result<TcpStream> {
     // The resolver accepts an IPv6 zone such as `fe80::1%eth0` only without brackets.
     let address = match address.contains('%') {
         true => address.replace(['[', ']'], ""),

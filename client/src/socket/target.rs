@@ -4,21 +4,56 @@
 //! same forms: a scheme in upper or lower case, a URL with a path or a user, an empty host, a
 //! service name as the port, and `@` for an abstract Unix socket.
 
-use super::security::TlsPolicy;
-
 const EXPECTED_ADDRESS: &str =
     "expected host:port, http://host:port, https://host:port or unix:///path";
 
+/// The address to dial.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub enum Target {
     /// `host:port` with a numeric port, and brackets only around an IPv6 address.
     Tcp(String),
     /// A socket's path, or `@` and a name in the abstract namespace.
     Unix(String),
 }
 
+impl Target {
+    /// Returns the `:authority` or `Host` value for requests.
+    pub fn authority(&self) -> &str {
+        match self {
+            Self::Tcp(address) => address,
+            Self::Unix(_) => "localhost",
+        }
+    }
+
+    /// Returns the host name that the server's certificate must match.
+    pub fn host(&self) -> &str {
+        let authority = match self {
+            Self::Tcp(address) => address,
+            // As in etcd, a socket's file name serves as its host name.
+            Self::Unix(path) => path.rsplit('/').next().unwrap_or_default(),
+        };
+        authority
+            .rsplit_once(':')
+            .map_or(authority, |(host, _)| host)
+    }
+}
+
+/// The TLS requirement that an endpoint's scheme implies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TlsPolicy {
+    /// Always use TLS.
+    Required,
+    /// Never use TLS.
+    Disabled,
+    /// Use TLS if the client has TLS settings.
+    IfConfigured,
+    /// Like [`TlsPolicy::IfConfigured`], but falls back to plaintext if the server does not support
+    /// TLS. This is for Unix sockets only, where no network attacker can force the downgrade.
+    IfSupported,
+}
+
 /// Parses an endpoint into its address and its TLS policy. The error describes the expected format.
-pub(super) fn parse(text: &str) -> Result<(Target, TlsPolicy), &'static str> {
+pub fn parse(text: &str) -> Result<(Target, TlsPolicy), &'static str> {
     let (scheme, rest) = text.split_once(':').unwrap_or_default();
     let after_slashes = rest.strip_prefix("//");
     let path = after_slashes.unwrap_or(rest);

@@ -5,11 +5,12 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
-use super::error::abandoned_status;
+use super::fault::abandoned_status;
 use super::policy::{CallKind, CallPolicy, Fault, Persistence, Step};
-use super::{Client, ClientError, MemberChannel, monitor, with_deadline};
+use super::{Client, MemberChannel, monitor, with_deadline};
+use crate::error::{Error, Result};
 
 /// How far an attempt got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,14 +23,11 @@ enum Stage {
 impl Client {
     /// Makes an idempotent RPC on behalf of another client, and tries each endpoint at most once.
     /// The caller supplies the credentials and the timeout.
-    pub async fn forward_idempotent<T, F>(
-        &self,
-        send: impl FnMut(MemberChannel) -> F,
-    ) -> Result<T, ClientError>
+    pub async fn forward_idempotent<T, F>(&self, send: impl FnMut(MemberChannel) -> F) -> Result<T>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let endpoints = self.endpoints().len();
+        let endpoints = self.pool.endpoints.len();
         let mut policy =
             CallPolicy::new(CallKind::Idempotent, Persistence::EachEndpoint, endpoints);
         let result = self.execute(&mut policy, None, send).await;
@@ -38,14 +36,11 @@ impl Client {
 
     /// Makes an RPC that cannot be repeated, on a healthy member if there is one. The caller
     /// supplies the credentials and the timeout.
-    pub async fn forward_once<T, F>(
-        &self,
-        send: impl FnOnce(MemberChannel) -> F,
-    ) -> Result<T, ClientError>
+    pub async fn forward_once<T, F>(&self, send: impl FnOnce(MemberChannel) -> F) -> Result<T>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let endpoints = self.endpoints().len();
+        let endpoints = self.pool.endpoints.len();
         let mut policy = CallPolicy::new(CallKind::SingleUse, Persistence::EachEndpoint, endpoints);
         let mut send = Some(send);
         let send = |channel| send.take().expect("the policy never resends this call")(channel);
@@ -53,28 +48,13 @@ impl Client {
         result.map_err(|(error, _)| error)
     }
 
-    /// Makes a call with the configured credentials and timeout.
-    pub(super) async fn call<M: Clone, T, F>(
-        &self,
-        kind: CallKind,
-        message: M,
-        send: impl Fn(MemberChannel, Request<M>) -> F,
-    ) -> Result<T, ClientError>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let send = |channel| send(channel, self.pool.request(message.clone()));
-        let response = self.call_until(kind, self.deadline(), send).await;
-        response.map(Response::into_inner)
-    }
-
     /// Makes a call, and logs in when necessary. `send` must attach the latest token.
-    pub(super) async fn call_until<T, F>(
+    pub async fn call_until<T, F>(
         &self,
         kind: CallKind,
         deadline: Option<Instant>,
         send: impl Fn(MemberChannel) -> F,
-    ) -> Result<T, ClientError>
+    ) -> Result<T>
     where
         F: Future<Output = Result<T, Status>>,
     {
@@ -90,7 +70,7 @@ impl Client {
 
     pub(super) fn policy(&self, kind: CallKind, deadline: Option<Instant>) -> CallPolicy {
         let persistence = deadline.map_or(self.without_deadline, |_| Persistence::UntilDeadline);
-        CallPolicy::new(kind, persistence, self.endpoints().len())
+        CallPolicy::new(kind, persistence, self.pool.endpoints.len())
     }
 
     /// Makes attempts until one succeeds, or until the next step is to log in or to fail.
@@ -99,13 +79,13 @@ impl Client {
         policy: &mut CallPolicy,
         deadline: Option<Instant>,
         mut send: impl FnMut(MemberChannel) -> F,
-    ) -> Result<T, (ClientError, Step)>
+    ) -> Result<T, (Error, Step)>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        if self.endpoints().len() > 1 {
+        if self.pool.endpoints.len() > 1 {
             let spawn = || drop(tokio::spawn(monitor::run(Arc::downgrade(&self.pool))));
-            self.monitor.call_once(spawn);
+            self.pool.monitor.call_once(spawn);
         }
         let mut last_error = None;
         loop {
@@ -116,9 +96,12 @@ impl Client {
                 Some(Err(error)) => error,
                 None => {
                     self.pool.avoid(index);
-                    // An earlier attempt's error could imply that the call was not executed.
+                    if stage == Stage::Sent && policy.is_write() {
+                        return Err((Error::Timeout.after_write(), Step::Fail));
+                    }
+                    // An earlier attempt's error does not explain why this member is slow.
                     let error = last_error.filter(|_| stage == Stage::Connecting);
-                    return Err((error.unwrap_or(ClientError::Deadline), Step::Fail));
+                    return Err((error.unwrap_or(Error::Timeout), Step::Fail));
                 }
             };
             let fault = error.fault();
@@ -126,6 +109,10 @@ impl Client {
                 self.pool.avoid_after(index, &error);
             }
             let step = policy.on_failure(index, fault, stage == Stage::Sent);
+            let error = match stage {
+                Stage::Sent if policy.is_write() => error.after_write(),
+                _ => error,
+            };
             // A voter's error explains an outage better than a learner's rejection does.
             let error = last_error
                 .filter(|_| fault == Fault::Learner)
@@ -150,11 +137,11 @@ impl Client {
         policy: &CallPolicy,
         stage: &mut Stage,
         send: &mut impl FnMut(MemberChannel) -> F,
-    ) -> Result<T, ClientError>
+    ) -> Result<T>
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let (pool, endpoint) = (&self.pool, &self.endpoints()[index]);
+        let (pool, endpoint) = (&self.pool, &self.pool.endpoints[index]);
         let slot = &pool.slots[index];
         let mut abandoned = pin!(slot.abandoned());
         let prepare = async {
@@ -163,7 +150,7 @@ impl Client {
                 *stage = Stage::Probing;
                 Box::pin(pool.probe(index)).await?;
             }
-            Ok::<_, ClientError>(connection)
+            Ok::<_, Error>(connection)
         };
         let connection = tokio::select! {
             biased;
@@ -172,9 +159,10 @@ impl Client {
         };
         *stage = Stage::Sent;
         let response = send(MemberChannel {
-            channel: connection.channel.clone(),
+            connection: Arc::clone(&connection),
             pool: Arc::clone(pool),
             index,
+            is_probe: false,
         });
         let give_up = async {
             abandoned.await;
@@ -191,6 +179,6 @@ impl Client {
         if response.is_ok() && policy.success_proves_health() {
             slot.mark_healthy();
         }
-        response.map_err(|status| pool.call_error(index, &connection, status))
+        response.map_err(|status| pool.call_error(index, &*connection, status))
     }
 }

@@ -7,24 +7,27 @@
 //! Recovery is automatic if the member fails or rejects the auth token. "No leader" is returned to
 //! the caller if no endpoint can serve the watch. So is the cancellation of a watch.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::stream::poll_fn;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::mvccpb::Event;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
-use super::error::normalize_status;
+use super::fault::normalize_status;
 use super::login::is_token_error;
-use super::{Client, ClientError, MemberChannel};
+use super::rpc::{decode, encode};
+use super::{Client, MemberChannel, require_leader};
+use crate::error::{Error, Result};
 
+const PATH: &str = "/etcdserverpb.Watch/Watch";
 /// Delay between attempts to open a watch stream.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// The spare capacity in a watch stream's queue of outgoing requests. The queue holds one create
-/// request per watcher, plus this many other requests.
-const QUEUED_REQUESTS_MAX: usize = 16;
 /// The watch ID that marks a progress response as addressed to all watchers on the stream.
 const BROADCAST_WATCH_ID: i64 = -1;
 /// etcd's error message for a member without a leader.
@@ -32,14 +35,16 @@ const NO_LEADER: &str = "etcdserver: no leader";
 
 /// A set of watchers multiplexed over one watch stream.
 #[derive(Debug)]
-pub struct Watches<'c> {
-    client: &'c Client,
-    /// Watchers are never removed, so their indexes are stable.
-    watchers: Vec<Watcher>,
+pub struct Watches {
+    client: Client,
+    /// The active watchers by index. An index is never reused.
+    watchers: BTreeMap<usize, Watcher>,
+    next_index: usize,
     stream: Option<Stream>,
     /// Whether the server rejected the auth token on the last stream.
     needs_login: bool,
     waits_for_leader: bool,
+    merges_fragments: bool,
     /// The earliest time for the next attempt to open a stream.
     reopen_at: Option<Instant>,
 }
@@ -51,14 +56,20 @@ struct Watcher {
     request: pb::WatchCreateRequest,
     /// The watch ID that the server assigned on the current stream.
     id: Option<i64>,
-    /// Whether the server has canceled the watch.
-    is_canceled: bool,
+    /// Whether the caller has received a `created` response.
+    is_confirmed: bool,
 }
 
 #[derive(Debug)]
 struct Stream {
-    requests: mpsc::Sender<pb::WatchRequest>,
-    responses: Streaming<pb::WatchResponse>,
+    /// Unbounded, because waiting for capacity without reading responses could deadlock. Each
+    /// request stems from one method call on `Watches`.
+    requests: mpsc::UnboundedSender<Bytes>,
+    responses: Streaming<Bytes>,
+    /// The index of the watcher for each of the server's watch IDs.
+    indexes: BTreeMap<i64, usize>,
+    /// The events of incomplete responses, by watch ID.
+    fragments: BTreeMap<i64, Vec<Event>>,
     /// Indexes of the watchers that await a `created` response, oldest first. The server confirms
     /// watchers in the order of their create requests.
     creating: VecDeque<usize>,
@@ -66,19 +77,21 @@ struct Stream {
 
 impl Client {
     /// Creates an empty set of watchers.
-    pub fn watches(&self) -> Watches<'_> {
+    pub fn watches(&self) -> Watches {
         Watches {
-            client: self,
-            watchers: Vec::new(),
+            client: self.clone(),
+            watchers: BTreeMap::new(),
+            next_index: 0,
             stream: None,
             needs_login: false,
             waits_for_leader: false,
+            merges_fragments: false,
             reopen_at: None,
         }
     }
 }
 
-impl Watches<'_> {
+impl Watches {
     /// Makes the watchers outlast a period without a leader, instead of returning an error.
     #[must_use]
     pub fn waiting_for_leader(mut self) -> Self {
@@ -86,37 +99,56 @@ impl Watches<'_> {
         self
     }
 
+    /// Returns only complete responses, so that resuming never repeats part of a revision.
+    pub(crate) fn merging_fragments(mut self) -> Self {
+        self.merges_fragments = true;
+        self
+    }
+
     /// Adds a watcher and returns its index, starting at zero.
-    pub async fn add(&mut self, request: pb::WatchCreateRequest) -> usize {
-        let index = self.watchers.len();
+    pub fn add(&mut self, request: pb::WatchCreateRequest) -> usize {
+        let index = self.next_index;
+        self.next_index += 1;
         if let Some(stream) = &mut self.stream {
-            let request = RequestUnion::CreateRequest(request.clone());
             stream.creating.push_back(index);
-            stream.send(request).await;
+            send(
+                &stream.requests,
+                RequestUnion::CreateRequest(request.clone()),
+            );
         }
-        self.watchers.push(Watcher {
+        let watcher = Watcher {
             request,
             id: None,
-            is_canceled: false,
-        });
+            is_confirmed: false,
+        };
+        self.watchers.insert(index, watcher);
         index
+    }
+
+    /// Cancels a watcher. It receives no further response.
+    pub(crate) fn remove(&mut self, index: usize) {
+        let id = self.watchers.remove(&index).and_then(|watcher| watcher.id);
+        if let (Some(id), Some(stream)) = (id, &mut self.stream) {
+            stream.cancel(id);
+        }
     }
 
     /// Returns whether at least one watcher has not been canceled.
     pub fn has_watchers(&self) -> bool {
-        self.watchers.iter().any(|watcher| !watcher.is_canceled)
+        !self.watchers.is_empty()
     }
 
     /// Requests a progress notification for all watchers. Does nothing while no stream is open.
-    pub async fn request_progress(&mut self) {
+    pub fn request_progress(&mut self) {
         if let Some(stream) = &mut self.stream {
             let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-            stream.send(request).await;
+            send(&stream.requests, request);
         }
     }
 
-    /// Returns the next response and the indexes of the watchers that it applies to. Cancel safe.
-    pub async fn next(&mut self) -> Result<(Vec<usize>, pb::WatchResponse), ClientError> {
+    /// Returns the next response and the indexes of the watchers that it applies to. A watcher's
+    /// first response confirms its creation. Cancel safe.
+    pub async fn next(&mut self) -> Result<(Vec<usize>, pb::WatchResponse)> {
         loop {
             let Some(stream) = &mut self.stream else {
                 match self.open().await {
@@ -126,21 +158,24 @@ impl Watches<'_> {
                 }
                 continue;
             };
-            let response = match stream.responses.message().await {
-                Ok(Some(response)) => response,
+            let mut response: pb::WatchResponse = match stream.responses.message().await {
+                Ok(Some(response)) => decode(response)?,
                 Ok(None) => {
                     self.reset_stream();
                     continue;
                 }
                 Err(status) => {
                     self.reset_stream();
-                    let error = ClientError::from(normalize_status(status));
+                    let error = Error::from(normalize_status(status));
                     if is_recoverable(&error) {
                         continue;
                     }
                     return Err(error);
                 }
             };
+            if self.merges_fragments && !stream.merge_fragments(&mut response) {
+                continue;
+            }
             let has_user = self.client.pool.config.user.is_some();
             if response.canceled && has_user && is_token_error(&response.cancel_reason) {
                 self.needs_login = true;
@@ -155,7 +190,7 @@ impl Watches<'_> {
 
     /// Opens a stream and sends a create request for each active watcher. This method is cancel
     /// safe, because it does not modify any watcher.
-    async fn open(&mut self) -> Result<Stream, ClientError> {
+    async fn open(&mut self) -> Result<Stream> {
         if let Some(reopen_at) = self.reopen_at {
             tokio::time::sleep_until(reopen_at).await;
         }
@@ -169,43 +204,39 @@ impl Watches<'_> {
     }
 
     async fn open_on(&self, channel: MemberChannel) -> Result<Stream, Status> {
-        let capacity = self.watchers.len() + QUEUED_REQUESTS_MAX;
-        let (requests, receiver) = mpsc::channel(capacity);
-        let mut creating = VecDeque::new();
-        for (index, watcher) in self.watchers.iter().enumerate() {
-            if watcher.is_canceled {
-                continue;
-            }
-            let request = pb::WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(watcher.request.clone())),
-            };
-            requests
-                .try_send(request)
-                .expect("the channel has capacity for every watcher");
-            creating.push_back(index);
+        let (requests, mut receiver) = mpsc::unbounded_channel();
+        for watcher in self.watchers.values() {
+            send(
+                &requests,
+                RequestUnion::CreateRequest(watcher.request.clone()),
+            );
         }
-        let responses = self.client.open_watch(channel, receiver).await?;
+        let request = self
+            .client
+            .request(poll_fn(move |context| receiver.poll_recv(context)));
         Ok(Stream {
             requests,
-            responses,
-            creating,
+            responses: channel.streaming(PATH, require_leader(request)).await?,
+            indexes: BTreeMap::new(),
+            fragments: BTreeMap::new(),
+            creating: self.watchers.keys().copied().collect(),
         })
     }
 
-    fn retries_open_after(&self, error: &ClientError) -> bool {
+    fn retries_open_after(&self, error: &Error) -> bool {
         is_recoverable(error) && (self.waits_for_leader || error.to_string() != NO_LEADER)
     }
 
     fn reset_stream(&mut self) {
         self.stream = None;
-        for watcher in &mut self.watchers {
+        for watcher in self.watchers.values_mut() {
             watcher.id = None;
         }
     }
 
     /// Updates the watchers from `response`, and returns the indexes of the watchers that the
     /// response is addressed to. Returns `None` if it is addressed to no watcher, or if it only
-    /// confirms a watcher's creation.
+    /// confirms that a watcher has resumed.
     fn handle_response(&mut self, response: &pb::WatchResponse) -> Option<Vec<usize>> {
         let stream = self
             .stream
@@ -213,12 +244,15 @@ impl Watches<'_> {
             .expect("the stream that produced the response is open");
         if response.created {
             let index = stream.creating.pop_front()?;
-            let watcher = &mut self.watchers[index];
-            watcher.id = Some(response.watch_id);
             if response.canceled {
-                watcher.is_canceled = true;
-                return Some(vec![index]);
+                return self.watchers.remove(&index).map(|_| vec![index]);
             }
+            let Some(watcher) = self.watchers.get_mut(&index) else {
+                stream.cancel(response.watch_id);
+                return None;
+            };
+            watcher.id = Some(response.watch_id);
+            stream.indexes.insert(response.watch_id, index);
             if watcher.request.start_revision == 0
                 && let Some(header) = response.header
             {
@@ -226,35 +260,57 @@ impl Watches<'_> {
                 // so that no event is missed if the stream breaks before the first event arrives.
                 watcher.request.start_revision = header.revision + 1;
             }
-            return None;
+            let was_confirmed = std::mem::replace(&mut watcher.is_confirmed, true);
+            return (!was_confirmed).then(|| vec![index]);
         }
-        let is_addressed = |watcher: &Watcher| {
-            let id = watcher.id.filter(|_| !watcher.is_canceled);
-            id.is_some_and(|id| response.watch_id == BROADCAST_WATCH_ID || response.watch_id == id)
+        let ids = match response.watch_id {
+            BROADCAST_WATCH_ID => i64::MIN..=i64::MAX,
+            id => id..=id,
         };
-        let mut indexes = Vec::new();
-        for (index, watcher) in self.watchers.iter_mut().enumerate() {
-            if !is_addressed(watcher) {
-                continue;
-            }
-            indexes.push(index);
-            watcher.is_canceled = response.canceled;
+        let mut indexes: Vec<_> = stream.indexes.range(ids).map(|(_, index)| *index).collect();
+        indexes.sort_unstable();
+        for index in &indexes {
+            let watcher = self.watchers.get_mut(index).expect("the watcher is active");
             let next = &mut watcher.request.start_revision;
             *next = (*next).max(resume_revision(response));
+            if response.canceled
+                && let Some(id) = watcher.id
+            {
+                stream.indexes.remove(&id);
+                self.watchers.remove(index);
+            }
         }
         (!indexes.is_empty()).then_some(indexes)
     }
 }
 
 impl Stream {
-    /// Queues a request. A send error means that the gRPC stream has broken. The error is ignored,
-    /// because the client then opens a new stream and re-creates its watchers there.
-    async fn send(&mut self, request: RequestUnion) {
-        let request = pb::WatchRequest {
-            request_union: Some(request),
-        };
-        let _ = self.requests.send(request).await;
+    fn cancel(&mut self, watch_id: i64) {
+        self.indexes.remove(&watch_id);
+        let request = pb::WatchCancelRequest { watch_id };
+        send(&self.requests, RequestUnion::CancelRequest(request));
     }
+
+    /// Holds back a fragment, or adds the earlier fragments to the last one. Returns whether
+    /// `response` is complete.
+    fn merge_fragments(&mut self, response: &mut pb::WatchResponse) -> bool {
+        if response.fragment {
+            let events = self.fragments.entry(response.watch_id).or_default();
+            events.append(&mut response.events);
+        } else if let Some(earlier) = self.fragments.remove(&response.watch_id)
+            && !response.canceled
+        {
+            response.events.splice(..0, earlier);
+        }
+        !response.fragment
+    }
+}
+
+/// Queues a request. A send error means that the gRPC stream has broken. The error is ignored,
+/// because the client then opens a new stream and re-creates its watchers there.
+fn send(requests: &mpsc::UnboundedSender<Bytes>, request: RequestUnion) {
+    let request_union = Some(request);
+    let _ = requests.send(encode(&pb::WatchRequest { request_union }));
 }
 
 /// The revision from which to watch again if the stream breaks after this response.
@@ -271,13 +327,13 @@ fn resume_revision(response: &pb::WatchResponse) -> i64 {
 }
 
 /// Returns whether reconnecting may fix the error.
-fn is_recoverable(error: &ClientError) -> bool {
+fn is_recoverable(error: &Error) -> bool {
     error.is_transient() || matches!(error.code(), Code::Internal | Code::Unknown)
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::mvccpb::{Event, KeyValue};
+    use quorate_proto::mvccpb::KeyValue;
 
     use super::*;
 

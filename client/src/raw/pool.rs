@@ -3,24 +3,28 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, OnceCell};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Status};
 
-use super::endpoint::Connection;
-use super::error::normalize_status;
-use super::{ClientError, Config, policy, require_leader};
-use crate::grpc::etcdserverpb::cluster_client::ClusterClient;
+use super::fault::normalize_status;
+use super::rpc::{Rpc as _, encode};
+use super::{Config, MemberChannel, policy, require_leader};
+use crate::error::{Error, Result};
+use crate::transport::{Connection, Endpoint};
 
 #[derive(Debug)]
 pub(super) struct Pool {
     pub(super) config: Config,
+    pub(super) endpoints: Vec<Endpoint>,
+    /// Starts the health monitor on the first call, because `new` may run outside a runtime.
+    pub(super) monitor: Once,
     pub(super) slots: Vec<Slot>,
     token: Mutex<Option<MetadataValue<Ascii>>>,
     /// The index of the endpoint that new calls go to.
@@ -31,7 +35,7 @@ pub(super) struct Pool {
 #[derive(Debug, Default)]
 pub(super) struct Slot {
     /// Discarding replaces the cell, so it never waits for a dial in progress.
-    connection: Mutex<Arc<OnceCell<Connection>>>,
+    connection: Mutex<Arc<OnceCell<Arc<dyn Connection>>>>,
     healthy_at: Mutex<Option<Instant>>,
     /// Every open call and stream holds a reference.
     abandoned: Arc<Notify>,
@@ -41,11 +45,13 @@ pub(super) struct Slot {
 }
 
 impl Pool {
-    pub(super) fn new(config: Config, token: Option<MetadataValue<Ascii>>) -> Self {
+    pub(super) fn new(endpoints: Vec<Endpoint>, config: Config) -> Self {
         Self {
-            slots: config.endpoints.iter().map(|_| Slot::default()).collect(),
+            slots: endpoints.iter().map(|_| Slot::default()).collect(),
             config,
-            token: Mutex::new(token),
+            endpoints,
+            monitor: Once::new(),
+            token: Mutex::default(),
             current: AtomicUsize::new(0),
         }
     }
@@ -69,7 +75,7 @@ impl Pool {
     /// Like [`Self::avoid`], but keeps a connection over which the member itself reported `error`,
     /// so that an election causes no burst of handshakes. A lone endpoint is always dialed again,
     /// because it may be a load balancer.
-    pub(super) fn avoid_after(&self, index: usize, error: &ClientError) {
+    pub(super) fn avoid_after(&self, index: usize, error: &Error) {
         if self.slots.len() == 1 || !error.to_string().starts_with("etcdserver: ") {
             return self.avoid(index);
         }
@@ -85,24 +91,37 @@ impl Pool {
     }
 
     /// Returns the cached connection to an endpoint, connecting if there is none.
-    pub(super) async fn connection(&self, index: usize) -> Result<Connection, ClientError> {
+    pub(super) async fn connection(&self, index: usize) -> Result<Arc<dyn Connection>> {
         let cell = Arc::clone(&lock(&self.slots[index].connection));
-        let (config, endpoint) = (&self.config, &self.config.endpoints[index]);
-        // Boxed, because the handshake's state would otherwise be part of every call's future.
-        let connect =
-            || Box::pin(endpoint.connect(config.dial_timeout, config.keep_alive, &config.security));
-        let connection = cell.get_or_try_init(connect).await;
-        connection.cloned().map_err(ClientError::Connect)
+        let connect = || async {
+            match timeout(self.config.dial_timeout, self.endpoints[index].connect()).await {
+                Ok(connected) => connected.map_err(|error| error.to_string()),
+                Err(_) => Err("timed out".to_owned()),
+            }
+        };
+        let connection = cell.get_or_try_init(connect).await.cloned();
+        connection.map_err(|reason| self.unreachable(index, reason))
+    }
+
+    fn unreachable(&self, index: usize, reason: String) -> Error {
+        let endpoint = self.endpoints[index].to_string();
+        Error::Unreachable { endpoint, reason }
     }
 
     /// Checks that an endpoint can serve requests that need a quorum. An error that any member
     /// would return, such as a rejected token, counts as success.
-    pub(super) async fn probe(&self, index: usize) -> Result<(), ClientError> {
+    pub(super) async fn probe(self: &Arc<Self>, index: usize) -> Result<()> {
         let connection = self.connection(index).await?;
-        let request = self.request(pb::MemberListRequest { linearizable: true });
-        let mut stub = ClusterClient::new(connection.channel.clone());
-        if let Err(status) = stub.member_list(require_leader(request)).await {
-            let error = self.call_error(index, &connection, status);
+        let request = encode(&pb::MemberListRequest { linearizable: true });
+        let request = require_leader(self.request(request));
+        let channel = MemberChannel {
+            connection: Arc::clone(&connection),
+            pool: Arc::clone(self),
+            index,
+            is_probe: true,
+        };
+        if let Err(status) = channel.unary(pb::MemberListRequest::PATH, request).await {
+            let error = self.call_error(index, &*connection, status);
             if error.fault().blames_endpoint() {
                 return Err(error);
             }
@@ -115,14 +134,14 @@ impl Pool {
     pub(super) fn call_error(
         &self,
         index: usize,
-        connection: &Connection,
+        connection: &dyn Connection,
         status: Status,
-    ) -> ClientError {
-        let Some(error) = self.config.endpoints[index].connect_error(connection, &status) else {
+    ) -> Error {
+        let Some(reason) = connection.unsent_reason(&status) else {
             return normalize_status(status).into();
         };
         self.slots[index].discard_connection();
-        ClientError::Connect(error)
+        self.unreachable(index, reason)
     }
 
     /// Builds a request that carries the auth token.

@@ -2,8 +2,8 @@
 //! several endpoints has one, and an idle client sends no probes.
 
 use std::pin::pin;
-use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::select_all;
@@ -35,7 +35,7 @@ pub(super) async fn run(pool: Weak<Pool>) {
     }
 }
 
-async fn check(pool: &Pool, index: usize) {
+async fn check(pool: &Arc<Pool>, index: usize) {
     let slot = &pool.slots[index];
     let mut step = HealthCheck::start(slot.since_healthy());
     loop {
@@ -57,7 +57,7 @@ async fn check(pool: &Pool, index: usize) {
 }
 
 /// Probes an endpoint. The time limit starts over for as long as the connection is busy.
-async fn is_healthy(pool: &Pool, index: usize, limit: Duration) -> bool {
+async fn is_healthy(pool: &Arc<Pool>, index: usize, limit: Duration) -> bool {
     let received_bytes = || pool.slots[index].received_bytes.load(Relaxed);
     let mut probe = pin!(pool.probe(index));
     loop {
@@ -71,7 +71,7 @@ async fn is_healthy(pool: &Pool, index: usize, limit: Duration) -> bool {
 }
 
 /// Returns the first endpoint that serves a probe, and the latency of that probe.
-async fn search(pool: &Pool, suspect: usize) -> Option<(usize, Duration)> {
+async fn search(pool: &Arc<Pool>, suspect: usize) -> Option<(usize, Duration)> {
     let until_healthy = |index| async move {
         loop {
             let start = Instant::now();

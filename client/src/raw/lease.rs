@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
+use futures_util::stream::poll_fn;
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::policy::CallKind;
-use super::{Client, ClientError, require_leader};
-use crate::grpc::etcdserverpb::lease_client::LeaseClient;
+use super::rpc::{decode, encode};
+use super::{Client, MemberChannel, require_leader};
+use crate::error::{Error, Result};
 
+const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const RENEWALS_PER_TTL: u32 = 3;
 /// Lower bound on a renewal's timeout, and on the interval between failing renewals.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -20,8 +22,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Keeps one lease alive for as long as [`LeaseKeeper::renew`] is called in a loop.
 #[derive(Debug)]
-pub struct LeaseKeeper<'c> {
-    client: &'c Client,
+pub struct LeaseKeeper {
+    client: Client,
     id: i64,
     renew_at: Instant,
     /// The earliest time at which the lease can expire.
@@ -30,10 +32,10 @@ pub struct LeaseKeeper<'c> {
 
 impl Client {
     /// Returns a keeper for the lease `id`. Its first renewal must succeed within `first_timeout`.
-    pub fn lease_keeper(&self, id: i64, first_timeout: Duration) -> LeaseKeeper<'_> {
+    pub fn lease_keeper(&self, id: i64, first_timeout: Duration) -> LeaseKeeper {
         let now = Instant::now();
         LeaseKeeper {
-            client: self,
+            client: self.clone(),
             id,
             renew_at: now,
             expires_at: now + first_timeout,
@@ -41,7 +43,7 @@ impl Client {
     }
 
     /// Renews a lease once. The response has a TTL of zero if the lease does not exist.
-    pub async fn lease_renew(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, ClientError> {
+    pub async fn lease_renew(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse> {
         Ok(self.renew_until(id, self.deadline()).await?.1)
     }
 
@@ -50,32 +52,35 @@ impl Client {
         &self,
         id: i64,
         deadline: Option<Instant>,
-    ) -> Result<(Instant, pb::LeaseKeepAliveResponse), ClientError> {
-        let send = |channel| async move {
+    ) -> Result<(Instant, pb::LeaseKeepAliveResponse)> {
+        let send = |channel: MemberChannel| async move {
             let sent_at = Instant::now();
             // A member sends its response headers only after the first request.
-            let (requests, receiver) = mpsc::channel(1);
-            let queued = requests.try_send(pb::LeaseKeepAliveRequest { id });
+            let (requests, mut receiver) = mpsc::channel(1);
+            let queued = requests.try_send(encode(&pb::LeaseKeepAliveRequest { id }));
             queued.expect("a new channel has capacity for one request");
-            let request = require_leader(self.pool.request(ReceiverStream::new(receiver)));
-            let mut stub = LeaseClient::new(channel);
-            let mut responses = stub.lease_keep_alive(request).await?.into_inner();
+            let request = self.request(poll_fn(move |context| receiver.poll_recv(context)));
+            let mut responses = channel.streaming(PATH, require_leader(request)).await?;
             let closed = || Status::unavailable("the server closed the keep-alive stream");
             let response = responses.message().await?.ok_or_else(closed)?;
             drop(requests);
             let _ = timeout(CLOSE_TIMEOUT, responses.message()).await;
-            Ok((sent_at, response))
+            Ok((sent_at, decode(response)?))
         };
         self.call_until(CallKind::Idempotent, deadline, send).await
     }
 }
 
-impl LeaseKeeper<'_> {
+impl LeaseKeeper {
+    pub(crate) fn expires_at(&self) -> Instant {
+        self.expires_at
+    }
+
     /// Waits until a renewal is due, and renews the lease. Returns `None` if the lease has expired
     /// or been revoked. Fails as soon as the lease may have expired, because no renewal has
     /// succeeded for a whole TTL. Cancel safe.
-    pub async fn renew(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, ClientError> {
-        let mut last_error = ClientError::Deadline;
+    pub async fn renew(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>> {
+        let mut last_error = Error::Timeout;
         loop {
             sleep_until(self.renew_at.min(self.expires_at)).await;
             let now = Instant::now();

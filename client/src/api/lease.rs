@@ -1,0 +1,141 @@
+//! The Lease service.
+
+use quorate_proto::etcdserverpb as pb;
+use tokio::sync::mpsc::{self, error::TrySendError};
+
+use super::Client;
+use crate::error::{Error, Result};
+
+/// Unread responses beyond this number are dropped, so that they never delay a renewal.
+const QUEUED_RENEWALS_MAX: usize = 100;
+
+impl Client {
+    /// Creates a lease that expires after `ttl` seconds without a renewal.
+    pub async fn lease_grant(
+        &self,
+        ttl: i64,
+        options: Option<LeaseGrantOptions>,
+    ) -> Result<LeaseGrantResponse> {
+        let request = options.unwrap_or_default().request;
+        self.send(pb::LeaseGrantRequest { ttl, ..request }).await
+    }
+
+    /// Revokes a lease, which deletes its keys.
+    pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse> {
+        self.send(pb::LeaseRevokeRequest { id }).await
+    }
+
+    /// Renews a lease, and returns handles for renewing it again. A [`Session`](crate::Session)
+    /// schedules the renewals by itself.
+    pub async fn lease_keep_alive(&self, id: i64) -> Result<(LeaseKeeper, LeaseKeepAliveStream)> {
+        let client = self.raw.clone();
+        if client.lease_renew(id).await?.ttl <= 0 {
+            return Err(Error::LeaseKeepAliveError("lease not found".to_owned()));
+        }
+        let (requests, mut pending) = mpsc::channel(QUEUED_RENEWALS_MAX);
+        let (responses, stream) = mpsc::channel(QUEUED_RENEWALS_MAX);
+        tokio::spawn(async move {
+            while pending.recv().await.is_some() {
+                let response = client.lease_renew(id).await;
+                if let Err(TrySendError::Closed(_)) = responses.try_send(response) {
+                    return;
+                }
+            }
+        });
+        Ok((LeaseKeeper { id, requests }, LeaseKeepAliveStream(stream)))
+    }
+
+    /// Returns the remaining TTL of a lease.
+    pub async fn lease_time_to_live(
+        &self,
+        id: i64,
+        options: Option<LeaseTimeToLiveOptions>,
+    ) -> Result<LeaseTimeToLiveResponse> {
+        let request = options.unwrap_or_default().request;
+        self.send(pb::LeaseTimeToLiveRequest { id, ..request })
+            .await
+    }
+
+    /// Lists all leases.
+    pub async fn leases(&self) -> Result<LeaseLeasesResponse> {
+        self.send(pb::LeaseLeasesRequest {}).await
+    }
+}
+
+/// Requests renewals of one lease.
+#[derive(Debug)]
+pub struct LeaseKeeper {
+    id: i64,
+    requests: mpsc::Sender<()>,
+}
+
+impl LeaseKeeper {
+    /// The ID of the lease.
+    pub fn id(&self) -> i64 {
+        self.id
+    }
+
+    /// Requests one renewal. Its result arrives on the [`LeaseKeepAliveStream`].
+    pub async fn keep_alive(&mut self) -> Result<()> {
+        let closed = |_| Error::LeaseKeepAliveError("the keep-alive stream was dropped".to_owned());
+        self.requests.send(()).await.map_err(closed)
+    }
+}
+
+response_stream! {
+    /// The result of each renewal. Renewals fail over, and the stream continues after an error.
+    LeaseKeepAliveStream(mpsc::Receiver<Result<pb::LeaseKeepAliveResponse>>)
+        -> LeaseKeepAliveResponse,
+    poll_recv, Into::into
+}
+
+options! {
+    lease_grant: LeaseGrantOptions(pb::LeaseGrantRequest) {
+        /// Sets the ID of the lease, which the cluster otherwise chooses.
+        with_id(id: i64) => id = id;
+    }
+    lease_time_to_live: LeaseTimeToLiveOptions(pb::LeaseTimeToLiveRequest) {
+        /// Returns the keys of the lease.
+        with_keys() => keys = true;
+    }
+}
+
+responses! {
+    lease_grant -> LeaseGrantResponse(pb::LeaseGrantResponse) {
+        /// The ID of the lease.
+        id: copy<i64>,
+        /// The granted TTL in seconds, which may be longer than requested.
+        ttl: copy<i64>,
+        /// A legacy field, which is always empty.
+        error: text,
+    }
+    lease_revoke -> LeaseRevokeResponse(pb::LeaseRevokeResponse) {}
+    lease_keep_alive -> LeaseKeepAliveResponse(pb::LeaseKeepAliveResponse) {
+        /// The ID of the lease.
+        id: copy<i64>,
+        /// The new TTL in seconds, or zero if the lease does not exist.
+        ttl: copy<i64>,
+    }
+    lease_time_to_live -> LeaseTimeToLiveResponse(pb::LeaseTimeToLiveResponse) {
+        /// The ID of the lease.
+        id: copy<i64>,
+        /// The remaining seconds, or -1 if the lease does not exist.
+        ttl: copy<i64>,
+        /// The TTL in seconds that a renewal restores.
+        granted_ttl: copy<i64>,
+        /// The keys of the lease, if they were requested.
+        keys: list<Vec<u8>>,
+    }
+    leases -> LeaseLeasesResponse(pb::LeaseLeasesResponse) {
+        /// All leases.
+        leases: list<LeaseStatus>,
+    }
+}
+
+messages! {
+    /// An entry in the list of leases.
+    LeaseStatus(pb::LeaseStatus) {
+        /// The ID of the lease.
+        id: copy<i64>,
+    }
+}

@@ -1,0 +1,159 @@
+//! List-and-watch: reads a prefix, follows its changes, and reads it again after a compaction.
+
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
+use quorate_proto::etcdserverpb as pb;
+
+use super::outlast_outage;
+use crate::api::{Client, Event, GetOptions, KeyValue, ResponseHeader};
+use crate::error::{Error, Result};
+use crate::raw::Watches;
+
+/// The page size of a list, so that a large prefix need not arrive within one call timeout.
+const PAGE_KEYS: i64 = 1000;
+
+impl Client {
+    /// Returns the keys that start with `prefix`, and then every change to them.
+    pub fn list_and_watch(&self, prefix: impl Into<Vec<u8>>) -> ListWatch {
+        let follower = Follower::new(self, prefix.into());
+        let next = |mut follower: Follower| async { Some((follower.next().await, follower)) };
+        ListWatch(stream::unfold(follower, next).boxed())
+    }
+}
+
+/// An endless stream of the updates that keep a copy of a prefix current. It waits out any outage.
+#[must_use]
+pub struct ListWatch(BoxStream<'static, Result<Update>>);
+
+/// An update to a copy of a prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Update {
+    /// Replaces the whole copy. This is the first update, and the next one after a compaction has
+    /// discarded unread events.
+    #[non_exhaustive]
+    Snapshot {
+        /// The revision of the snapshot.
+        revision: i64,
+        /// All keys, in key order.
+        kvs: Vec<KeyValue>,
+    },
+    /// The changes since the previous update. A revision is never split across updates.
+    #[non_exhaustive]
+    Events {
+        /// The revision of the last event.
+        revision: i64,
+        /// The changes, in revision order.
+        events: Vec<Event>,
+    },
+}
+
+impl ListWatch {
+    /// Returns the next update. After an error, such as a missing permission, the stream starts
+    /// over with a snapshot. Cancel safe.
+    pub async fn message(&mut self) -> Result<Update> {
+        self.next().await.expect("the stream is endless")
+    }
+}
+
+impl Stream for ListWatch {
+    type Item = Result<Update>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next_unpin(context)
+    }
+}
+
+impl fmt::Debug for ListWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ListWatch").finish_non_exhaustive()
+    }
+}
+
+pub(super) struct Follower {
+    client: Client,
+    range: pb::RangeRequest,
+    watches: Option<Watches>,
+    /// The header of the response behind the last update.
+    pub(super) header: ResponseHeader,
+}
+
+impl Follower {
+    pub(super) fn new(client: &Client, prefix: Vec<u8>) -> Self {
+        let options = GetOptions::new().with_prefix().with_limit(PAGE_KEYS);
+        Self {
+            client: client.clone(),
+            range: options.into_request(prefix),
+            watches: None,
+            header: ResponseHeader::default(),
+        }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Update> {
+        if let Some(mut watches) = self.watches.take()
+            && let Some(response) = next_change(&mut watches).await?
+        {
+            self.watches = Some(watches);
+            self.header = response.header.unwrap_or_default().into();
+            let events: Vec<Event> = response.events.into_iter().map(Into::into).collect();
+            let last = events.last().and_then(Event::kv);
+            let revision = last.map_or(0, KeyValue::mod_revision);
+            return Ok(Update::Events { revision, events });
+        }
+        let kvs = self.list().await?;
+        let revision = self.header.revision();
+        self.watches = Some(watch_after(&self.client, self.range.clone(), revision));
+        Ok(Update::Snapshot { revision, kvs })
+    }
+
+    /// Reads all pages at the revision of the first one.
+    async fn list(&mut self) -> Result<Vec<KeyValue>> {
+        let (mut request, mut kvs) = (self.range.clone(), Vec::new());
+        loop {
+            let page = match outlast_outage(|| self.client.call(request.clone())).await {
+                Err(error) if error.is_compacted() => {
+                    (request, kvs) = (self.range.clone(), Vec::new());
+                    continue;
+                }
+                page => page?,
+            };
+            if request.revision == 0 {
+                self.header = page.header.unwrap_or_default().into();
+                request.revision = self.header.revision();
+            }
+            kvs.extend(page.kvs.into_iter().map(KeyValue::from));
+            match kvs.last() {
+                Some(last) if page.more => request.key = [last.key(), b"\0"].concat().into(),
+                _ => return Ok(kvs),
+            }
+        }
+    }
+}
+
+/// Watches the keys of `range` for changes after `revision`.
+pub(super) fn watch_after(client: &Client, range: pb::RangeRequest, revision: i64) -> Watches {
+    let mut watches = client.raw.watches().waiting_for_leader();
+    watches.add(pb::WatchCreateRequest {
+        key: range.key,
+        range_end: range.range_end,
+        start_revision: revision + 1,
+        // Keeps the resume revision of an idle watch ahead of compactions.
+        progress_notify: true,
+        ..pb::WatchCreateRequest::default()
+    });
+    watches
+}
+
+/// Returns the next events, or `None` if a compaction requires reading the keys again.
+pub(super) async fn next_change(watches: &mut Watches) -> Result<Option<pb::WatchResponse>> {
+    loop {
+        match watches.next().await?.1 {
+            response if response.compact_revision != 0 => return Ok(None),
+            response if response.canceled => return Err(Error::WatchError(response.cancel_reason)),
+            response if response.events.is_empty() => {}
+            response => return Ok(Some(response)),
+        }
+    }
+}

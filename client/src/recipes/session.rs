@@ -1,0 +1,146 @@
+//! A lease that a background task keeps alive.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout};
+use tonic::Code;
+
+use super::outlast_outage;
+use crate::api::Client;
+use crate::error::{Error, Loss, Result};
+use crate::raw::{LeaseKeeper, with_deadline};
+
+/// A lease that is renewed in the background, and that reports when it may have expired.
+///
+/// A lost session stays lost, so create a new one. Dropping a session revokes its lease in the
+/// background. Use [`Session::close`] before the program exits.
+#[derive(Debug)]
+#[must_use = "dropping a session revokes its lease"]
+pub struct Session {
+    pub(super) lease: Arc<Lease>,
+    /// Sending stops the background task. Dropping makes it revoke the lease first.
+    stop: oneshot::Sender<()>,
+}
+
+#[derive(Debug)]
+pub(super) struct Lease {
+    pub(super) client: Client,
+    id: i64,
+    pub(super) ttl: Duration,
+    /// The earliest time at which the lease can expire, or the reason why it was lost.
+    expiry: Mutex<Result<Instant, Loss>>,
+    on_loss: Notify,
+}
+
+impl Session {
+    /// Grants a lease of `ttl` seconds, within the client's call timeout.
+    pub async fn new(client: &Client, ttl: i64) -> Result<Self> {
+        let deadline = client.raw.deadline();
+        // Each attempt requests a new lease. One whose response is lost has no keys, and expires.
+        let grant = Box::pin(outlast_outage(|| Lease::grant(client, ttl)));
+        let (lease, keeper) = with_deadline(deadline, grant)
+            .await
+            .ok_or(Error::Timeout)??;
+        let (stop, stopped) = oneshot::channel();
+        tokio::spawn(Arc::clone(&lease).run(keeper, stopped));
+        Ok(Self { lease, stop })
+    }
+
+    /// The ID of the lease, for keys that must not outlive the session.
+    pub fn lease_id(&self) -> i64 {
+        self.lease.id
+    }
+
+    /// Returns whether the session is lost. This reads the clock, so it is also accurate right
+    /// after the process was paused.
+    pub fn is_lost(&self) -> bool {
+        self.lease.loss().is_some()
+    }
+
+    /// Completes when the lease is gone, or has not been renewed for a whole TTL. A revocation is
+    /// noticed at the next renewal, within a third of the TTL. Cancel safe.
+    pub async fn lost(&self) -> Loss {
+        loop {
+            let notified = self.lease.on_loss.notified();
+            match self.lease.loss() {
+                Some(loss) => return loss,
+                None => notified.await,
+            }
+        }
+    }
+
+    /// Revokes the lease, which deletes its keys. Tries for up to one TTL.
+    pub async fn close(self) -> Result<()> {
+        let _ = self.stop.send(());
+        self.lease.revoke().await
+    }
+}
+
+impl Lease {
+    async fn grant(client: &Client, ttl: i64) -> Result<(Arc<Self>, LeaseKeeper)> {
+        let granted = client.lease_grant(ttl, None).await?;
+        let ttl = Duration::from_secs(granted.ttl().unsigned_abs());
+        let mut keeper = client.raw.lease_keeper(granted.id(), ttl);
+        // The grant's response may have been delayed, so only a renewal dates the expiry.
+        keeper.renew().await?.ok_or(Loss::LeaseGone)?;
+        let lease = Self {
+            client: client.clone(),
+            id: granted.id(),
+            ttl,
+            expiry: Mutex::new(Ok(keeper.expires_at())),
+            on_loss: Notify::new(),
+        };
+        Ok((Arc::new(lease), keeper))
+    }
+
+    async fn run(self: Arc<Self>, keeper: LeaseKeeper, mut stopped: oneshot::Receiver<()>) {
+        let stopped = tokio::select! {
+            biased;
+            stopped = &mut stopped => stopped,
+            () = self.keep_alive(keeper) => stopped.await,
+        };
+        if stopped.is_err() {
+            // If this fails, the lease expires by itself.
+            let _ = self.revoke().await;
+        }
+    }
+
+    async fn keep_alive(&self, mut keeper: LeaseKeeper) {
+        while self.loss().is_none() {
+            let renewed = match keeper.renew().await {
+                Ok(Some(_)) => Ok(keeper.expires_at()),
+                Ok(None) => Err(Loss::LeaseGone),
+                Err(error) => Err(Loss::NotRenewed(Box::new(error))),
+            };
+            let mut expiry = self.expiry();
+            if expiry.is_ok() {
+                *expiry = renewed;
+            }
+        }
+        self.on_loss.notify_waiters();
+    }
+
+    fn loss(&self) -> Option<Loss> {
+        let mut expiry = self.expiry();
+        if expiry.as_ref().is_ok_and(|at| *at <= Instant::now()) {
+            *expiry = Err(Loss::NotRenewed(Box::new(Error::Timeout)));
+        }
+        expiry.clone().err()
+    }
+
+    fn expiry(&self) -> MutexGuard<'_, Result<Instant, Loss>> {
+        self.expiry.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn revoke(&self) -> Result<()> {
+        // The ID is never reused, so repeating is harmless.
+        let revoke = outlast_outage(|| self.client.lease_revoke(self.id));
+        match timeout(self.ttl, revoke).await {
+            Ok(Err(error)) if error.code() != Code::NotFound => Err(error),
+            Ok(_) => Ok(()),
+            Err(_) => Err(Error::OutcomeUnknown(Box::new(Error::Timeout))),
+        }
+    }
+}
