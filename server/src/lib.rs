@@ -61,6 +61,7 @@ mod host;
 pub mod http;
 #[doc(hidden)]
 pub mod io;
+mod lifecycle;
 #[doc(hidden)]
 pub mod log;
 #[doc(hidden)]
