@@ -54,7 +54,11 @@ mod director;
 pub mod disk;
 #[doc(hidden)]
 pub mod driver;
+#[cfg(not(madsim))]
+pub mod embed;
 mod event_loop;
+#[cfg(not(madsim))]
+mod foreground;
 mod gauges;
 mod host;
 #[doc(hidden)]
@@ -80,8 +84,6 @@ mod process;
 pub mod program;
 #[doc(hidden)]
 pub mod queue;
-#[cfg(not(madsim))]
-mod restart;
 mod retention;
 mod rpc;
 pub mod run;

@@ -2,7 +2,7 @@
 //!
 //! | Thread         | Job                                                      |
 //! |----------------|----------------------------------------------------------|
-//! | main           | Handles signals and accepts connections                  |
+//! | `member`       | The main thread: recovers the data, accepts connections  |
 //! | `io-0`..`io-n` | Serve client connections                                 |
 //! | `peers`        | Exchanges messages with the other members                |
 //! | `consensus`    | Runs the Raft state machine                              |
@@ -33,7 +33,7 @@ use crate::backup::Backup;
 use crate::bootstrap::{self, BootstrapState};
 use crate::clock::Clock;
 use crate::compactor;
-use crate::config::{Config, texts};
+use crate::config::{Config, MemberConfig, texts};
 use crate::corruption_check::HashQuery;
 use crate::driver::compression::CompressionWorker;
 use crate::driver::consensus::{Consensus, OutputSinks};
@@ -86,7 +86,7 @@ impl Default for Tuning {
 /// The configuration, command line and health monitoring state that a member starts with.
 #[derive(Clone)]
 pub(crate) struct LaunchContext<'a> {
-    pub(crate) config: &'a Config,
+    pub(crate) config: &'a MemberConfig,
     pub(crate) arguments: &'a [String],
     pub(crate) vitals: Arc<Vitals>,
 }
@@ -194,19 +194,19 @@ impl Member {
         let node_config = node_config(config, tuning, metadata, tickets.node_generator());
         let mut node = create_node(config, node_config, recovered, clock);
         node.set_policies(config.policies);
-        if config.repair().auto_rejoin {
+        if config.repair.auto_rejoin {
             node.stop_if_diverged();
         }
         if let Some(peer) = mismatched_peer {
             node.on_hash_mismatch(peer);
         }
-        let authenticator = Authenticator::new(config, node.auth(), clock)?;
+        let authenticator = Authenticator::for_member(config, node.auth(), clock)?;
         let state = Arc::new(server_state(launch, metadata, &node, authenticator)?);
         let mut factory = LoopPartsFactory::new(tickets, clock, state);
 
         let event_loop = EventLoop::new(factory.next_parts());
-        tokio::spawn(event_loop.clone().tick_forever());
-        tokio::spawn(compactor::run(config.retention, event_loop.clone()));
+        host::spawn(event_loop.clone().tick_forever());
+        host::spawn(compactor::run(config.retention, event_loop.clone()));
         let snapshot_queue = Arc::new(Queue::default());
         let (hash_queries, query_receiver) = mpsc::unbounded_channel();
         let peers = start_peers(
@@ -234,7 +234,7 @@ impl Member {
                 hash_queries,
                 copies,
                 lease: bootstrap::lease_config(config),
-                scrub_interval: config.repair().scrub_interval,
+                scrub_interval: config.repair.scrub_interval,
             },
             stop_sender,
         )?;

@@ -30,7 +30,7 @@ use crate::config::ETCD_VERSION;
 use crate::corruption_check::{self, HashQuery};
 use crate::driver::snapshots::SnapshotReceiver;
 use crate::event_loop::{EventLoop, LoopParts};
-use crate::host::{Runtime, Thread};
+use crate::host::{self, Runtime, Thread};
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 use crate::services;
@@ -167,23 +167,23 @@ async fn serve(
     parts: LoopParts,
     snapshots: SnapshotReceiver,
     hash_queries: mpsc::UnboundedReceiver<HashQuery>,
-    stopped: watch::Receiver<bool>,
+    mut stopped: watch::Receiver<bool>,
 ) {
     let (state, inbox) = (Arc::clone(&parts.state), Arc::clone(&parts.inbox));
     let event_loop = EventLoop::new(parts);
-    tokio::spawn(event_loop.clone().tick_forever());
-    tokio::spawn(poll_versions(
+    host::spawn(event_loop.clone().tick_forever());
+    host::spawn(poll_versions(
         Arc::clone(&transport),
         Arc::clone(&state),
         Arc::clone(&inbox),
     ));
-    tokio::spawn(poll_activity(Arc::clone(&transport), Arc::clone(&inbox)));
-    tokio::spawn(value_fetch::serve_queries(
+    host::spawn(poll_activity(Arc::clone(&transport), Arc::clone(&inbox)));
+    host::spawn(value_fetch::serve_queries(
         Arc::clone(&transport),
         Arc::clone(&state),
         Arc::clone(&inbox),
     ));
-    tokio::spawn(corruption_check::serve_queries(
+    host::spawn(corruption_check::serve_queries(
         hash_queries,
         Arc::clone(&transport),
         state,
@@ -209,11 +209,13 @@ async fn serve(
         };
         let service = Arc::clone(&service);
         match listeners.tls.clone().filter(|_| is_secure) {
-            Some(tls) => tasks.spawn(service.serve_tls(listener, tls, stop)),
-            None => tasks.spawn(service.serve(listener, stop)),
+            Some(tls) => tasks.spawn(host::guarded(service.serve_tls(listener, tls, stop))),
+            None => tasks.spawn(host::guarded(service.serve(listener, stop))),
         };
     }
     while tasks.join_next().await.is_some() {}
+    // An embedded member may have no listener.
+    let _ = stopped.wait_for(|stopped| *stopped).await;
 }
 
 /// While this member is the leader, reports each peer's server version to the consensus thread,

@@ -4,15 +4,18 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use quorate_core::repair::{REMEDY, is_damage_report};
 use quorate_daemon::log::{flush, print_last_message};
 
-use crate::config::{self, ConfigRejection, Outcome};
+use crate::config::{self, ConfigRejection, MemberConfig, NotRunnable};
+use crate::embed::{Error, ErrorKind};
 use crate::log::{self, lines};
-use crate::{allocator, disk, proxy, restart, run};
+use crate::start_error::StartError;
+use crate::{allocator, disk, foreground, proxy};
 
 /// The exit code for an invalid command line.
 const USAGE_EXIT_CODE: u8 = 2;
+
+const CANNOT_START: &str = "cannot start";
 
 /// Runs `quorate` with this process's arguments and environment. A panic on any thread aborts the
 /// process.
@@ -44,19 +47,19 @@ fn dispatch() -> ExitCode {
     let environment: Vec<_> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    match config::parse(&arguments[1..], &environment) {
-        Outcome::Print(text) => {
+    match config::load(&arguments[1..], &environment) {
+        Err(NotRunnable::Print(text)) => {
             let text = reorder_version_for_etcd(text, &arguments[0]);
             // Ignore write errors: a reader such as `head` may close the pipe early.
             let _ = std::io::stdout().write_all(text.as_bytes());
             ExitCode::SUCCESS
         }
-        Outcome::Misused(text) => {
+        Err(NotRunnable::Misused(text)) => {
             print_last_message(text);
             ExitCode::from(USAGE_EXIT_CODE)
         }
-        Outcome::Refused(rejection) => report_invalid_config(&rejection, &arguments),
-        Outcome::Run(config) => serve(&config, &arguments),
+        Err(NotRunnable::Refused(rejection)) => report_invalid_config(&rejection, &arguments),
+        Ok(config) => serve(config, &arguments),
     }
 }
 
@@ -79,7 +82,7 @@ fn report_invalid_config(rejection: &ConfigRejection, arguments: &[String]) -> E
     ExitCode::FAILURE
 }
 
-fn serve(config: &config::Config, arguments: &[String]) -> ExitCode {
+fn serve(config: MemberConfig, arguments: &[String]) -> ExitCode {
     if let Err(error) = log::init(&config.log) {
         let notices = config.notices.clone();
         return report_invalid_config(
@@ -91,35 +94,31 @@ fn serve(config: &config::Config, arguments: &[String]) -> ExitCode {
             arguments,
         );
     }
-    let restarts = config.repair().auto_rejoin.then(restart::enable);
-    if let Err(error) = disk::sigbus::install_handler().and(restarts.unwrap_or(Ok(()))) {
-        lines::fatal("cannot start", &error);
+    if let Err(error) = disk::sigbus::install_handler() {
+        lines::fatal(CANNOT_START, &error);
         return ExitCode::FAILURE;
     }
-    lines::running(arguments);
-    lines::notices(&config.notices);
-    match run::run(config, arguments) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(run::StartError::Stopped(report)) if is_damage_report(&report) => {
-            restart::exit_or_restart(&report)
-        }
-        Err(run::StartError::Bootstrap(error)) if error.is_damage() => {
-            let report = error.to_string();
-            let report = report.trim_end_matches(REMEDY).trim_end_matches(". ");
-            let directory = config.data_dir.display();
-            lines::fatal(
-                "cannot start",
-                &format_args!("data directory {directory}: {report}. {REMEDY}"),
-            );
-            ExitCode::FAILURE
+    match foreground::serve(config, arguments) {
+        Ok((member, outcome)) => {
+            // Exiting releases everything, without waiting for a thread on a broken disk.
+            std::mem::forget(member);
+            outcome.map_or_else(|error| report(&error), |()| ExitCode::SUCCESS)
         }
         Err(error) => {
-            let message = match error {
-                run::StartError::Stopped(_) => "exiting after a fatal error",
-                _ => "cannot start",
-            };
-            lines::fatal(message, &error);
+            lines::fatal(CANNOT_START, &StartError::System(error));
             ExitCode::FAILURE
         }
     }
+}
+
+fn report(error: &Error) -> ExitCode {
+    let message = match error.kind() {
+        ErrorKind::Removed => return ExitCode::SUCCESS,
+        _ if error.is_at_start => CANNOT_START,
+        ErrorKind::DiskFull | ErrorKind::Wal => lines::WAL_FAILED,
+        ErrorKind::Damaged => "exiting because this member's data is damaged",
+        _ => "exiting after a fatal error",
+    };
+    lines::fatal(message, error);
+    ExitCode::FAILURE
 }

@@ -1,4 +1,45 @@
 //! The API through which the simulator starts, controls and observes a member under madsim.
 
+use tokio::time::{Instant, sleep};
+
+use crate::config::{Config, MemberConfig};
 pub use crate::director::{Director, EXITED, direct};
-pub use crate::run::{StartError, Tuning, run};
+use crate::host;
+use crate::lifecycle::{self, Control, Stage};
+use crate::log::lines;
+pub use crate::member::Tuning;
+use crate::shutdown::SHUTDOWN_TIMEOUT;
+pub use crate::start_error::StartError;
+
+/// Runs a member on a simulated machine until it receives a signal or stops itself.
+pub async fn run<D>(config: Config, tuning: Tuning, disk: D) -> Result<(), StartError>
+where
+    D: quorate_core::disk::Disk + Clone + 'static,
+{
+    let (config, control) = (MemberConfig::from(config), Control::default());
+    let started = Instant::now();
+    let signal = async {
+        // The simulated signal handler cannot fail.
+        let _ = tokio::signal::ctrl_c().await;
+        lines::received_signal("interrupt");
+        control.request_stop();
+        std::future::pending().await
+    };
+    let hang = async {
+        let mut stage = control.stage.subscribe();
+        let _ = stage.wait_for(|it| matches!(it, Stage::Stopping)).await;
+        sleep(SHUTDOWN_TIMEOUT).await;
+    };
+    let result = tokio::select! {
+        biased;
+        never = signal => never,
+        result = lifecycle::run(&config, &control, tuning, disk) => result,
+        () = hang => panic!("the shutdown of a simulated member takes too long"),
+    };
+    if let Some(delay) = lifecycle::restart_delay(&config, &result, started.elapsed()) {
+        sleep(delay).await;
+        // A real member drops its runtimes. Only a restart of the machine ends madsim's tasks.
+        host::exit(0);
+    }
+    result.map(drop)
+}

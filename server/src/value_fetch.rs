@@ -9,6 +9,7 @@ use quorate_core::types::MemberId;
 use quorate_net::peer::Transport;
 use tracing::{error, info};
 
+use crate::host;
 use crate::queue::Queue;
 use crate::state::{Command, ServerState};
 
@@ -21,7 +22,7 @@ pub(crate) async fn serve_queries(
     loop {
         for query in state.repair.next_value_queries().await {
             let (transport, state, inbox) = (transport.clone(), state.clone(), inbox.clone());
-            tokio::spawn(async move {
+            host::spawn(async move {
                 let copies = fetch(&transport, &state, &query).await;
                 state
                     .repair

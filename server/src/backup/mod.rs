@@ -90,9 +90,13 @@ impl Backup {
         };
         let (flush, flushes) = mpsc::channel(1);
         let (stop, stopped) = oneshot::channel();
-        let (exit, exited) = oneshot::channel();
+        let (mut exit, exited) = oneshot::channel();
         let run = move || async move {
-            driver.run(flushes, stopped).await;
+            tokio::select! {
+                () = driver.run(flushes, stopped) => {}
+                // An unreachable target must not keep the thread alive after shutdown.
+                () = exit.closed() => {}
+            }
             // Sending fails if `close` has already stopped waiting for this thread, which is
             // harmless.
             let _ = exit.send(());

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::event_loop::EventLoop;
+use crate::host;
 use crate::state::ServerState;
 
 /// The minimum time between two samples of the Raft status while it is changing. The backup derives
@@ -40,8 +41,8 @@ impl Observer {
         // Take the first sample of the Raft status before any client is served, so that no client
         // write precedes the sample.
         let _ = sender.send(observer.observe(None));
-        tokio::spawn(observer.clone().follow_changes(sender.clone()));
-        tokio::spawn(observer.clone().confirm(event_loop.clone(), sender));
+        host::spawn(observer.clone().follow_changes(sender.clone()));
+        host::spawn(observer.clone().confirm(event_loop.clone(), sender));
         (observer, receiver)
     }
 

@@ -9,6 +9,7 @@ use quorate_backup::{BackupTarget, BackupTargetError, Moment, Upload};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::event_loop::EventLoop;
+use crate::host;
 use crate::metrics::BackupMetrics;
 use crate::services::{SnapshotChunk, SnapshotReceiver, StreamedSnapshot, start_snapshot};
 
@@ -33,7 +34,7 @@ impl SnapshotSource {
     /// Spawns a task that serves snapshot requests on the thread of `event_loop`.
     pub(super) fn serve(event_loop: EventLoop) -> Self {
         let (sender, mut requests) = mpsc::unbounded_channel::<oneshot::Sender<_>>();
-        tokio::spawn(async move {
+        host::spawn(async move {
             while let Some(reply) = requests.recv().await {
                 let result = start_snapshot(&event_loop).await;
                 let time = Moment::now();

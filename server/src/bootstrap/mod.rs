@@ -47,7 +47,7 @@ pub(crate) use discovery::DiscoveryError;
 #[cfg(not(madsim))]
 pub(crate) use srv::discover_by_srv;
 
-use crate::config::{Config, ConfigError, has_duplicate_url, parse_cluster};
+use crate::config::{Config, ConfigError, MemberConfig, has_duplicate_url, parse_cluster};
 use crate::host::{self, SharedDisk};
 use crate::log::lines;
 use crate::vitals::{Phase, StartupProgress};
@@ -160,14 +160,14 @@ pub(crate) enum Outcome<D: Disk> {
 /// Recovers the member from its data directory. If the directory is empty, creates or joins a
 /// cluster.
 pub(crate) async fn open_or_create<D: SharedDisk>(
-    config: &Config,
+    config: &MemberConfig,
     transport: &TransportConfig,
     mut disk: D,
     log: wal::Options,
     progress: &StartupProgress,
 ) -> Result<Outcome<D>, BootstrapError> {
     // An operator who forces a new cluster wants this member's data, not that of its peers.
-    let auto_rejoin = config.repair().auto_rejoin && !config.force_new_cluster;
+    let auto_rejoin = config.repair.auto_rejoin && !config.force_new_cluster;
     match Journal::load(&mut disk)? {
         Some(journal) if matches!(journal.cause(), Cause::Conflict(_)) => {
             return Err(ConfigError(journal.cause().with_remedy()).into());
@@ -195,7 +195,7 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
 }
 
 async fn open<D: SharedDisk>(
-    config: &Config,
+    config: &MemberConfig,
     transport: &TransportConfig,
     disk: D,
     log: wal::Options,
@@ -209,7 +209,7 @@ async fn open<D: SharedDisk>(
         Opened::Ready(_) => Phase::Checkpoint,
         Opened::Empty(_) | Opened::Begun(_) => Phase::Others,
     });
-    if let Some(cause) = cause_of_opened(&opened).filter(|_| config.repair().auto_rejoin) {
+    if let Some(cause) = cause_of_opened(&opened).filter(|_| config.repair.auto_rejoin) {
         return Ok(Outcome::Rejoin(Journal::new(cause)));
     }
     let state = match opened {
@@ -228,9 +228,7 @@ async fn open<D: SharedDisk>(
             let has_voted = log.hard_state.term > 1;
             let request_ids_start_ms = log.request_ids_begin_ms(member, unix_ms(), host::entropy());
             #[cfg(not(madsim))]
-            let prefetched = prefetched
-                .join()
-                .expect("a panic in the prefetch thread aborts the process");
+            let prefetched = prefetched.recv().ok();
             #[cfg(madsim)]
             let prefetched = None;
             let state = restart(config, existing, prefetched, request_ids_start_ms)?;

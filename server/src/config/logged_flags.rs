@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use quorate_etcd_cli::go::duration;
 use serde_json::Value as Json;
 
-use super::repair::Repair;
-use super::required_auth::RequiredAuth;
+use super::complete::InTransit;
 use super::settings::{Settings, Value};
 
 /// The names of the flags that [`LoggedFlags`] stores.
@@ -36,9 +35,8 @@ const LOGGED_FLAGS: [&str; 18] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedFlags {
     values: BTreeMap<&'static str, Json>,
-    /// These settings live here because `Config` is a released struct that cannot gain fields.
-    pub(super) repair: Repair,
-    pub(super) required_auth: Option<RequiredAuth>,
+    /// Always `None` inside the server.
+    pub(super) in_transit: Option<InTransit>,
 }
 
 impl LoggedFlags {
@@ -48,8 +46,7 @@ impl LoggedFlags {
             .map(|flag| (flag, json(settings.value(flag))));
         Self {
             values: values.collect(),
-            repair: Repair::new(settings),
-            required_auth: RequiredAuth::new(settings),
+            in_transit: None,
         }
     }
 

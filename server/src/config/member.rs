@@ -9,7 +9,6 @@ use quorate_etcd_cli::go::duration;
 use quorate_net::peer::limits;
 
 use super::checks::{self, Origin};
-use super::repair::Repair;
 use super::settings::Settings;
 #[cfg(not(madsim))]
 use super::{Backups, Security, Tracing};
@@ -283,11 +282,6 @@ impl Config {
                     .with("given-cost", cost),
             ),
         }
-    }
-
-    /// Returns the settings of self-repair.
-    pub(crate) fn repair(&self) -> Repair {
-        self.announced.repair
     }
 
     /// Returns `--election-timeout`, rounded down to a whole number of heartbeat intervals.

@@ -14,6 +14,7 @@ mod backups;
 mod bootstrap;
 mod checks;
 mod command_line;
+mod complete;
 mod discovery;
 #[cfg(test)]
 mod documentation;
@@ -44,6 +45,7 @@ mod url;
 #[cfg(not(madsim))]
 pub use self::backups::Backups;
 pub use self::bootstrap::{default_host, resolve};
+pub(crate) use self::complete::MemberConfig;
 pub use self::discovery::{Discovery, SrvDiscovery};
 pub use self::error::ConfigError;
 pub use self::flags::Support;
@@ -56,6 +58,8 @@ pub use self::notice::{Notice, NoticeLevel};
 #[cfg(not(madsim))]
 pub use self::security::{Security, Security as ClientSecurity, Security as PeerSecurity};
 pub use self::sources::{ConfigRejection, Outcome, parse};
+#[cfg(not(madsim))]
+pub(crate) use self::sources::{NotRunnable, load};
 #[cfg(not(madsim))]
 pub use self::tracing::Tracing;
 pub use self::url::{Scheme, Url, texts};

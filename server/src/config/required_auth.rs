@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use super::Config;
 use super::settings::Settings;
 
 /// The settings of `--require-auth`.
@@ -26,12 +25,5 @@ impl fmt::Debug for RequiredAuth {
         formatter
             .debug_struct("RequiredAuth")
             .finish_non_exhaustive()
-    }
-}
-
-impl Config {
-    /// Returns `None` if this member may serve clients while authentication is disabled.
-    pub(crate) fn required_auth(&self) -> Option<&RequiredAuth> {
-        self.announced.required_auth.as_ref()
     }
 }

@@ -5,7 +5,7 @@ use super::checks::{self, Origin};
 use super::command_line::{self, CommandLine};
 use super::environment::{self, EnvironmentError, PREFIXES};
 use super::settings::Settings;
-use super::{Config, ConfigError, Notice, default_host, file, help, unenforced, version_text};
+use super::{Config, ConfigError, MemberConfig, Notice, file, help, unenforced, version_text};
 
 /// The action that the binary should take after parsing its configuration.
 #[derive(Debug)]
@@ -33,17 +33,42 @@ pub struct ConfigRejection {
     pub notices: Vec<Notice>,
 }
 
+/// The cases of [`Outcome`] in which no member starts.
+pub(crate) enum NotRunnable {
+    Print(String),
+    Misused(String),
+    Refused(ConfigRejection),
+}
+
 /// Parses and validates `arguments` (without the binary's name) and `environment`.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Outcome {
+    match load(arguments, environment) {
+        Ok(config) => Outcome::Run(Box::new(config.into_public())),
+        Err(NotRunnable::Print(text)) => Outcome::Print(text),
+        Err(NotRunnable::Misused(text)) => Outcome::Misused(text),
+        Err(NotRunnable::Refused(rejection)) => Outcome::Refused(rejection),
+    }
+}
+
+/// Like [`parse`], but returns the server's own types.
+pub(crate) fn load(
+    arguments: &[String],
+    environment: &[(String, String)],
+) -> Result<MemberConfig, NotRunnable> {
     let command_line = match command_line::parse(arguments) {
         Ok(command_line) => command_line,
-        Err(message) => return Outcome::Misused(format!("{message}\n{}", help::usage())),
+        Err(message) => {
+            return Err(NotRunnable::Misused(format!(
+                "{message}\n{}",
+                help::usage()
+            )));
+        }
     };
     let mut notices = Vec::new();
     let result = match command_line {
-        CommandLine::Help => return Outcome::Print(help::flags_text()),
+        CommandLine::Help => return Err(NotRunnable::Print(help::flags_text())),
         CommandLine::Flags(settings) if settings.bool("version") => {
-            return Outcome::Print(version_text());
+            return Err(NotRunnable::Print(version_text()));
         }
         CommandLine::Positional(positional) => {
             Err(reject(format!("{positional:?} is not a valid flag")))
@@ -58,13 +83,13 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Outcome 
     };
     match result {
         Ok(mut config) => {
-            config.notices.splice(0..0, notices);
-            Outcome::Run(Box::new(config))
+            config.base.notices.splice(0..0, notices);
+            Ok(config)
         }
-        Err(rejection) => Outcome::Refused(ConfigRejection {
+        Err(rejection) => Err(NotRunnable::Refused(ConfigRejection {
             notices,
             ..rejection
-        }),
+        })),
     }
 }
 
@@ -80,7 +105,7 @@ fn build_config(
     mut settings: Settings,
     environment: &[(String, String)],
     notices: &mut Vec<Notice>,
-) -> Result<Config, ConfigRejection> {
+) -> Result<MemberConfig, ConfigRejection> {
     if settings.is_set("initial-root-password") {
         return Err(reject(String::from(
             "--initial-root-password would be visible in the process list and at /debug/vars; \
@@ -93,7 +118,7 @@ fn build_config(
         // The variables are read only to report them, so an invalid one is not an error.
         let _ = environment::apply(&mut settings, environment, &mut Vec::new());
         notices.extend(unenforced::replaced_by_file(&settings, &from_file));
-        return Config::new(&from_file, Origin::File, default_host).map_err(reject);
+        return MemberConfig::new(&from_file, Origin::File).map_err(reject);
     }
     let environment = without_version(environment, notices);
     environment::apply(&mut settings, &environment, notices).map_err(|error| match error {
@@ -106,7 +131,7 @@ fn build_config(
         },
     })?;
     settings.apply_legacy(notices);
-    Config::new(&settings, Origin::CommandLine, default_host).map_err(reject)
+    MemberConfig::new(&settings, Origin::CommandLine).map_err(reject)
 }
 
 /// Returns the configuration file path from `--config-file` or its environment variable.

@@ -11,6 +11,7 @@ use std::time::Instant;
 use tracing::debug;
 
 use super::mappings::Claim;
+use crate::host;
 
 /// The number of bytes that each truncation step removes from the file. A storage device needs
 /// about 2 ms to discard (TRIM) this much data.
@@ -45,10 +46,9 @@ pub(super) fn close_gradually(file: File) {
     // and only after acquiring it can that process see that the path now names a new file. Ignore
     // errors, because closing the file also releases the lock.
     let _ = file.unlock();
-    let builder = thread::Builder::new().name("closing".to_owned());
     // If the thread cannot start, the file is simply closed. Its disk space is then freed all at
     // once instead of gradually.
-    if let Err(error) = builder.spawn(move || truncate_gradually(&file)) {
+    if let Err(error) = host::start_thread("closing", move || truncate_gradually(&file)) {
         debug!(
             %error,
             "cannot start a thread to truncate a replaced file gradually; freeing it at once"

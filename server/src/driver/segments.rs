@@ -13,8 +13,7 @@ pub(crate) use self::simulated::SegmentWorker;
 #[cfg(not(madsim))]
 pub(crate) use self::threaded::SegmentWorker;
 use super::incremental_sync::{IncrementalSyncDisk, IncrementalSyncFile};
-use super::wal_writer::exit_on_wal_error;
-use crate::host::SharedDisk;
+use crate::host::{self, SharedDisk};
 
 /// Creates a zero-filled segment file, and logs a failure unless the work was canceled.
 fn prepare<D: SharedDisk>(
@@ -42,11 +41,11 @@ fn remove_spare(disk: &mut impl Disk, path: Option<&str>) {
     }
 }
 
-/// Deletes the next WAL segment that `purge` lists. If that fails, exits the process, because the
+/// Deletes the next WAL segment that `purge` lists. An error fails the member, because the
 /// WAL's state on disk is then unknown.
 fn remove_one<F>(disk: &mut impl Disk, purge: &mut Purge<F>) {
     if let Err(error) = purge.step(disk) {
-        exit_on_wal_error(&error.into());
+        host::fail(error.into());
     }
 }
 
@@ -54,7 +53,6 @@ fn remove_one<F>(disk: &mut impl Disk, purge: &mut Purge<F>) {
 mod threaded {
     use std::collections::VecDeque;
     use std::sync::mpsc::{Receiver, RecvTimeoutError, SendError, Sender, channel};
-    use std::thread::JoinHandle;
     use std::time::{Duration, Instant};
 
     use quorate_core::disk::DiskError;
@@ -63,7 +61,7 @@ mod threaded {
 
     use super::{IncrementalSyncDisk, prepare, remove_one, remove_spare};
     use crate::driver::incremental_sync::CancelFlag;
-    use crate::host::SharedDisk;
+    use crate::host::{self, SharedDisk, Thread};
 
     /// The handle of the thread that preallocates and purges segments. The thread exits when the
     /// handle is dropped.
@@ -76,7 +74,7 @@ mod threaded {
         /// the WAL has not used it.
         spare: Option<String>,
         cancel: CancelFlag,
-        thread: Option<JoinHandle<()>>,
+        thread: Option<Thread>,
     }
 
     #[derive(Debug)]
@@ -112,6 +110,10 @@ mod threaded {
             mut remove: impl FnMut(&mut Purge<F>),
         ) -> Option<SegmentRequest> {
             loop {
+                // Continuing after a failed deletion would leave a gap in the WAL.
+                if host::has_failed() {
+                    return None;
+                }
                 let job = match self.purges.front_mut() {
                     None => self.receiver.recv().map_err(RecvTimeoutError::from),
                     Some(purge) if purge.remaining() == 0 => {
@@ -144,8 +146,7 @@ mod threaded {
             let cancel = incremental.cancel.clone();
             let (jobs, receiver) = channel();
             let (results, preallocated) = channel();
-            let thread = std::thread::Builder::new().name("segments".to_owned());
-            let thread = thread.spawn(move || {
+            let thread = host::start_thread("segments", move || {
                 let mut jobs = SegmentJobs::new(receiver);
                 while let Some(request) =
                     jobs.next_request(|purge| remove_one(&mut purge_disk, purge))
@@ -175,7 +176,7 @@ mod threaded {
             self.cancel.set();
             drop(self.jobs);
             if let Some(thread) = self.thread {
-                thread.join().expect("a panic aborts the process");
+                thread.join_blocking();
             }
             remove_spare(&mut self.disk, self.spare.as_deref());
         }
@@ -194,7 +195,7 @@ mod threaded {
             if let Err(SendError(SegmentJob::Remove(mut purge))) =
                 self.jobs.send(SegmentJob::Remove(purge))
             {
-                while purge.remaining() > 0 {
+                while purge.remaining() > 0 && !host::has_failed() {
                     remove_one(&mut self.disk, &mut purge);
                 }
             }

@@ -2,7 +2,7 @@
 //! thread.
 //!
 //! The core's `Replica` determines the disk operations and their order. This module runs the
-//! `Replica` on a thread, records metrics, and exits the process if a WAL operation fails. Segments
+//! `Replica` on a thread, records metrics, and fails the member if a WAL operation fails. Segments
 //! are preallocated in the background (see `segments`), so that writes do not wait for
 //! zero-filling.
 
@@ -46,7 +46,7 @@ impl<D: SharedDisk> Worker for WalWriter<D> {
 
     fn work(&mut self, batch: &mut Vec<Work>) {
         if let Err(error) = self.process_batch(batch) {
-            exit_on_wal_error(&error);
+            host::fail(error);
         }
     }
 
@@ -57,7 +57,7 @@ impl<D: SharedDisk> Worker for WalWriter<D> {
     /// Closes the WAL, which makes all accepted writes durable.
     fn on_close(self) {
         if let Err(error) = self.replica.close() {
-            exit_on_wal_error(&error);
+            host::fail(error);
         }
         self.segments.close();
     }
@@ -166,14 +166,6 @@ fn report_damage<D: SharedDisk>(replica: &mut Replica<D>, state: &ServerState) {
     for damage in replica.take_damage() {
         state.repair.findings.push(damage);
     }
-}
-
-pub(super) fn exit_on_wal_error(error: &WalError) -> ! {
-    lines::fatal(
-        "cannot write the WAL; exiting because its state on disk is unknown",
-        error,
-    );
-    host::exit(1);
 }
 
 #[cfg(all(test, not(madsim)))]

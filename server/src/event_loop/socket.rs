@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use super::{EventLoop, Teardown, TlsSession, scheduler};
 use crate::accounting;
+use crate::host;
 use crate::metrics::{Counter, ThreadMetrics};
 
 /// The backpressure threshold: `poll_write` returns `Pending` while this many bytes are buffered.
@@ -89,7 +90,7 @@ impl Socket {
         if outgoing.is_done() {
             outgoing.scheduled = false;
         } else {
-            tokio::spawn(drain_in_background(Arc::clone(self)));
+            host::spawn(drain_in_background(Arc::clone(self)));
         }
         drop(outgoing);
         if let Some(blocked) = blocked {

@@ -22,7 +22,7 @@ use tracing::{debug, warn};
 use super::{ClientIdentity, ConnectionSetup, IoThreadSender, Traffic, dispatch};
 pub use crate::compat::io_handshakes::*;
 use crate::event_loop::TlsSession;
-use crate::host::Runtime;
+use crate::host::{self, Runtime};
 use crate::priority::ThreadPriority;
 
 /// The capacity of the queue of accepted connections for the handshake thread.
@@ -109,7 +109,7 @@ async fn run(mut pending: mpsc::Receiver<PendingConnection>, threads: Vec<IoThre
     let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     while let Some(pending) = pending.recv().await {
         let (threads, permits) = (Arc::clone(&threads), Arc::clone(&permits));
-        tokio::spawn(async move {
+        host::spawn(async move {
             let remote = pending.remote;
             if let Err(error) = establish(pending, &threads, &permits).await {
                 log_rejected(remote, &error);

@@ -28,7 +28,7 @@ use tracing::warn;
 use crate::accounting;
 pub use crate::event_loop::LoopParts;
 use crate::event_loop::{EventLoop, TlsSession, scheduler};
-use crate::host::{Runtime, Thread};
+use crate::host::{self, Runtime, Thread};
 use crate::priority::ThreadPriority;
 use crate::services::Services;
 
@@ -180,8 +180,8 @@ async fn run(
     closing: watch::Receiver<bool>,
 ) {
     let event_loop = EventLoop::new(parts);
-    let tick = tokio::spawn(event_loop.clone().tick_forever());
-    let metrics = tokio::spawn(event_loop.clone().refresh_metrics_forever());
+    let tick = host::spawn(event_loop.clone().tick_forever());
+    let metrics = host::spawn(event_loop.clone().refresh_metrics_forever());
     serve_connections(event_loop, accepted, &live, closing).await;
     metrics.abort();
     tick.abort();
@@ -228,7 +228,7 @@ async fn serve_connections(
             let costs = Arc::clone(&event_loop.state().metrics.thread().costs);
             let served = connection::serve(stream, remote, kind, setup, services, closing);
             let served = accounting::charge(remote, costs, served);
-            scheduler::run_scheduled(event_loop, served).await;
+            host::guarded(scheduler::run_scheduled(event_loop, served)).await;
         });
         // Yield so that a flood of new connections cannot starve the established ones.
         scheduler::yield_to_io().await;

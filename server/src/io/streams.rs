@@ -14,6 +14,7 @@ use futures_util::stream::futures_unordered::IntoIter;
 
 use crate::event_loop::scheduler::{self, Preemptible as Stream};
 use crate::event_loop::{EventLoop, Teardown};
+use crate::host;
 
 /// The open streams of a connection.
 pub(super) struct Streams {
@@ -168,7 +169,7 @@ mod tests {
     async fn abandoned_streams_are_dropped_incrementally() {
         let event_loop = event_loop();
         let (streams, dropped) = slow_drop_streams(&event_loop, Teardown::default());
-        let task = tokio::spawn(scheduler::run_scheduled(
+        let task = host::spawn(scheduler::run_scheduled(
             event_loop,
             streams.drop_incrementally(),
         ));
@@ -202,7 +203,7 @@ mod tests {
                 })
             }
         });
-        tokio::spawn(scheduler::run_scheduled(event_loop, connection))
+        host::spawn(scheduler::run_scheduled(event_loop, connection))
             .await
             .unwrap();
         let mut seen = seen.lock().unwrap().clone();

@@ -7,6 +7,7 @@ use tracing::warn;
 use super::listeners::ClientListener;
 #[cfg(not(madsim))]
 use crate::client_security::ClientTls;
+use crate::host;
 #[cfg(not(madsim))]
 use crate::io::handshakes::{Handshakes, ListenerTls};
 use crate::io::{IoThreadSender, Traffic, assign_with_permit};
@@ -72,12 +73,12 @@ impl Acceptors {
                 ),
                 _ => destination,
             };
-            acceptors.spawn(accept_forever(
+            acceptors.spawn(host::guarded(accept_forever(
                 Listener::adopt(bound)?,
                 limit.clone(),
                 traffic,
                 destination,
-            ));
+            )));
             let logged_traffic = match traffic {
                 Traffic::GrpcAndHttp => lines::Traffic::GrpcAndHttp,
                 Traffic::Grpc => lines::Traffic::Grpc,

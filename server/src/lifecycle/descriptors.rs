@@ -27,13 +27,13 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// Raises the limit on open files. Then divides the free file descriptors among the client,
-    /// peer and metrics listeners, after setting some aside for files and outgoing connections.
+    /// Divides the free file descriptors among the client, peer and metrics listeners, after
+    /// setting some aside for files and outgoing connections.
     pub(super) fn of_process() -> Self {
         #[cfg(not(madsim))]
         let available = {
             use quorate_daemon::open_files;
-            open_files::raise_limit().saturating_sub(open_files::count())
+            open_files::limit().saturating_sub(open_files::count())
         };
         #[cfg(madsim)]
         let available = 1 << 20;

@@ -12,7 +12,7 @@ use quorate_core::{checkpoint, replica};
 #[cfg(not(madsim))]
 use tracing::warn;
 
-use crate::config::Config;
+use crate::config::MemberConfig;
 #[cfg(not(madsim))]
 use crate::disk::MmapDisk;
 use crate::member::Tuning;
@@ -21,7 +21,7 @@ use crate::start_error::StartError;
 use crate::vitals::Activity;
 
 #[cfg(not(madsim))]
-pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk, StartError> {
+pub(super) fn open_disk(config: &MemberConfig, activity: Activity) -> Result<MmapDisk, StartError> {
     let to_start_error = |error: DiskError| StartError::DataDirectory {
         path: config.data_dir.clone(),
         error: match error.kind {
@@ -44,7 +44,7 @@ pub(super) fn open_disk(config: &Config, activity: Activity) -> Result<MmapDisk,
     replica::prepare(&mut disk).map_err(to_start_error)?;
     if let Some(path) = &config.dedicated_wal_dir {
         let options = wal_options(config, Tuning::default())?;
-        open_wal_directory(&mut disk, &options, config.repair().auto_rejoin).map_err(|error| {
+        open_wal_directory(&mut disk, &options, config.repair.auto_rejoin).map_err(|error| {
             StartError::DataDirectory {
                 path: config.data_dir.clone(),
                 error: format!("--wal-dir {}: {error}", path.display()),
@@ -126,7 +126,10 @@ fn is_freshly_restored(default: &Path, dedicated: &Path) -> bool {
 }
 
 /// Returns the WAL options. The WAL is in the data directory unless `--wal-dir` is set.
-pub(super) fn wal_options(config: &Config, tuning: Tuning) -> Result<wal::Options, StartError> {
+pub(super) fn wal_options(
+    config: &MemberConfig,
+    tuning: Tuning,
+) -> Result<wal::Options, StartError> {
     let Some(directory) = &config.dedicated_wal_dir else {
         return Ok(wal::Options {
             segment_bytes: tuning.segment_bytes,

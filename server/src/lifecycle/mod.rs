@@ -1,12 +1,13 @@
 //! The lifecycle of a member, from startup to shutdown.
 //!
 //! A member binds its listeners, recovers its data or bootstraps, and starts its threads. It
-//! accepts clients once it has published its name and client URLs to the cluster. On a signal, it
+//! accepts clients once it has published its name and client URLs to the cluster. On request, it
 //! transfers leadership, writes a checkpoint and stops its threads.
 //!
-//! The main thread accepts connections and waits for signals. All other work has its own threads.
+//! This code runs on the member's main thread. It never handles signals or exits the process.
 
 mod acceptors;
+mod control;
 mod descriptors;
 mod disk;
 mod listeners;
@@ -15,38 +16,40 @@ mod rejoin;
 #[cfg(not(madsim))]
 mod startup_server;
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::node::REMOVED;
 use quorate_core::rejoin::Journal;
-use quorate_core::repair::{Cause, PARTIAL_RESTORE};
+use quorate_core::repair::{Cause, PARTIAL_RESTORE, REMEDY, is_damage_report};
 use quorate_core::types::{MemberId, Term};
 use quorate_core::wal;
 use quorate_net::peer::TransportConfig;
 use quorate_net::rt::JoinSet;
 use tokio::sync::mpsc;
-use tracing::warn;
+use tracing::{error, warn};
 
 use self::acceptors::Acceptors;
+pub(crate) use self::control::{Control, Stage};
 use self::disk::wal_options;
 use self::listeners::Listeners;
 #[cfg(not(madsim))]
 use self::startup_server::StartupServer;
 use crate::bootstrap::{self, BootstrapError, BootstrapState, Outcome};
-use crate::config::Config;
+use crate::config::MemberConfig;
 use crate::corruption_check;
 use crate::host::SharedDisk;
 use crate::io::{IoThread, Traffic};
 use crate::log::lines;
-pub use crate::member::Tuning;
-use crate::member::{LaunchContext, Member, PeerNetwork};
+use crate::member::{LaunchContext, Member, PeerNetwork, Tuning};
 #[cfg(not(madsim))]
 use crate::memory::monitor;
 use crate::peer_security;
 use crate::services::initialize_auth;
-use crate::shutdown::{self, Signals};
-pub use crate::start_error::StartError;
+use crate::shutdown;
+use crate::start_error::StartError;
 use crate::state::ServerState;
 #[cfg(not(madsim))]
 use crate::vitals::Watchdog;
@@ -54,55 +57,86 @@ use crate::vitals::{Phase, StartupProgress};
 #[cfg(not(madsim))]
 use crate::{certificates, client_security};
 
-/// Runs a member until it receives a signal or stops itself.
+/// The minimum time between two starts, so that a failing disk cannot cause a busy loop.
+const UPTIME_MIN: Duration = Duration::from_secs(3);
+
+/// The reason why a member stopped without an error.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Exit {
+    Requested,
+    Removed,
+}
+
+/// Runs a member until `control` requests a stop or the member stops itself.
 #[cfg(not(madsim))]
-pub fn run(config: &Config, arguments: &[String]) -> Result<(), StartError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+pub(crate) async fn run(
+    config: &MemberConfig,
+    control: &Control,
+    arguments: &[String],
+) -> Result<Exit, StartError> {
     if config.memory_mlock {
         crate::memory::lock().map_err(StartError::Memory)?;
     }
     monitor::warn_if_quota_cannot_fit(config.quota_bytes);
-    runtime.block_on(async {
-        let listeners = Listeners::bind(config).await?;
-        let vitals = Arc::default();
-        Watchdog::start(&vitals, certificates::files(config))?;
-        vitals.start.enter(Phase::Directory);
-        let disk = disk::open_disk(config, vitals.start.activity.clone())?;
-        let launch = LaunchContext {
-            config,
-            arguments,
-            vitals,
-        };
-        run_on(launch, Tuning::default(), disk, listeners).await
-    })
+    let listeners = Listeners::bind(config).await?;
+    let vitals = Arc::default();
+    let _watchdog = Watchdog::start(&vitals, certificates::files(config))?;
+    vitals.start.enter(Phase::Directory);
+    let disk = disk::open_disk(config, vitals.start.activity.clone())?;
+    let launch = LaunchContext {
+        config,
+        arguments,
+        vitals,
+    };
+    run_on(launch, control, Tuning::default(), disk, listeners).await
 }
 
-/// Runs a member on a simulated machine until it receives a signal or stops itself.
+/// Runs a member on a simulated machine until `control` requests a stop or the member stops itself.
 #[cfg(madsim)]
-pub async fn run<D>(config: Config, tuning: Tuning, disk: D) -> Result<(), StartError>
-where
-    D: quorate_core::disk::Disk + Clone + 'static,
-{
-    let listeners = Listeners::bind(&config).await?;
+pub(crate) async fn run<D: SharedDisk>(
+    config: &MemberConfig,
+    control: &Control,
+    tuning: Tuning,
+    disk: D,
+) -> Result<Exit, StartError> {
+    let listeners = Listeners::bind(config).await?;
     let launch = LaunchContext {
-        config: &config,
+        config,
         arguments: &[],
         vitals: Arc::default(),
     };
-    run_on(launch, tuning, disk, listeners).await
+    run_on(launch, control, tuning, disk, listeners).await
+}
+
+/// Decides whether a member that stopped with `result` restarts to repair its data or rejoin. If so,
+/// logs the damage and returns the time to wait.
+pub(crate) fn restart_delay(
+    config: &MemberConfig,
+    result: &Result<Exit, StartError>,
+    uptime: Duration,
+) -> Option<Duration> {
+    let Err(StartError::Stopped(report)) = result else {
+        return None;
+    };
+    if !config.repair.auto_rejoin || !is_damage_report(report) {
+        return None;
+    }
+    error!(
+        error = report.trim_end_matches(REMEDY).trim_end(),
+        "this member's data is damaged; restarting to repair it or rejoin"
+    );
+    Some(UPTIME_MIN.saturating_sub(uptime))
 }
 
 async fn run_on<D: SharedDisk>(
     launch: LaunchContext<'_>,
+    control: &Control,
     tuning: Tuning,
     mut disk: D,
     listeners: Listeners,
-) -> Result<(), StartError> {
+) -> Result<Exit, StartError> {
     let config = launch.config;
     let start = &launch.vitals.start;
-    let mut signals = Signals::listen()?;
     let wal_settings = wal_options(config, tuning)?;
     #[cfg(not(madsim))]
     let security = client_security::open(config).map_err(StartError::ClientSecurity)?;
@@ -117,11 +151,10 @@ async fn run_on<D: SharedDisk>(
     lines::data_directory(config, initialized);
     #[cfg(not(madsim))]
     let resolved = tokio::select! {
-        resolved = bootstrap::discover_by_srv(config), if !initialized => resolved?,
-        name = signals.next(), if !initialized => {
-            lines::received_signal(name);
-            return Ok(());
+        resolved = bootstrap::discover_by_srv(config), if !initialized => {
+            resolved?.map(|base| MemberConfig { base, ..config.clone() })
         }
+        () = control.stop_requested(), if !initialized => return Ok(Exit::Requested),
         else => None,
     };
     #[cfg(not(madsim))]
@@ -130,12 +163,8 @@ async fn run_on<D: SharedDisk>(
     lines::starting(config, initialized);
     let mut initial_state = tokio::select! {
         state = initial_state(config, &transport, &listeners, (disk.clone(), wal_settings), start) => state?,
-        // Handle shutdown signals during bootstrap, because bootstrap might wait forever for the
-        // other initial members.
-        name = signals.next() => {
-            lines::received_signal(name);
-            return Ok(());
-        }
+        // Bootstrap might wait forever for the other initial members.
+        () = control.stop_requested() => return Ok(Exit::Requested),
     };
     let metadata = initial_state.replica.metadata();
     lines::starting_member(metadata.member, metadata.cluster);
@@ -145,7 +174,7 @@ async fn run_on<D: SharedDisk>(
             corruption_check::initial_check(config, &transport, metadata, &initial_state.recovered)
                 .await;
         if let Err(failed) = checked {
-            if !config.repair().auto_rejoin || failed.peer.is_none() {
+            if !config.repair.auto_rejoin || failed.peer.is_none() {
                 return Err(StartError::Inconsistent(failed.reason));
             }
             if let Some(cause) = failed.divergence {
@@ -176,13 +205,13 @@ async fn run_on<D: SharedDisk>(
         &stop_sender,
     )?;
     #[cfg(not(madsim))]
-    monitor::start(&member.event_loop, &config.data_dir)?;
+    let _monitor = monitor::start(&member.event_loop, &config.data_dir)?;
     let serving = async {
-        let io_threads = member.io.iter().map(IoThread::entry).collect();
+        let io_threads: Vec<_> = member.io.iter().map(IoThread::entry).collect();
         #[cfg(not(madsim))]
-        let acceptor_set = Acceptors::new(io_threads, security)?;
+        let acceptor_set = Acceptors::new(io_threads.clone(), security)?;
         #[cfg(madsim)]
-        let acceptor_set = Acceptors::new(io_threads)?;
+        let acceptor_set = Acceptors::new(io_threads.clone())?;
         let (metrics, clients) = listeners
             .clients
             .into_iter()
@@ -203,22 +232,14 @@ async fn run_on<D: SharedDisk>(
         lines::now_serving(metadata.member, config);
         start.end();
         lines::started(&start.phase_durations());
-        #[cfg(not(madsim))]
-        quorate_daemon::notify::ready();
-        // The accept loops never return, so this waits until shutdown cancels it.
-        while acceptors.join_next().await.is_some() {}
-        Ok::<_, StartError>(())
+        control.enter(Stage::Ready(io_threads));
+        // The accept loops run until shutdown cancels this future.
+        std::future::pending::<Result<Infallible, StartError>>().await
     };
     let mut failure = None;
-    let is_signaled = tokio::select! {
-        served = serving => {
-            served?;
-            false
-        }
-        name = signals.next() => {
-            lines::received_signal(name);
-            true
-        }
+    let is_requested = tokio::select! {
+        served = serving => match served? {},
+        () = control.stop_requested() => true,
         reason = stop_receiver.recv() => {
             let reason = reason.unwrap_or_default();
             warn!(reason, "the member has stopped");
@@ -226,11 +247,11 @@ async fn run_on<D: SharedDisk>(
             false
         }
     };
-    signals.arm_forced_exit();
+    control.enter(Stage::Stopping);
     lines::closing(config);
     #[cfg(not(madsim))]
     let mut member = member;
-    if is_signaled {
+    if is_requested {
         #[cfg(not(madsim))]
         member.flush_backup().await;
         shutdown::prepare_to_stop(&member.event_loop).await;
@@ -242,9 +263,9 @@ async fn run_on<D: SharedDisk>(
         spans.close();
     }
     lines::closed(config);
-    let auto_rejoin = config.repair().auto_rejoin;
+    let auto_rejoin = config.repair.auto_rejoin;
     let mut lost_state = state.repair.lost_state.get().cloned();
-    if auto_rejoin && !is_signaled && failure.is_none() {
+    if auto_rejoin && !is_requested && failure.is_none() {
         lost_state = cause_of_removal(&transport, &state).await?;
         failure = lost_state
             .as_ref()
@@ -254,7 +275,11 @@ async fn run_on<D: SharedDisk>(
     if let Some(cause) = lost_state.filter(|it| auto_rejoin || matches!(it, Cause::Conflict(_))) {
         Journal::condemn(&mut disk, cause).map_err(BootstrapError::from)?;
     }
-    failure.map_or(Ok(()), Err)
+    match failure {
+        Some(error) => Err(error),
+        None if is_requested => Ok(Exit::Requested),
+        None => Ok(Exit::Removed),
+    }
 }
 
 /// Returns the reason to rejoin for a member that has learned of its removal, if there is one.
@@ -284,7 +309,7 @@ async fn cause_of_removal(
 /// Recovers the member, bootstraps it, or lets it rejoin its cluster.
 #[cfg_attr(madsim, expect(unused_variables, reason = "rejoins need real sockets"))]
 async fn initial_state<D: SharedDisk>(
-    config: &Config,
+    config: &MemberConfig,
     transport: &TransportConfig,
     listeners: &Listeners,
     (disk, log): (D, wal::Options),

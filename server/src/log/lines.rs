@@ -227,6 +227,9 @@ fn closing_line(config: &Config, done: bool) {
     );
 }
 
+pub(crate) const WAL_FAILED: &str =
+    "cannot write the WAL; exiting because its state on disk is unknown";
+
 /// Logs a fatal error. The caller then exits with status 1.
 pub fn fatal(message: &str, error: &dyn Display) {
     error!(target: FATAL, error = %error, "{message}");

@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fs, io, thread};
+use std::{fs, io};
 
 use quorate_core::request::fits_quota;
 use quorate_proto::etcdserverpb as pb;
@@ -23,6 +23,8 @@ use super::policy::{Action, Alarm, Policy, Sample};
 use crate::allocator;
 use crate::event_loop::EventLoop;
 use crate::gauges::key_count;
+use crate::host;
+use crate::priority::ThreadPriority;
 use crate::services::set_no_space_alarm;
 use crate::state::ServerState;
 
@@ -54,9 +56,9 @@ pub(crate) fn warn_if_quota_cannot_fit(quota_bytes: i64) {
     }
 }
 
-/// Checks memory usage once before returning, and then keeps monitoring it in the background for as
-/// long as the member runs.
-pub(crate) fn start(event_loop: &EventLoop, data_dir: &Path) -> io::Result<()> {
+/// Checks memory usage once before returning, and then keeps monitoring it in the background until
+/// the result is dropped.
+pub(crate) fn start(event_loop: &EventLoop, data_dir: &Path) -> io::Result<host::Periodic> {
     let changed = Arc::new(Notify::new());
     let mut sampler = Sampler {
         limits: Limits::new(),
@@ -64,23 +66,15 @@ pub(crate) fn start(event_loop: &EventLoop, data_dir: &Path) -> io::Result<()> {
         last_release: Instant::now(),
         changed: Arc::clone(&changed),
     };
-    let mut interval = sampler.step(event_loop.state());
-    let state = Arc::downgrade(event_loop.state());
-    thread::Builder::new()
-        .name("memory".to_owned())
-        .spawn(move || {
-            loop {
-                thread::sleep(interval);
-                let Some(state) = state.upgrade() else { return };
-                interval = sampler.step(&state);
-            }
-        })?;
-    tokio::spawn(maintain_alarm(
+    let state = Arc::clone(event_loop.state());
+    let mut step = move || sampler.step(&state);
+    let thread = host::start_periodic("memory", ThreadPriority::Normal, step(), step)?;
+    host::spawn(maintain_alarm(
         event_loop.clone(),
         data_dir.join(MARKER),
         changed,
     ));
-    Ok(())
+    Ok(thread)
 }
 
 struct Sampler {

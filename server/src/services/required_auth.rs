@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::caller::Caller;
 use super::propose::propose;
-use crate::config::Config;
+use crate::config::MemberConfig;
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;
 use crate::start_error::StartError;
@@ -55,10 +55,14 @@ pub(super) fn admit(state: &ServerState, rpc: Option<Rpc>) -> Result<(), Status>
 /// the member accepts clients, so that none of them can choose the root password.
 pub(crate) async fn initialize_auth(
     event_loop: &EventLoop,
-    config: &Config,
+    config: &MemberConfig,
 ) -> Result<(), StartError> {
     let guard = &event_loop.state().guard;
-    let Some(required) = config.required_auth().filter(|_| !guard.rules.is_enabled()) else {
+    let Some(required) = config
+        .required_auth
+        .as_ref()
+        .filter(|_| !guard.rules.is_enabled())
+    else {
         return Ok(());
     };
     let Some(password) = &required.root_password else {

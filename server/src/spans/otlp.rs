@@ -65,13 +65,11 @@ impl CallTracer {
                 .map_err(|error| failed(&error))?
         };
         let (connection, closed) = oneshot::channel();
-        std::thread::Builder::new()
-            .name("traces".to_owned())
-            .spawn(move || {
-                // Drive the exporter's connection on this runtime until the tracer is dropped.
-                let _ = runtime.block_on(closed);
-            })
-            .map_err(|error| failed(&error))?;
+        crate::host::start_thread("traces", move || {
+            // Drive the exporter's connection on this runtime until the tracer is dropped.
+            let _ = runtime.block_on(closed);
+        })
+        .map_err(|error| failed(&error))?;
         let mut resource = Resource::builder_empty().with_service_name(config.service_name.clone());
         if !config.instance_id.is_empty() {
             let id = KeyValue::new("service.instance.id", config.instance_id.clone());

@@ -12,6 +12,7 @@ use super::start::STARTUP_STALL_TIMEOUT;
 use super::{Certificate, Vitals};
 use crate::clock::stopwatch;
 use crate::config::duration_text;
+use crate::host::{self, Periodic};
 use crate::priority::ThreadPriority;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,25 +53,17 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts the watchdog thread, which exits once `vitals` is dropped.
     pub(crate) fn start(
         vitals: &Arc<Vitals>,
         files: Vec<(&'static str, PathBuf)>,
-    ) -> std::io::Result<()> {
-        let mut watchdog = Self::new(Arc::default(), files);
-        let watched = Arc::downgrade(vitals);
-        let thread = std::thread::Builder::new().name("watchdog".to_owned());
-        thread.spawn(move || {
-            // Use the highest priority, because the watchdog must be able to report CPU starvation.
-            ThreadPriority::Critical.set_for_current_thread();
-            while let Some(vitals) = watched.upgrade() {
-                watchdog.vitals = vitals;
-                watchdog.check(stopwatch(), SystemTime::now());
-                watchdog.vitals = Arc::default();
-                std::thread::sleep(CHECK_INTERVAL);
-            }
-        })?;
-        Ok(())
+    ) -> std::io::Result<Periodic> {
+        let mut watchdog = Self::new(Arc::clone(vitals), files);
+        let check = move || {
+            watchdog.check(stopwatch(), SystemTime::now());
+            CHECK_INTERVAL
+        };
+        // Use the highest priority, because the watchdog must be able to report CPU starvation.
+        host::start_periodic("watchdog", ThreadPriority::Critical, Duration::ZERO, check)
     }
 
     fn new(vitals: Arc<Vitals>, files: Vec<(&'static str, PathBuf)>) -> Self {

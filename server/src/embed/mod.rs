@@ -1,0 +1,160 @@
+//! Runs a member inside another Rust program, which is called the host.
+//!
+//! ```
+//! use quorate_server::embed::Member;
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let directory = tempfile::tempdir()?;
+//! let member = Member::builder(directory.path()).start()?;
+//! member.ready().await?;
+//! member.shutdown().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A member runs on its own threads. A process can run several members, and they can form a cluster
+//! with standalone members.
+//!
+//! # The host's process
+//!
+//! A member never exits the process. It installs no signal handler, panic hook, allocator or
+//! logger, and changes no resource limit. Its logs are `tracing` events in a span named `member`.
+//! Two features affect the whole process if you use them: `memory-mlock` locks all its memory, and
+//! a request for a CPU profile handles `SIGPROF`.
+//!
+//! Some resources are inevitably shared:
+//!
+//! - The memory limit check and the `process_*` metrics cover the whole process. A member rejects
+//!   writes when the host has nearly exhausted their memory.
+//! - Each member derives its connection limits from the descriptors that are free when it starts.
+//! - Data files are memory-mapped, so a device that fails reads raises `SIGBUS` in the host.
+
+mod builder;
+mod error;
+mod supervisor;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::{fmt, io};
+
+use tokio::sync::watch;
+use tracing::error_span;
+
+pub use self::builder::Builder;
+pub use self::error::{Error, ErrorKind};
+use self::supervisor::Supervisor;
+use crate::config::MemberConfig;
+use crate::lifecycle::Stage;
+use crate::start_error::StartError;
+
+/// The usual stack size of a process's first thread. Recovery decodes nested transactions.
+const STACK_BYTES: usize = 8 << 20;
+
+/// The handle of a member that runs in this process. All its async methods are cancel safe.
+///
+/// Dropping the handle shuts the member down, and blocks until that is done. In async code, call
+/// [`shutdown`](Self::shutdown) first.
+#[must_use = "dropping the handle shuts the member down"]
+pub struct Member {
+    name: String,
+    supervisor: Arc<Supervisor>,
+    thread: Mutex<Option<JoinHandle<Result<(), StartError>>>>,
+}
+
+impl Member {
+    /// Configures a member that keeps its data in `data_dir`, which is created if necessary.
+    pub fn builder(data_dir: impl Into<PathBuf>) -> Builder {
+        Builder::new(data_dir.into())
+    }
+
+    pub(crate) fn spawn(config: MemberConfig, arguments: Vec<String>) -> io::Result<Self> {
+        let (name, supervisor) = (config.name.clone(), Arc::new(Supervisor::default()));
+        // At this level, the span is enabled whenever any event is.
+        let span = error_span!(parent: None, "member", name);
+        let builder = thread::Builder::new().name("member".to_owned());
+        let thread = builder.stack_size(STACK_BYTES).spawn({
+            let supervisor = Arc::clone(&supervisor);
+            move || span.in_scope(|| supervisor.run(&config, &arguments))
+        })?;
+        Ok(Self {
+            name,
+            supervisor,
+            thread: Mutex::new(Some(thread)),
+        })
+    }
+
+    /// Waits until the member has joined its cluster and accepts clients. That takes a quorum, so
+    /// start all initial members before waiting for any of them.
+    ///
+    /// # Errors
+    /// Returns the reason if the member cannot start or has stopped.
+    pub async fn ready(&self) -> Result<(), Error> {
+        let mut stage = self.watch_stage();
+        tokio::select! {
+            biased;
+            outcome = self.stopped() => {
+                outcome.and(Err(Error::new(ErrorKind::Stopped, "the member has been shut down")))
+            }
+            _ = stage.wait_for(|stage| matches!(stage, Stage::Ready(_))) => Ok(()),
+        }
+    }
+
+    /// Waits until the member has stopped for good. A restart to rejoin does not count.
+    ///
+    /// # Errors
+    /// Returns the fatal error, unless [`shutdown`](Self::shutdown) stopped the member. A failed
+    /// member acknowledges no more writes. Call `shutdown` before reusing its directory or ports.
+    pub async fn stopped(&self) -> Result<(), Error> {
+        self.supervisor.stopped().await
+    }
+
+    /// Transfers leadership, writes a checkpoint, and releases every thread, port and file.
+    ///
+    /// # Errors
+    /// Returns the same error as [`stopped`](Self::stopped), after releasing the resources. Also
+    /// fails if a background thread does not exit, such as on a hung backup mount.
+    pub async fn shutdown(&self) -> Result<(), Error> {
+        self.request_stop();
+        let stuck = self.supervisor.released.wait().await;
+        // The thread has nothing left to do, and `stopped` has its result.
+        let _ = self.join();
+        self.stopped().await?;
+        if stuck.is_empty() {
+            return Ok(());
+        }
+        let message =
+            format!("the member has stopped, but its threads {stuck:?} are still running");
+        Err(Error::new(ErrorKind::Other, message))
+    }
+
+    pub(crate) fn request_stop(&self) {
+        self.supervisor.control.request_stop();
+    }
+
+    pub(crate) fn watch_stage(&self) -> watch::Receiver<Stage> {
+        self.supervisor.control.stage.subscribe()
+    }
+
+    /// Blocks until the member's main thread has exited. Only the first call returns its error.
+    pub(crate) fn join(&self) -> Result<(), StartError> {
+        let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = thread.take().and_then(|thread| thread.join().ok());
+        result.unwrap_or(Ok(()))
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.request_stop();
+        let _ = self.join();
+    }
+}
+
+impl fmt::Debug for Member {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut member = out.debug_struct("Member");
+        member.field("name", &self.name).finish_non_exhaustive()
+    }
+}

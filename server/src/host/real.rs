@@ -1,0 +1,180 @@
+//! Threads of the operating system.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
+
+use super::{DEFAULT_STACK_BYTES, Thread, ThreadGroup, Worker};
+use crate::allocator::{IdleCollector, collect_when_idle};
+use crate::priority::ThreadPriority;
+use crate::queue::{InlineWorker, Queue};
+
+/// The number of tasks that a runtime polls between checks for IO events. With Tokio's default
+/// of 61, many milliseconds can pass between two checks under load. Frequent checks are cheap,
+/// because each takes less than a microsecond.
+const EVENT_INTERVAL: u32 = 8;
+
+/// The number of task polls between checks of Tokio's global queue, which holds the tasks that
+/// other threads have woken. In practice, the task in that queue is `EventLoop::tick_forever`,
+/// which delivers the consensus thread's replies.
+const GLOBAL_QUEUE_INTERVAL: u32 = 2;
+
+/// A trait bound that is equivalent to `Send` in normal builds. Builds for the madsim simulator
+/// use a different definition, which every type satisfies.
+pub(crate) trait MaybeSend: Send {}
+
+impl<T: Send> MaybeSend for T {}
+
+/// Runs `body` on a new thread.
+pub(crate) fn start_thread(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<Thread> {
+    Thread::start(name, DEFAULT_STACK_BYTES, body)
+}
+
+/// The handle of a thread that repeats a step. Dropping it stops the thread.
+#[must_use]
+pub(crate) struct Periodic {
+    _stop: Sender<()>,
+}
+
+/// Starts a thread that calls `step` after `delay`, and again after each delay that `step` returns.
+pub(crate) fn start_periodic(
+    name: &str,
+    priority: ThreadPriority,
+    mut delay: Duration,
+    mut step: impl FnMut() -> Duration + Send + 'static,
+) -> io::Result<Periodic> {
+    let (_stop, stopped) = channel();
+    start_thread(name, move || {
+        priority.set_for_current_thread();
+        while stopped.recv_timeout(delay) == Err(RecvTimeoutError::Timeout) {
+            delay = step();
+        }
+    })?;
+    Ok(Periodic { _stop })
+}
+
+/// Runs `body` on a new thread with background priority.
+pub(crate) fn start_background(
+    name: &str,
+    body: impl FnOnce() + Send + 'static,
+) -> io::Result<Thread> {
+    start_thread(name, move || {
+        ThreadPriority::Background.set_for_current_thread();
+        body();
+    })
+}
+
+/// Starts a thread that feeds `worker` from `queue` until the queue is closed.
+pub(crate) fn start_worker<W: Worker>(
+    name: &str,
+    queue: Arc<Queue<W::Item>>,
+    worker: W,
+) -> io::Result<Thread> {
+    let (group, to_close) = (ThreadGroup::current(), Arc::clone(&queue));
+    group.on_release(move || to_close.close());
+    Thread::start(name, W::STACK_BYTES, move || {
+        W::PRIORITY.set_for_current_thread();
+        worker.on_start();
+        let mut worker: Box<dyn InlineWorker<W::Item>> = Box::new(Fenced { worker, group });
+        let (mut batch, mut collector) = (Vec::new(), IdleCollector::new());
+        loop {
+            let is_open;
+            (worker, is_open) = queue.take_or_park(&mut batch, worker, collector.next_check());
+            if !is_open {
+                return worker.on_close();
+            }
+            let is_idle = batch.is_empty();
+            if !is_idle || worker.deadline().is_some_and(|it| it <= Instant::now()) {
+                worker.work(&mut batch);
+            }
+            if is_idle {
+                collector.collect_if_idle();
+            }
+        }
+    })
+}
+
+/// A worker that does nothing once its member has failed. Every reply, Raft message and WAL write
+/// comes from a worker, so the failure then looks like a crash to clients, peers and the disk.
+struct Fenced<W> {
+    worker: W,
+    group: Arc<ThreadGroup>,
+}
+
+impl<W> Fenced<W> {
+    fn is_live(&self) -> bool {
+        self.group.failure().is_none()
+    }
+}
+
+impl<W: Worker> InlineWorker<W::Item> for Fenced<W> {
+    fn can_run_inline(&self, batch: &[W::Item]) -> bool {
+        self.is_live() && self.worker.can_run_inline(batch)
+    }
+
+    fn work(&mut self, batch: &mut Vec<W::Item>) {
+        if self.is_live() {
+            // A producer that runs the worker inline must return it to the queue.
+            self.group.catch(|| self.worker.work(batch));
+        }
+        if !self.is_live() {
+            batch.clear();
+        }
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.is_live().then(|| self.worker.deadline()).flatten()
+    }
+
+    fn on_close(self: Box<Self>) {
+        if self.is_live() {
+            self.worker.on_close();
+        }
+    }
+}
+
+/// A single-threaded runtime whose thread has not been started yet.
+pub(crate) struct Runtime(tokio::runtime::Runtime);
+
+impl Runtime {
+    pub(crate) fn new() -> io::Result<Self> {
+        let group = ThreadGroup::current();
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder
+            .enable_all()
+            .event_interval(EVENT_INTERVAL)
+            .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
+            .on_thread_start(move || {
+                group.enter();
+                ThreadPriority::Background.set_for_current_thread();
+            });
+        builder.build().map(Self)
+    }
+
+    /// Returns a handle for spawning tasks on the runtime.
+    pub(crate) fn handle(&self) -> tokio::runtime::Handle {
+        self.0.handle().clone()
+    }
+
+    /// Starts the runtime's thread, which exits when the future returned by `body` completes.
+    pub(crate) fn start<F: Future<Output = ()>>(
+        self,
+        name: &str,
+        priority: ThreadPriority,
+        body: impl FnOnce() -> F + Send + 'static,
+    ) -> io::Result<Thread> {
+        start_thread(name, move || {
+            priority.set_for_current_thread();
+            self.0.block_on(async {
+                tokio::spawn(collect_when_idle());
+                body().await;
+            });
+        })
+    }
+}
+
+/// Returns random bits seeded by the operating system.
+pub(crate) fn entropy() -> u64 {
+    rand::random()
+}

@@ -1,0 +1,104 @@
+//! Threads as madsim tasks.
+
+use std::io;
+use std::sync::Arc;
+
+use tokio::task::JoinHandle;
+
+use super::Worker;
+use crate::priority::ThreadPriority;
+use crate::queue::Queue;
+
+/// Replaces `Send` in simulation builds. Every type implements this trait, because a
+/// simulation runs on a single thread.
+pub(crate) trait MaybeSend {}
+
+impl<T> MaybeSend for T {}
+
+/// A task that simulates a thread.
+#[derive(Debug)]
+pub(crate) struct Thread(JoinHandle<()>);
+
+impl Thread {
+    /// Waits for the task to finish.
+    pub(crate) async fn join(self) {
+        // The join fails if the task was killed along with its simulated machine.
+        let _ = self.0.await;
+    }
+}
+
+/// Starts a task that feeds `worker` from `queue` until the queue is closed.
+pub(crate) fn start_worker<W: Worker>(
+    name: &str,
+    queue: Arc<Queue<W::Item>>,
+    mut worker: W,
+) -> io::Result<Thread> {
+    let name = name.to_owned();
+    let task = tokio::task::spawn_local(async move {
+        worker.on_start();
+        let mut batch = Vec::new();
+        while queue.take_async(&mut batch, worker.deadline()).await {
+            if !batch.is_empty() {
+                crate::director::simulate_work_time(&name).await;
+            }
+            worker.work(&mut batch);
+        }
+        worker.on_close();
+    });
+    Ok(Thread(task))
+}
+
+/// Runs `body` in a new task.
+pub(crate) fn start_background(_name: &str, body: impl FnOnce() + 'static) -> io::Result<Thread> {
+    Ok(Thread(tokio::task::spawn_local(async move { body() })))
+}
+
+/// A placeholder for a per-thread runtime. Under madsim, all tasks of a simulated machine share
+/// one runtime.
+pub(crate) struct Runtime;
+
+impl Runtime {
+    /// Never fails. The signature matches the real implementation.
+    pub(crate) fn new() -> io::Result<Self> {
+        Ok(Self)
+    }
+
+    /// Returns the runtime of the simulated machine.
+    pub(crate) fn handle(&self) -> tokio::runtime::Handle {
+        tokio::runtime::Handle::current()
+    }
+
+    /// Starts a task that runs the future returned by `body`.
+    pub(crate) fn start<F: Future<Output = ()> + 'static>(
+        self,
+        _name: &str,
+        _priority: ThreadPriority,
+        body: impl FnOnce() -> F + 'static,
+    ) -> io::Result<Thread> {
+        Ok(Thread(tokio::task::spawn_local(
+            async move { body().await },
+        )))
+    }
+}
+
+/// Returns random bits derived from the simulation's seed.
+pub(crate) fn entropy() -> u64 {
+    use tokio::madsim::rand::RngCore as _;
+    tokio::madsim::rand::thread_rng().next_u64()
+}
+
+/// Exits the simulated process by panicking. The simulator then restarts it.
+pub(crate) fn exit(code: i32) -> ! {
+    panic!("{}{code}", crate::director::EXITED)
+}
+
+/// Exits the simulated process, because the state of its WAL on disk is unknown.
+pub(crate) fn fail(error: quorate_core::wal::WalError) {
+    crate::log::lines::fatal(crate::log::lines::WAL_FAILED, &error);
+    exit(1);
+}
+
+/// Returns `task`, because any panic already ends the simulated process.
+pub(crate) fn guarded<F: Future>(task: F) -> F {
+    task
+}
