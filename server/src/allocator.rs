@@ -6,10 +6,10 @@
 //! releases its free pages when it becomes idle.
 
 use std::ffi::{CStr, c_int, c_void};
-use std::fs;
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
+use crate::platform;
 use crate::sys::{self, mi_collect};
 
 /// The interval between two checks of whether a thread is idle.
@@ -128,7 +128,7 @@ pub(crate) async fn collect_when_idle() {
 
 /// Returns the calling thread's total CPU time, or zero if the kernel does not report it.
 fn thread_cpu_time() -> Duration {
-    let times = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    let times = platform::read_proc("/proc/thread-self/schedstat").unwrap_or_default();
     let first = times.split(' ').next().and_then(|time| time.parse().ok());
     Duration::from_nanos(first.unwrap_or_default())
 }

@@ -78,6 +78,7 @@ pub mod memory;
 pub mod metrics;
 mod peer;
 mod peer_security;
+mod platform;
 mod priority;
 mod process;
 #[cfg(not(madsim))]
@@ -99,7 +100,8 @@ pub mod state;
 mod sync;
 #[cfg(not(madsim))]
 #[expect(unsafe_code, reason = "wraps system calls and C functions")]
-mod sys;
+#[doc(hidden)]
+pub mod sys;
 mod value_fetch;
 #[doc(hidden)]
 pub mod vitals;

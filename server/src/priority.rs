@@ -29,20 +29,14 @@ pub(crate) enum ThreadPriority {
     Background,
 }
 
-#[cfg(all(not(madsim), not(target_os = "linux")))]
-impl ThreadPriority {
-    /// Does nothing, because priorities apply to whole processes on this platform.
-    pub(crate) fn set_for_current_thread(self) {}
-}
-
-#[cfg(all(not(madsim), target_os = "linux"))]
-mod linux {
+#[cfg(not(madsim))]
+mod real {
     use std::time::Duration;
 
-    use rustix::process::{getpriority_process, setpriority_process};
     use tracing::debug;
 
     use super::ThreadPriority::{self, Background, Critical, Normal};
+    use crate::platform::{set_thread_nice, set_time_slice, thread_nice};
 
     /// The nice value of latency-critical threads. With this value, competing threads get only
     /// about a thirtieth of the CPU time, so an even higher priority would gain nothing.
@@ -79,16 +73,16 @@ mod linux {
         /// Sets the calling thread's nice value and time slice, as far as the process's privileges
         /// allow.
         pub(crate) fn set_for_current_thread(self) {
-            let Ok(inherited) = getpriority_process(None) else {
+            let Ok(inherited) = thread_nice() else {
                 return;
             };
             let Settings { nice, slice } = Settings::new(self, inherited);
             if nice != inherited
-                && let Err(error) = setpriority_process(None, nice)
+                && let Err(error) = set_thread_nice(nice)
             {
                 debug!(%error, priority = ?self, "cannot change the thread's priority");
             }
-            if let Err(error) = crate::sys::set_time_slice(slice) {
+            if let Err(error) = set_time_slice(slice) {
                 debug!(%error, priority = ?self, "cannot change the thread's time slice");
             }
         }
@@ -111,16 +105,17 @@ mod linux {
             }
         }
 
+        #[cfg(all(target_os = "linux", not(feature = "portable")))]
         #[test]
         fn settings_reach_only_the_calling_thread() {
-            let nice = || getpriority_process(None).unwrap();
+            let nice = || thread_nice().unwrap();
             let inherited = nice();
-            let raise = std::thread::spawn(|| setpriority_process(None, CRITICAL_NICE));
+            let raise = std::thread::spawn(|| set_thread_nice(CRITICAL_NICE));
             let may_raise = raise.join().unwrap().is_ok();
             for priority in [Critical, Normal, Background] {
                 let thread = std::thread::spawn(move || {
                     priority.set_for_current_thread();
-                    (nice(), crate::sys::testing::time_slice())
+                    (nice(), crate::sys::linux::time_slice())
                 });
                 let (actual, slice) = thread.join().unwrap();
                 let expected = Settings::new(priority, inherited);

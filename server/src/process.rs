@@ -4,6 +4,8 @@ use std::fs;
 
 use rustix::process::{Resource, getrlimit};
 
+use crate::platform::read_proc;
+
 /// A sample of the process's resource usage. A field is `None` if the kernel does not report it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ProcessStats {
@@ -42,7 +44,7 @@ impl ProcessStats {
     }
 
     fn read_stat(&mut self) {
-        let Ok(stat) = fs::read_to_string("/proc/self/stat") else {
+        let Ok(stat) = read_proc("/proc/self/stat") else {
             return;
         };
         // Field 2 is the command name in parentheses and may contain any character, so parse from
@@ -67,7 +69,7 @@ impl ProcessStats {
     }
 
     fn read_network(&mut self) {
-        let Ok(netstat) = fs::read_to_string("/proc/self/net/netstat") else {
+        let Ok(netstat) = read_proc("/proc/self/net/netstat") else {
             return;
         };
         let mut lines = netstat
@@ -88,7 +90,7 @@ impl ProcessStats {
 /// Reads the resident set size from `/proc/self/status`. `/proc/self/stat` is not used because it
 /// reports the size in pages, and finding the page size would take another system call.
 fn resident_bytes() -> Option<f64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let status = read_proc("/proc/self/status").ok()?;
     let kibibytes = status
         .lines()
         .find_map(|line| line.strip_prefix("VmRSS:"))?
@@ -98,7 +100,7 @@ fn resident_bytes() -> Option<f64> {
 }
 
 fn boot_unix_seconds() -> Option<f64> {
-    let stat = fs::read_to_string("/proc/stat").ok()?;
+    let stat = read_proc("/proc/stat").ok()?;
     stat.lines()
         .find_map(|line| line.strip_prefix("btime "))?
         .trim()
@@ -106,7 +108,7 @@ fn boot_unix_seconds() -> Option<f64> {
         .ok()
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(all(test, target_os = "linux", not(feature = "portable")))]
 mod tests {
     use super::*;
 

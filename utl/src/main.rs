@@ -37,6 +37,7 @@ use crate::failure::{Exit, Failure};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+quorate_server::define_allocator_hooks!();
 
 /// The binary's name, as shown in usage and error messages.
 const NAME: &str = "quorateutl";

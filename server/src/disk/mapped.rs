@@ -101,7 +101,7 @@ impl Mapped {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
@@ -151,7 +151,7 @@ mod tests {
         let probe = options.read(true).custom_flags(libc::O_PATH).open(&path);
         let probe = probe.unwrap();
         let length_now = || probe.metadata().unwrap().len();
-        let can_shrink = truncation::has_reliable_leases(&file);
+        let can_shrink = crate::platform::has_reliable_leases(&file);
         let content = Mapped::with_gradual_close(file).unwrap();
         let value = content.into_content(|| {}).bytes().slice(70_000..);
         drop(path);

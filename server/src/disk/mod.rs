@@ -1,6 +1,6 @@
 //! The real [`Disk`]: files are written with positional writes and read through memory maps.
 //!
-//! This module implements the guarantees of [`Disk`] on Linux. It never interprets file contents.
+//! This module implements the guarantees of [`Disk`]. It never interprets file contents.
 //! These file locks give one process exclusive use of a data directory:
 //!
 //! - [`MmapDisk`] holds an `flock` on the data directory and on `--wal-dir`, which excludes a
@@ -32,6 +32,7 @@ use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
 pub use self::mapped::Mapped;
 use self::mappings::Mapping;
 use self::zeros::WriteMode;
+use crate::platform;
 use crate::vitals::Activity;
 
 /// The same file mode as etcd's, which keeps other users from reading the data.
@@ -56,6 +57,21 @@ struct DirectoryLocks {
     wal_directory: OnceLock<File>,
     /// The lock on the database file (`member/snap/db`), if that file exists.
     database: Mutex<Option<File>>,
+}
+
+impl Drop for DirectoryLocks {
+    /// Closing is not enough: a child process shares the locks from its `fork` until its `exec`, so
+    /// an embedded member could fail to restart while its host runs a command.
+    fn drop(&mut self) {
+        let database = self
+            .database
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner);
+        let files = database.iter().chain(self.wal_directory.get());
+        for file in files.chain([&self.directory]) {
+            let _ = file.unlock();
+        }
+    }
 }
 
 impl MmapDisk {
@@ -241,8 +257,8 @@ impl Disk for MmapDisk {
         offset: u64,
         length: usize,
     ) -> Result<Bytes, DiskError> {
-        let file =
-            uncached::open(&self.full_path(path)).map_err(|error| failed("open", path, &error))?;
+        let file = platform::open_uncached(&self.full_path(path))
+            .map_err(|error| failed("open", path, &error))?;
         uncached::read(&file, offset, length).map_err(|error| failed("read", path, &error))
     }
 
@@ -355,6 +371,13 @@ impl DiskFile for MmapFile {
     }
 }
 
+impl Drop for MmapFile {
+    /// A mapping or a child process would otherwise keep the lock.
+    fn drop(&mut self) {
+        let _ = platform::unlock_segment(&self.file);
+    }
+}
+
 impl MmapFile {
     /// Extends the file to `length` with zeros.
     fn extend(&mut self, length: u64) -> io::Result<()> {
@@ -386,9 +409,14 @@ impl MmapFile {
         {
             return Ok(());
         }
-        match crate::sys::lock_description(&self.file) {
+        match platform::lock_segment(&self.file) {
             Ok(()) => Ok(()),
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::WouldBlock | ErrorKind::PermissionDenied
+                ) =>
+            {
                 Err(locked_error(&self.path))
             }
             Err(error) => Err(failed("lock", &self.path, &error)),

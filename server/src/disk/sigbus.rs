@@ -9,7 +9,7 @@ use std::io::{self, Read as _};
 use std::os::unix::net::UnixStream;
 
 use crate::log::lines;
-use crate::sys;
+use crate::{platform, sys};
 
 /// Installs the `SIGBUS` handler for the whole process, and starts the thread that logs which
 /// mapped file caused the signal.
@@ -26,8 +26,7 @@ pub(crate) fn install_handler() -> io::Result<()> {
 fn report(mut socket: UnixStream) -> io::Result<()> {
     let mut address = [0; size_of::<usize>()];
     socket.read_exact(&mut address)?;
-    let maps = std::fs::read("/proc/self/maps").unwrap_or_default();
-    let maps = String::from_utf8_lossy(&maps);
+    let maps = platform::read_proc("/proc/self/maps").unwrap_or_default();
     let file = file_at(&maps, usize::from_ne_bytes(address)).unwrap_or("a memory-mapped file");
     let error = format!("{file}: the storage device failed or the file was truncated (SIGBUS)");
     lines::fatal("cannot read a memory-mapped file; exiting", &error);

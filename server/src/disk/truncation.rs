@@ -11,7 +11,7 @@ use std::time::Instant;
 use tracing::debug;
 
 use super::mappings::Claim;
-use crate::host;
+use crate::{host, platform};
 
 /// The number of bytes that each truncation step removes from the file. A storage device needs
 /// about 2 ms to discard (TRIM) this much data.
@@ -68,7 +68,7 @@ pub(super) fn truncate_gradually(file: &File) {
     let file_state = FileState {
         length: metadata.len(),
         links: metadata.nlink(),
-        is_only_user: metadata.nlink() == 0 && is_only_user(file),
+        is_only_user: metadata.nlink() == 0 && platform::is_only_user(file),
     };
     for length in file_state.truncation_steps() {
         let started = Instant::now();
@@ -77,38 +77,6 @@ pub(super) fn truncate_gradually(file: &File) {
         }
         thread::sleep(started.elapsed());
     }
-}
-
-/// Returns whether a Linux file lease (`F_SETLEASE`) reliably shows that another process is using
-/// `file`. That is not so on a stacked or network file system, such as overlayfs, FUSE or NFS,
-/// where a process can open the underlying file without breaking the lease.
-#[cfg(target_os = "linux")]
-pub(super) fn has_reliable_leases(file: &File) -> bool {
-    const EXT4: u32 = 0xef53;
-    const XFS: u32 = 0x5846_5342;
-    const BTRFS: u32 = 0x9123_683e;
-    const F2FS: u32 = 0xf2f5_2010;
-    const TMPFS: u32 = 0x0102_1994;
-    let kind = rustix::fs::fstatfs(file).map(|system| system.f_type as u32);
-    matches!(kind, Ok(EXT4 | XFS | BTRFS | F2FS | TMPFS))
-}
-
-#[cfg(not(target_os = "linux"))]
-pub(super) fn has_reliable_leases(_: &File) -> bool {
-    false
-}
-
-/// Returns `true` only if it is certain that no process has another descriptor or a mapping of
-/// `file`. The test is a request for a write lease (`F_SETLEASE`), which the kernel grants only to
-/// a file's sole user.
-#[cfg(target_os = "linux")]
-fn is_only_user(file: &File) -> bool {
-    has_reliable_leases(file) && crate::sys::probe_write_lease(file).is_ok()
-}
-
-#[cfg(not(target_os = "linux"))]
-fn is_only_user(_: &File) -> bool {
-    false
 }
 
 #[cfg(test)]
@@ -155,7 +123,7 @@ mod tests {
 
     #[test]
     fn unreferenced_file_is_truncated_in_steps() {
-        let can_shrink = has_reliable_leases(&tempfile::tempfile().unwrap());
+        let can_shrink = platform::has_reliable_leases(&tempfile::tempfile().unwrap());
         let expected = if can_shrink { STEP_BYTES } else { LENGTH };
         assert_eq!(length_after(|_| ()).0, expected);
     }

@@ -3,25 +3,14 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
-use std::path::Path;
+use std::os::unix::fs::FileExt as _;
 
 use bytes::Bytes;
 
+use crate::platform::disable_direct;
+
 /// The alignment of direct I/O, which suffices for every common sector size.
 const ALIGNMENT: usize = 4096;
-
-/// Opens a file for direct I/O, or for buffered I/O if its file system has nothing else.
-pub(super) fn open(path: &Path) -> io::Result<File> {
-    let direct = File::options()
-        .read(true)
-        .custom_flags(libc::O_DIRECT)
-        .open(path);
-    match direct {
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => File::open(path),
-        opened => opened,
-    }
-}
 
 /// Reads up to `length` bytes at `offset`, fewer at the end of the file.
 pub(super) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
@@ -49,13 +38,6 @@ pub(super) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes>
     Ok(Bytes::from(buffer).slice(start + head..start + filled.clamp(head, head + length)))
 }
 
-/// Switches `file` to buffered I/O. Returns whether it was using direct I/O.
-fn disable_direct(file: &File) -> io::Result<bool> {
-    let flags = rustix::fs::fcntl_getfl(file)?;
-    rustix::fs::fcntl_setfl(file, flags - rustix::fs::OFlags::DIRECT)?;
-    Ok(flags.contains(rustix::fs::OFlags::DIRECT))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -65,7 +47,7 @@ mod tests {
         let content: Vec<u8> = (0..10_001_u32).map(|it| (it % 251) as u8).collect();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), &content).unwrap();
-        let file = open(file.path()).unwrap();
+        let file = crate::platform::open_uncached(file.path()).unwrap();
         for offset in [0, 1, 4095, 4096, 10_000, 10_001, 20_000] {
             for length in [0, 1, 4096, 5000, usize::MAX] {
                 let rest = content.get(offset..).unwrap_or_default();

@@ -15,6 +15,7 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
+use crate::platform;
 use crate::vitals::Activity;
 
 /// The buffer for zero-filling. Its length is the size of each write.
@@ -32,22 +33,11 @@ pub(super) enum WriteMode {
 }
 
 impl WriteMode {
-    /// Returns `CopyOnWrite` for a btrfs file without the `NOCOW` flag, and `InPlace` otherwise.
-    #[cfg(target_os = "linux")]
     pub(super) fn detect(file: &File) -> Self {
-        use rustix::fs::{IFlags, fstatfs, ioctl_getflags};
-        /// `BTRFS_SUPER_MAGIC`.
-        const BTRFS: u32 = 0x9123_683e;
-        let is_btrfs = fstatfs(file).is_ok_and(|system| system.f_type as u32 == BTRFS);
-        if is_btrfs && ioctl_getflags(file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW)) {
-            return Self::CopyOnWrite;
+        match platform::is_copy_on_write(file) {
+            true => Self::CopyOnWrite,
+            false => Self::InPlace,
         }
-        Self::InPlace
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    pub(super) fn detect(_: &File) -> Self {
-        Self::InPlace
     }
 
     /// Extends the file with zeros over the range `zeros`, which must start at the end of the file.
@@ -60,7 +50,7 @@ impl WriteMode {
         if self == Self::CopyOnWrite {
             return file.set_len(zeros.end);
         }
-        allocate(file, zeros.start, zeros.end - zeros.start)?;
+        platform::allocate(file, zeros.start, zeros.end - zeros.start)?;
         for offset in zeros.clone().step_by(ZEROS.len()) {
             let bytes = (zeros.end - offset).min(ZEROS.len() as u64);
             file.write_all_at(&ZEROS[..bytes as usize], offset)?;
@@ -96,28 +86,6 @@ fn padding_bytes(end: u64, zeros: Range<u64>) -> usize {
         return (block_end - end) as usize;
     }
     0
-}
-
-/// Reserves blocks with `fallocate`, to limit fragmentation and to detect a full disk before
-/// writing.
-#[cfg(target_os = "linux")]
-fn allocate(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
-    use rustix::fs::{FallocateFlags, fallocate};
-    use rustix::io::{Errno, retry_on_intr};
-    if bytes == 0 {
-        return Ok(());
-    }
-    match retry_on_intr(|| fallocate(file, FallocateFlags::empty(), offset, bytes)) {
-        // Not every file system supports `fallocate`. That is harmless, because the caller then
-        // fills the range with zeros, which also reserves the blocks.
-        Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn allocate(_: &File, _: u64, _: u64) -> io::Result<()> {
-    Ok(())
 }
 
 #[cfg(test)]

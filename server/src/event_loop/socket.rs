@@ -173,9 +173,15 @@ impl Outgoing {
 
 /// Writes whenever the socket becomes writable, until the buffer is empty or the socket fails.
 async fn drain_in_background(socket: Arc<Socket>) {
-    set_user_timeout(&socket.stream, socket.write_timeout);
+    let timeout = set_user_timeout(&socket.stream, socket.write_timeout);
     loop {
-        let writable = socket.stream.writable().await;
+        let writable = socket.stream.writable();
+        let writable = match timeout {
+            Some(timeout) => tokio::time::timeout(timeout, writable)
+                .await
+                .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())),
+            None => writable.await,
+        };
         let mut outgoing = socket.lock();
         match writable {
             Ok(()) => socket.drain(&mut outgoing),
@@ -510,14 +516,17 @@ impl AsyncWrite for CoalescingStream {
 /// The server sets the option only while data is waiting to be sent. The reason is that the option
 /// also affects TCP keepalive probes (see `io::listener`). On an idle connection, it would delay
 /// the detection of a dead client.
+///
+/// Returns the timeout if the platform lacks the option, so that the caller must enforce it.
 #[cfg(not(madsim))]
-fn set_user_timeout(stream: &Stream, timeout: Option<Duration>) {
-    // This fails on Unix sockets, which do not need it because the client is on the same machine.
-    let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(timeout);
+fn set_user_timeout(stream: &Stream, timeout: Option<Duration>) -> Option<Duration> {
+    crate::platform::set_user_timeout(stream, timeout)
 }
 
 #[cfg(madsim)]
-fn set_user_timeout(_stream: &Stream, _timeout: Option<Duration>) {}
+fn set_user_timeout(_stream: &Stream, _timeout: Option<Duration>) -> Option<Duration> {
+    None
+}
 
 #[cfg(not(madsim))]
 fn shutdown_write(stream: &Stream) -> io::Result<()> {

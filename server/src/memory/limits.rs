@@ -2,13 +2,11 @@
 //!
 //! Limits are read again for each sample, because they can change while the member runs.
 
-use std::fs;
-
 use rustix::process::{Resource, getrlimit};
 
 use super::cgroup::{Cgroups, field};
 use super::policy::Sample;
-use crate::allocator;
+use crate::{allocator, platform};
 
 /// An estimate of the heap memory that the allocator has reserved in partly used pages, but that
 /// was never touched. Such memory is not resident, but it counts against rlimits. About 65 MiB were
@@ -50,7 +48,8 @@ impl Limits {
                 // Estimate the memory use outside the heap. `counter` is the kernel's total for the
                 // process. It includes all memory that the allocator has reserved for the heap,
                 // even memory that has since been freed, so subtract that reserved memory.
-                let reserved = allocator::reserved_bytes().unwrap_or(heap);
+                // The host of an embedded member can have its heap in another allocator.
+                let reserved = allocator::reserved_bytes().unwrap_or(0).max(heap);
                 let overhead_bytes =
                     bytes(counter)?.saturating_sub(reserved) + UNTOUCHED_HEAP_BYTES;
                 samples.push(Sample {
@@ -66,5 +65,5 @@ impl Limits {
 }
 
 fn read(path: &str) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+    platform::read_proc(path).unwrap_or_default()
 }

@@ -14,7 +14,7 @@ mod limits;
 pub(crate) mod monitor;
 mod policy;
 
-use std::fs;
+use crate::platform;
 
 /// The label of `RLIMIT_MEMLOCK` in `/proc/self/limits`.
 const MEMLOCK_LIMIT: &str = "Max locked memory";
@@ -26,15 +26,9 @@ const CAP_IPC_LOCK: u32 = 14;
 /// # Errors
 /// Returns a message for the operator if the process may lock only a limited amount of memory,
 /// or if locking fails.
-#[cfg(target_os = "linux")]
 pub(crate) fn lock() -> Result<(), String> {
     check()?;
-    crate::sys::lock_memory().map_err(|error| format!("mlock error: {error}"))
-}
-
-#[cfg(not(target_os = "linux"))]
-pub(crate) fn lock() -> Result<(), String> {
-    Err("mlock error: --memory-mlock is supported only on Linux".to_owned())
+    platform::lock_memory().map_err(|error| format!("mlock error: {error}"))
 }
 
 /// Checks that this process may lock an unlimited amount of memory.
@@ -42,7 +36,8 @@ pub(crate) fn lock() -> Result<(), String> {
 /// # Errors
 /// Returns a message that names the limit and explains how to remove it.
 pub fn check() -> Result<(), String> {
-    let read = |path| fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
+    let read =
+        |path| platform::read_proc(path).map_err(|error| format!("mlock error: {path}: {error}"));
     let (limits, status) = (read("/proc/self/limits")?, read("/proc/self/status")?);
     permitted(&limits, &status)
 }

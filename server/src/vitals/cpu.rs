@@ -76,10 +76,7 @@ impl CpuWaits {
     /// Starts measuring how long the calling thread waits for a CPU, and reports the result under
     /// `name`. Does nothing under madsim, or if the kernel provides no scheduler statistics.
     pub fn watch(&self, name: &'static str) {
-        if cfg!(madsim) {
-            return;
-        }
-        let Ok(schedstat) = File::open("/proc/thread-self/schedstat") else {
+        let Ok(schedstat) = crate::platform::open_proc("/proc/thread-self/schedstat") else {
             return;
         };
         let last = read(&schedstat).unwrap_or_default();
@@ -156,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn thread_is_sampled_from_another_thread() {
         let waits = CpuWaits::default();
         let (wake_sender, wake_receiver) = std::sync::mpsc::channel::<()>();

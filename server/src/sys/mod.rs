@@ -2,13 +2,15 @@
 //!
 //! A call belongs here only if neither the standard library nor rustix offers it.
 
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+pub(crate) mod linux;
+
 use std::ffi::{c_char, c_int, c_long, c_void};
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd as _, IntoRawFd as _};
+use std::os::fd::IntoRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
-use std::time::Duration;
 
 use memmap2::{Mmap, UncheckedAdvice};
 // Links mimalloc, whose C functions are declared below.
@@ -33,18 +35,7 @@ pub(crate) fn map(file: &File) -> io::Result<Mmap> {
 
 static IS_MEMORY_LOCKED: AtomicBool = AtomicBool::new(false);
 
-/// Locks each page of the process into RAM when it is first accessed, except for files that
-/// [`map`] maps. Freed pages can still be returned to the kernel.
-#[cfg(target_os = "linux")]
-pub(crate) fn lock_memory() -> io::Result<()> {
-    use rustix::mm::{MlockAllFlags, mlockall};
-
-    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?;
-    IS_MEMORY_LOCKED.store(true, Ordering::Relaxed);
-    Ok(())
-}
-
-/// Replaces the C library's `madvise`, and differs from it only after [`lock_memory`].
+/// Replaces the C library's `madvise`, and differs from it only with `--memory-mlock`.
 ///
 /// mimalloc returns free pages with `MADV_DONTNEED`, which the kernel rejects for locked memory.
 /// mimalloc has no hook for that call, so this function unlocks the range while it is discarded.
@@ -53,8 +44,7 @@ pub(crate) fn lock_memory() -> io::Result<()> {
 /// # Safety
 /// The same as for `madvise(2)`.
 #[cfg(target_os = "linux")]
-#[unsafe(no_mangle)]
-unsafe extern "C" fn madvise(start: *mut c_void, length: usize, advice: c_int) -> c_int {
+pub unsafe fn madvise(start: *mut c_void, length: usize, advice: c_int) -> c_int {
     use rustix::mm::{MlockFlags, mlock_with, munlock};
 
     // SAFETY: The arguments are the caller's. Locking and unlocking do not change any contents.
@@ -79,66 +69,6 @@ pub(crate) fn release_pages(map: &Mmap) {
     // SAFETY: The map is shared and its file does not change, so a released page is faulted in
     // again with the same bytes.
     let _ = unsafe { map.unchecked_advise(UncheckedAdvice::DontNeed) };
-}
-
-/// Takes an exclusive open file description (OFD) lock without blocking. OFD locks are independent
-/// of `flock`.
-#[cfg(target_os = "linux")]
-pub(crate) fn lock_description(file: &File) -> io::Result<()> {
-    // SAFETY: `flock` contains only integers, so all zeros is a valid value.
-    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-    lock.l_type = libc::F_WRLCK as libc::c_short;
-    lock.l_whence = libc::SEEK_SET as libc::c_short;
-    // SAFETY: The descriptor is open, and the call only reads `lock`.
-    check(unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) }.into())
-}
-
-#[cfg(not(target_os = "linux"))]
-pub(crate) fn lock_description(file: &File) -> io::Result<()> {
-    file.try_lock().map_err(io::Error::from)
-}
-
-/// Takes a Linux write lease (`F_SETLEASE`) on `file` and releases it immediately. This tests
-/// whether the file is in use: the kernel grants the lease only if no process has another
-/// descriptor or a mapping of the file.
-#[cfg(target_os = "linux")]
-pub(crate) fn probe_write_lease(file: &File) -> io::Result<()> {
-    /// The libc crate lacks this constant on most targets. Its value is the same on every target
-    /// that Quorate supports.
-    const F_SETSIG: c_int = 10;
-    let set = |command: c_int, value: c_int| {
-        // SAFETY: The descriptor is open, and these commands take only integers.
-        check(unsafe { libc::fcntl(file.as_raw_fd(), command, value) }.into())
-    };
-    // A Linux file lease (`F_SETLEASE`) makes the kernel signal this process if any process opens
-    // the file. Use SIGURG as that signal, because SIGURG is ignored by default.
-    set(F_SETSIG, libc::SIGURG)?;
-    set(libc::F_SETLEASE, libc::F_WRLCK)?;
-    set(libc::F_SETLEASE, libc::F_UNLCK)
-}
-
-/// Requests a scheduler time slice for the calling thread. Kernels before 6.12 ignore the request.
-#[cfg(target_os = "linux")]
-pub(crate) fn set_time_slice(slice: Duration) -> io::Result<()> {
-    let attributes = libc::sched_attr {
-        size: size_of::<libc::sched_attr>() as u32,
-        sched_policy: 0,
-        sched_flags: libc::SCHED_FLAG_KEEP_POLICY as u64,
-        sched_nice: rustix::process::getpriority_process(None)?,
-        sched_priority: 0,
-        sched_runtime: slice.as_nanos() as u64,
-        sched_deadline: 0,
-        sched_period: 0,
-    };
-    // SAFETY: The kernel reads `attributes.size` bytes and does not keep the pointer.
-    check(unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) })
-}
-
-fn check(result: c_long) -> io::Result<()> {
-    match result {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
 }
 
 /// The socket to which the `SIGBUS` handler writes the faulting address. It is never closed.
@@ -213,16 +143,34 @@ pub(crate) fn allocator_statistics(buffer: &mut [u8]) {
     unsafe { mi_stats_get_json(buffer.len(), buffer.as_mut_ptr().cast()) };
 }
 
-/// Configures the allocators before `main` runs, because mimalloc reserves its first arena as soon
-/// as the Rust runtime allocates.
-#[used]
-#[cfg_attr(target_os = "linux", unsafe(link_section = ".init_array"))]
-static BEFORE_MAIN: extern "C" fn() = adapt_allocators_to_rlimits;
+/// Defines the process-wide symbols that Quorate's own binaries need along with mimalloc. Defining
+/// them in this library would impose them on every program that embeds a member.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! define_allocator_hooks {
+    () => {
+        #[cfg(target_os = "linux")]
+        const _: () = {
+            use std::ffi::{c_int, c_void};
+
+            // mimalloc reserves its first arena as soon as the Rust runtime allocates.
+            #[used]
+            #[unsafe(link_section = ".init_array")]
+            static BEFORE_MAIN: extern "C" fn() = $crate::sys::adapt_allocators_to_rlimits;
+
+            #[unsafe(no_mangle)]
+            unsafe extern "C" fn madvise(start: *mut c_void, bytes: usize, advice: c_int) -> c_int {
+                // SAFETY: The arguments are the caller's.
+                unsafe { $crate::sys::madvise(start, bytes, advice) }
+            }
+        };
+    };
+}
 
 /// If the process has a memory limit (`RLIMIT_DATA` or `RLIMIT_AS`), makes mimalloc and glibc
 /// reserve less address space. Reserved address space counts against the limit even when it is
 /// unused.
-extern "C" fn adapt_allocators_to_rlimits() {
+pub extern "C" fn adapt_allocators_to_rlimits() {
     /// `mi_option_arena_reserve`: the KiB of address space that are reserved at a time.
     const OPTION_ARENA_RESERVE: c_int = 23;
     /// The size of a mimalloc arena, in KiB, when an rlimit is set. The default size of 1 GiB can
@@ -252,23 +200,13 @@ pub(crate) mod testing {
     }
 
     /// Returns how many pages of `map` are in the page cache.
+    #[cfg(target_os = "linux")]
     pub(crate) fn cached_pages(map: &[u8]) -> usize {
         let mut pages = vec![0_u8; map.len().div_ceil(4096)];
         let start = map.as_ptr().cast_mut().cast();
         // SAFETY: The call writes one byte per page of the map, and pages are at least 4096 bytes.
         let result = unsafe { libc::mincore(start, map.len(), pages.as_mut_ptr().cast()) };
-        check(result.into()).unwrap();
+        assert_eq!(result, 0, "{}", io::Error::last_os_error());
         pages.iter().filter(|page| *page & 1 == 1).count()
-    }
-
-    /// Returns the calling thread's time slice, or zero if the kernel has no configurable slices.
-    #[cfg(target_os = "linux")]
-    pub(crate) fn time_slice() -> Duration {
-        // SAFETY: `sched_attr` contains only integers, so all zeros is a valid value.
-        let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
-        let (into, size) = (&raw mut attributes, size_of::<libc::sched_attr>());
-        // SAFETY: The kernel writes at most `size` bytes to `into`.
-        check(unsafe { libc::syscall(libc::SYS_sched_getattr, 0, into, size, 0) }).unwrap();
-        Duration::from_nanos(attributes.sched_runtime)
     }
 }

@@ -1,0 +1,91 @@
+//! The system calls that only Linux has. Other modules use them through `platform`.
+
+use std::ffi::{c_int, c_long};
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::IS_MEMORY_LOCKED;
+
+/// Locks each page of the process into RAM when it is first accessed, except for files that
+/// [`super::map`] maps. Freed pages can still be returned to the kernel.
+pub(crate) fn lock_memory() -> io::Result<()> {
+    use rustix::mm::{MlockAllFlags, mlockall};
+
+    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?;
+    IS_MEMORY_LOCKED.store(true, Ordering::Relaxed);
+    Ok(())
+}
+
+/// Takes an exclusive open file description (OFD) lock without blocking. OFD locks are independent
+/// of `flock`.
+pub(crate) fn lock_segment(file: &File) -> io::Result<()> {
+    set_description_lock(file, libc::F_WRLCK)
+}
+
+pub(crate) fn unlock_segment(file: &File) -> io::Result<()> {
+    set_description_lock(file, libc::F_UNLCK)
+}
+
+fn set_description_lock(file: &File, kind: c_int) -> io::Result<()> {
+    // SAFETY: `flock` contains only integers, so all zeros is a valid value.
+    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
+    lock.l_type = kind as libc::c_short;
+    lock.l_whence = libc::SEEK_SET as libc::c_short;
+    // SAFETY: The descriptor is open, and the call only reads `lock`.
+    check(unsafe { libc::fcntl(file.as_raw_fd(), libc::F_OFD_SETLK, &raw const lock) }.into())
+}
+
+/// Takes a Linux write lease (`F_SETLEASE`) on `file` and releases it immediately. This tests
+/// whether the file is in use: the kernel grants the lease only if no process has another
+/// descriptor or a mapping of the file.
+pub(crate) fn probe_write_lease(file: &File) -> io::Result<()> {
+    /// The libc crate lacks this constant on most targets. Its value is the same on every target
+    /// that Quorate supports.
+    const F_SETSIG: c_int = 10;
+    let set = |command: c_int, value: c_int| {
+        // SAFETY: The descriptor is open, and these commands take only integers.
+        check(unsafe { libc::fcntl(file.as_raw_fd(), command, value) }.into())
+    };
+    // A Linux file lease (`F_SETLEASE`) makes the kernel signal this process if any process opens
+    // the file. Use SIGURG as that signal, because SIGURG is ignored by default.
+    set(F_SETSIG, libc::SIGURG)?;
+    set(libc::F_SETLEASE, libc::F_WRLCK)?;
+    set(libc::F_SETLEASE, libc::F_UNLCK)
+}
+
+/// Requests a scheduler time slice for the calling thread. Kernels before 6.12 ignore the request.
+pub(crate) fn set_time_slice(slice: Duration) -> io::Result<()> {
+    let attributes = libc::sched_attr {
+        size: size_of::<libc::sched_attr>() as u32,
+        sched_policy: 0,
+        sched_flags: libc::SCHED_FLAG_KEEP_POLICY as u64,
+        sched_nice: rustix::process::getpriority_process(None)?,
+        sched_priority: 0,
+        sched_runtime: slice.as_nanos() as u64,
+        sched_deadline: 0,
+        sched_period: 0,
+    };
+    // SAFETY: The kernel reads `attributes.size` bytes and does not keep the pointer.
+    check(unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) })
+}
+
+fn check(result: c_long) -> io::Result<()> {
+    match result {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Returns the calling thread's time slice, or zero if the kernel has no configurable slices.
+#[cfg(test)]
+pub(crate) fn time_slice() -> Duration {
+    // SAFETY: `sched_attr` contains only integers, so all zeros is a valid value.
+    let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
+    let (into, size) = (&raw mut attributes, size_of::<libc::sched_attr>());
+    // SAFETY: The kernel writes at most `size` bytes to `into`.
+    check(unsafe { libc::syscall(libc::SYS_sched_getattr, 0, into, size, 0) }).unwrap();
+    Duration::from_nanos(attributes.sched_runtime)
+}
