@@ -11,6 +11,7 @@ mod deadlines;
 mod directories;
 mod discovery;
 mod downgrade;
+mod embedded;
 mod file_backed_values;
 mod file_descriptors;
 mod force_new_cluster;

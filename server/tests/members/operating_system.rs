@@ -174,3 +174,20 @@ async fn no_thread_runs_below_the_priority_of_the_process() {
         "{threads:?}"
     );
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn failed_wal_write_is_not_acknowledged_and_exits_the_binary() {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+    let mut member = Member::single().with_shell_setup("trap '' XFSZ").started();
+    member.put("key", vec![7; 1 << 20]).await;
+    // Writes beyond this offset now fail.
+    let (current, maximum) = (Some(1 << 20), Some(1 << 20));
+    let process = Pid::from_raw(member.process_id().unwrap().cast_signed());
+    prlimit(process, Resource::Fsize, Rlimit { current, maximum }).unwrap();
+    member.try_put("later", "").await.unwrap_err();
+    let (status, log) = member.wait_exit();
+    assert_eq!(status.code(), Some(1));
+    assert!(log.contains("cannot write the WAL; exiting"), "{log}");
+}
