@@ -14,7 +14,6 @@ use futures_util::stream::futures_unordered::IntoIter;
 
 use crate::event_loop::scheduler::{self, Preemptible as Stream};
 use crate::event_loop::{EventLoop, Teardown};
-use crate::host;
 
 /// The open streams of a connection.
 pub(super) struct Streams {
@@ -169,7 +168,7 @@ mod tests {
     async fn abandoned_streams_are_dropped_incrementally() {
         let event_loop = event_loop();
         let (streams, dropped) = slow_drop_streams(&event_loop, Teardown::default());
-        let task = host::spawn(scheduler::run_scheduled(
+        let task = tokio::spawn(scheduler::run_scheduled(
             event_loop,
             streams.drop_incrementally(),
         ));
@@ -203,7 +202,7 @@ mod tests {
                 })
             }
         });
-        host::spawn(scheduler::run_scheduled(event_loop, connection))
+        tokio::spawn(scheduler::run_scheduled(event_loop, connection))
             .await
             .unwrap();
         let mut seen = seen.lock().unwrap().clone();
