@@ -8,21 +8,13 @@
 //! The core makes all decisions about the store, the Raft log and the cluster. This crate provides
 //! the core with threads, sockets, files and a clock.
 //!
-//! [`program::main`] is the entry point of the `quorate` binary. It parses etcd's flags with
-//! [`config::parse`] and passes the result to [`run::run`], which serves until the process is told
-//! to stop. [`disk`] implements the core's disk interface with real files.
+//! # Public API
 //!
-//! ```
-//! use quorate_server::config::{Outcome, parse};
+//! Use [`embed`] to run a member inside your program. [`program::main`] is the entry point of the
+//! `quorate` binary, which adds flags, logging and signal handling to an embedded member.
 //!
-//! let flags = ["--election-timeout=2500".to_owned()];
-//! let environment = [("ETCD_DATA_DIR".to_owned(), "/var/lib/quorate".to_owned())];
-//! let Outcome::Run(config) = parse(&flags, &environment) else {
-//!     panic!("the settings are valid");
-//! };
-//! assert_eq!(config.election_timeout().as_millis(), 2500);
-//! assert!(config.wal_dir().ends_with("quorate/member/wal"));
-//! ```
+//! All other modules are internal, and are hidden from this documentation. Their released items
+//! keep working.
 #![deny(unsafe_code)]
 #![cfg_attr(
     madsim,

@@ -3,6 +3,8 @@
 
 use std::ops::Deref;
 
+use quorate_core::wal;
+
 use super::checks::Origin;
 use super::repair::Repair;
 use super::required_auth::RequiredAuth;
@@ -16,6 +18,9 @@ pub(crate) struct MemberConfig {
     pub(crate) repair: Repair,
     /// `None` if the member may serve clients while authentication is disabled.
     pub(crate) required_auth: Option<RequiredAuth>,
+    /// The preallocated size of a WAL segment.
+    #[cfg_attr(madsim, expect(dead_code, reason = "the simulator chooses the size"))]
+    pub(crate) segment_bytes: u64,
 }
 
 /// The settings that [`Config`] has no field for, on their way through a caller that passes the
@@ -30,6 +35,7 @@ impl MemberConfig {
             base: Config::new(settings, origin, default_host)?,
             repair: Repair::new(settings),
             required_auth: RequiredAuth::new(settings),
+            segment_bytes: wal::Options::default().segment_bytes,
         })
     }
 
@@ -48,6 +54,7 @@ impl From<Config> for MemberConfig {
             base,
             repair,
             required_auth,
+            segment_bytes: wal::Options::default().segment_bytes,
         }
     }
 }

@@ -82,6 +82,7 @@ fn truncate_extends_with_zeros_and_shortens() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn without_syncs_never_calls_fsync() {
     let (directory, disk) = disk();
     // Neither `/dev/null` nor `/proc/self` supports fsync, so syncing these links succeeds only if
@@ -217,6 +218,19 @@ fn a_segment_is_locked_as_long_as_it_is_open() {
 }
 
 #[test]
+fn locks_are_released_although_a_descriptor_or_a_map_survives() {
+    let (directory, mut disk) = disk();
+    let segment = disk.create("0.wal", 10).unwrap();
+    let _survivors = (
+        segment.read().unwrap(),
+        disk.locks.directory.try_clone().unwrap(),
+    );
+    drop((disk, segment));
+    let mut disk = MmapDisk::open(directory.path().join("data")).unwrap();
+    disk.open("0.wal").unwrap();
+}
+
+#[test]
 fn wal_is_written_and_recovered_on_real_files() {
     let (_directory, mut disk) = disk();
     disk.make_directory("member").unwrap();
@@ -265,6 +279,7 @@ fn wal_is_written_and_recovered_on_real_files() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn released_map_keeps_its_contents() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("file");
@@ -288,6 +303,7 @@ fn released_map_keeps_its_contents() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn content_that_is_read_once_takes_little_memory() {
     let (_directory, mut disk) = disk();
     let path = disk.root().join("image");
@@ -307,6 +323,7 @@ fn content_that_is_read_once_takes_little_memory() {
 
 /// Returns how many bytes of the file at `path` are resident (RSS) in this process, summed over all
 /// memory maps of the file.
+#[cfg(target_os = "linux")]
 fn resident_bytes(path: &Path) -> u64 {
     let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
     let mut lines = maps.lines();
@@ -364,6 +381,7 @@ fn aborted_restore_leaves_no_wal() {
 
 /// Returns how many bytes of the files under `directory` are resident in this process's memory
 /// mappings.
+#[cfg(target_os = "linux")]
 fn mapped_bytes(directory: &Path) -> u64 {
     let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
     let directory = directory.to_str().unwrap();
@@ -381,6 +399,7 @@ fn mapped_bytes(directory: &Path) -> u64 {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn recovered_wal_pages_are_released_after_the_next_batch() {
     const METADATA: Metadata = Metadata {
         member: MemberId(1),
@@ -476,7 +495,7 @@ fn corrupt_file_backed_value_fails_the_hash_and_panics_its_reader() {
 /// The test runs itself again in a child process. The child acts as the member, and receives the
 /// SIGBUS.
 #[test]
-#[cfg(target_os = "linux")]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
 fn truncated_mapped_file_is_named_in_the_fatal_log() {
     use std::os::unix::process::ExitStatusExt as _;
     const DIRECTORY: &str = "DIRECTORY_OF_THE_MEMBER";

@@ -20,7 +20,7 @@ mod health;
 #[cfg(not(madsim))]
 pub(crate) mod starting;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderValue};
@@ -80,8 +80,8 @@ struct Shared {
     cors: Vec<String>,
     /// The allowed `Host` header values. An empty list or `*` allows all hosts.
     host_whitelist: Vec<String>,
-    /// The JSON gateway, if it is enabled.
-    gateway: Option<Gateway>,
+    /// The JSON gateway, if it is enabled. Decoding its descriptors would delay every start.
+    gateway: Option<LazyLock<Gateway>>,
     metrics: Arc<Metrics>,
     /// Limits rendering of `/metrics` to one request at a time.
     render_permit: Arc<Semaphore>,
@@ -102,7 +102,9 @@ impl HttpEndpoints {
             shared: Arc::new(Shared {
                 cors,
                 host_whitelist,
-                gateway: config.gateway.then(Gateway::new),
+                gateway: config
+                    .gateway
+                    .then(|| LazyLock::new(Gateway::new as fn() -> _)),
                 metrics,
                 render_permit: Arc::new(Semaphore::new(1)),
                 arguments,

@@ -88,7 +88,11 @@ pub(crate) async fn run(
         arguments,
         vitals,
     };
-    run_on(launch, control, Tuning::default(), disk, listeners).await
+    let tuning = Tuning {
+        segment_bytes: config.segment_bytes,
+        ..Tuning::default()
+    };
+    run_on(launch, control, tuning, disk, listeners).await
 }
 
 /// Runs a member on a simulated machine until `control` requests a stop or the member stops itself.

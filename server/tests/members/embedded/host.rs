@@ -155,7 +155,7 @@ async fn full_disk_is_an_error_for_the_host_and_loses_no_acknowledged_write() {
     assert_eq!(start_error(builder(&member)).await, ErrorKind::DiskFull);
 
     // There is space for one WAL segment.
-    mount_tmpfs(&member.data_dir, "remount,size=70m");
+    mount_tmpfs(&member.data_dir, "remount,size=22m");
     let handle = started(builder(&member)).await;
     let mut acknowledged = 0;
     while let Ok(revision) = member.try_put("key", vec![7; 1 << 20]).await {
