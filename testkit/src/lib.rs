@@ -1,5 +1,4 @@
-//! Test kit for code that runs real server processes: integration tests, `quorate-bench` and
-//! `quorate-sim-real`.
+//! Test kit for code that runs real server processes: integration tests and the crates in `e2e`.
 //!
 //! | To | Use |
 //! |---|---|
@@ -34,6 +33,7 @@
 
 pub mod auth_matrix;
 mod cluster;
+pub mod cpus;
 mod dns;
 pub mod http;
 mod member;
@@ -46,7 +46,7 @@ pub mod wal;
 
 pub use rustix::process::Signal;
 
-pub use self::cluster::Cluster;
+pub use self::cluster::{Cluster, OnlineUrls};
 pub use self::dns::{DnsServer, in_network_namespace};
 pub use self::member::{Member, READY, initial_cluster};
 pub use self::ports::{free_address, free_port};

@@ -1,5 +1,6 @@
-//! Appends Raft entries directly to the WAL of a stopped member, to test entries that no client
-//! request can produce.
+//! Inspects a member's WAL, and appends Raft entries that no client request can produce.
+
+use std::path::Path;
 
 use bytes::Bytes;
 use quorate_core::boundary::Write;
@@ -11,7 +12,7 @@ use quorate_proto::{encode_entry, etcdserverpb as pb};
 
 use crate::requests;
 
-/// Appends one committed entry per payload, and returns the index of the first.
+/// Appends one committed entry per payload to a stopped member, and returns the first index.
 pub fn append(disk: impl Disk, payloads: &[Bytes]) -> u64 {
     let recovered = wal::recover(disk, wal::Options::default()).unwrap();
     let last = recovered.entries.last().unwrap();
@@ -44,4 +45,30 @@ pub fn put_payload(key: &str) -> Bytes {
         ..Default::default()
     };
     encode_entry(request).into()
+}
+
+/// Returns a lower bound on the Raft indexes in the WAL of Quorate or etcd, from its file names.
+pub fn first_index(data_dir: &Path) -> Result<u64, String> {
+    let files = data_dir.join("member/wal").read_dir().into_iter().flatten();
+    let indexes = files.filter_map(|file| {
+        let name = file.ok()?.file_name().into_string().ok()?;
+        u64::from_str_radix(name.strip_suffix(".wal")?.split_once('-')?.1, 16).ok()
+    });
+    let first = indexes.min();
+    first.ok_or_else(|| format!("{}: no WAL files", data_dir.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn first_index_is_parsed_from_wal_file_names() {
+        let data = tempfile::tempdir().unwrap();
+        let wal = data.path().join("member/wal");
+        std::fs::create_dir_all(&wal).unwrap();
+        let first = ["0.tmp", "03-a1b2.wal", "02-0010.wal"].map(|name| {
+            std::fs::write(wal.join(name), "").unwrap();
+            super::first_index(data.path()).ok()
+        });
+        assert_eq!(first, [None, Some(0xa1b2), Some(16)]);
+    }
 }

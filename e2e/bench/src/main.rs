@@ -10,7 +10,6 @@ mod conformance;
 mod error;
 mod faults;
 mod flags;
-mod fleet;
 mod http2;
 mod scheduling;
 mod server;

@@ -4,19 +4,13 @@
 use std::process::{Command, Stdio};
 use std::sync::Once;
 
+use quorate_testkit::cpus;
 use rustix::process::setpriority_process;
-use rustix::thread::{CpuSet, gettid, sched_setaffinity};
 
 /// Pins the calling thread to one CPU core. Threads and processes that it starts later inherit the
 /// affinity.
 pub(crate) fn pin_to_core(core: usize) -> Result<(), String> {
-    let mut cores = CpuSet::new();
-    if core >= CpuSet::MAX_CPU {
-        return Err(format!("CPU core {core} does not exist"));
-    }
-    cores.set(core);
-    sched_setaffinity(None, &cores)
-        .map_err(|error| format!("cannot pin a thread to CPU core {core}: {error}"))
+    cpus::pin(core).map_err(|error| format!("cannot pin a thread to CPU core {core}: {error}"))
 }
 
 /// Gives the calling thread the highest priority (nice -20). Client threads call this so that the
@@ -40,9 +34,13 @@ pub(crate) fn raise_priority() {
 /// that, because another thread that is already on the CPU could finish its time slice first. Use
 /// this function only for threads that are mostly idle. Child threads do not inherit the policy.
 pub(crate) fn set_realtime_priority() -> bool {
-    let thread = gettid().as_raw_nonzero().to_string();
+    // This link exists only on Linux, and ends with the thread ID.
+    let Ok(thread) = std::fs::read_link("/proc/thread-self") else {
+        return false;
+    };
     let changed = Command::new("chrt")
-        .args(["--fifo", "--reset-on-fork", "--pid", "1", &thread])
+        .args(["--fifo", "--reset-on-fork", "--pid", "1"])
+        .args(thread.file_name())
         .stderr(Stdio::null())
         .status();
     changed.is_ok_and(|status| status.success())

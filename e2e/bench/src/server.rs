@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quorate_net::client::{Client, Config};
 use quorate_net::tls::self_signed;
 use quorate_proto::etcdserverpb as pb;
-use quorate_testkit::{Cluster, Member, Signal, free_address, requests};
+use quorate_testkit::{Cluster, Member, free_address, requests};
 use tempfile::TempDir;
 
 use crate::error::Context as _;
@@ -116,35 +116,13 @@ impl Server {
     ) -> Result<(), String> {
         let started = Instant::now();
         while let Err(error) = attempt() {
-            self.check_alive()?;
+            self.cluster.check_alive().context(&self.name)?;
             if started.elapsed() > timeout {
                 return Err(format!("{}: gave up after {timeout:?}: {error}", self.name));
             }
             thread::sleep(interval);
         }
         Ok(())
-    }
-
-    /// Returns an error if a member has exited. The error includes that member's last lines of
-    /// output.
-    pub(crate) fn check_alive(&mut self) -> Result<(), String> {
-        let Some(exited) = self.cluster.exited_member() else {
-            return Ok(());
-        };
-        let log = self.cluster[exited].log().last_lines();
-        Err(format!("{}: the server exited:\n{log}", self.name))
-    }
-
-    /// Sends SIGKILL to all members and waits for them to exit.
-    pub(crate) fn kill(&mut self) {
-        self.cluster.iter_mut().for_each(Member::kill);
-    }
-
-    /// Pauses all members with SIGSTOP if `pause` is `true`, and resumes them otherwise. A paused
-    /// server cannot disturb the measurement of another server.
-    pub(crate) fn pause(&mut self, pause: bool) {
-        let signal = if pause { Signal::STOP } else { Signal::CONT };
-        self.cluster.iter_mut().for_each(|it| it.signal(signal));
     }
 
     /// Configures a member that will join this cluster, and returns it as a separate `Server`.

@@ -1,5 +1,5 @@
-//! A cluster of server processes with fault injection. Each member runs on a "machine": a network
-//! namespace with its own address and data directory.
+//! Network, disk and power faults for a [`quorate_testkit::Cluster`]. Each member runs on a
+//! "machine": a network namespace with its own address and disk.
 //!
 //! Network faults may overlap. A link stays blocked while any partition covers it, and latency,
 //! loss and bandwidth faults on the same link combine.
@@ -10,7 +10,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use quorate_testkit::{Member, Signal, initial_cluster};
+use quorate_testkit::Signal;
 
 pub use crate::compat::cluster::*;
 use crate::network::{Host, LinkQuality, Network};
@@ -24,6 +24,8 @@ const RESIZE_ATTEMPTS: usize = 20;
 
 /// A cluster of server processes. Methods identify a member by the index of its machine.
 pub struct Cluster {
+    members: quorate_testkit::Cluster,
+    /// The machine of each member.
     machines: Vec<Machine>,
     server: Server,
     /// The binary of [`Version::Old`], if the run has two versions.
@@ -53,8 +55,6 @@ pub enum LinkFault {
 
 struct Machine {
     host: Host,
-    member: Member,
-    state: State,
     version: Version,
     /// Whether the process has received SIGTERM, and is therefore expected to exit.
     is_stopping: bool,
@@ -91,57 +91,39 @@ impl Cluster {
         members: usize,
         base_quality: LinkQuality,
     ) -> Result<Self, String> {
-        let mut cluster = Self {
-            machines: Vec::new(),
+        let hosts = (0..members).map(|_| network.add_host());
+        let hosts: Vec<_> = hosts.collect::<Result<_, _>>()?;
+        let member = |(number, host)| server.member(directory, number, Some(host));
+        let machine = |host| Machine {
+            host,
+            version: Version::New,
+            is_stopping: false,
+            is_powered_off: false,
+            disk: None,
+        };
+        let cluster = Self {
+            members: quorate_testkit::Cluster::from_members((1..).zip(&hosts).map(member)),
+            machines: hosts.into_iter().map(machine).collect(),
             server,
             old_binary: None,
             directory: directory.to_path_buf(),
-            members_created: 0,
+            members_created: members,
             partitions: BTreeMap::new(),
             base_quality,
             link_faults: BTreeMap::new(),
         };
-        for _ in 0..members {
-            let host = network.add_host()?;
-            let machine = cluster.new_machine(host, None);
-            cluster.machines.push(machine);
-        }
         cluster.update_links();
         Ok(cluster)
-    }
-
-    /// Creates a machine that hosts a new member, and gives the member the next unused name (`m1`,
-    /// `m2` and so on). Does not create the member's data directory.
-    fn new_machine(&mut self, host: Host, disk: Option<PathBuf>) -> Machine {
-        self.members_created += 1;
-        let name = format!("m{}", self.members_created);
-        let mut member = Member::new(&self.server.binary, &self.directory, &name)
-            .with_host(&host.address)
-            .with_flag("--initial-cluster-token", "scenario")
-            .with_args(&self.server.flags);
-        member.wrapper = host.command();
-        if let Some(disk) = &disk {
-            member.data_dir = disk.join(&name);
-        }
-        Machine {
-            host,
-            member,
-            state: State::Down,
-            version: Version::New,
-            is_stopping: false,
-            is_powered_off: false,
-            disk,
-        }
     }
 
     /// Puts each machine's data directory on its own tmpfs, so that [`Self::fill_disk`] can
     /// simulate a full disk by shrinking the tmpfs.
     pub fn limit_disks(&mut self) -> Result<(), String> {
-        for machine in &mut self.machines {
-            let disk = self.directory.join(format!("disk-{}", machine.member.name));
+        for (machine, member) in self.machines.iter_mut().zip(self.members.iter_mut()) {
+            let disk = self.directory.join(format!("disk-{}", member.name));
             std::fs::create_dir(&disk).map_err(|error| format!("{}: {error}", disk.display()))?;
             mount(&disk, &format!("size={DISK_BYTES}"))?;
-            machine.member.data_dir = disk.join(&machine.member.name);
+            member.data_dir = disk.join(&member.name);
             machine.disk = Some(disk);
         }
         Ok(())
@@ -177,10 +159,9 @@ impl Cluster {
 
     /// Selects the binary with which a stopped member will start.
     pub(crate) fn set_version(&mut self, index: usize, version: Version) {
-        let machine = &mut self.machines[index];
-        assert_eq!(machine.state, State::Down, "the member is running");
-        machine.version = version;
-        machine.member.binary = match version {
+        assert_eq!(self.state(index), State::Down, "the member is running");
+        self.machines[index].version = version;
+        self.members[index].binary = match version {
             Version::Old => self.old_binary.clone().expect("there is an old binary"),
             Version::New => self.server.binary.clone(),
         };
@@ -192,31 +173,31 @@ impl Cluster {
 
     /// Starts all initial members as a new cluster.
     pub fn bootstrap(&mut self) -> Result<(), String> {
-        let initial = initial_cluster(self.machines.iter().map(|machine| &machine.member));
-        (0..self.size()).try_for_each(|index| self.launch(index, &initial, "new"))
+        self.members.try_launch()
     }
 
     /// Starts a member for the first time, with `initial` as `--initial-cluster` and `state` as
     /// `--initial-cluster-state`.
     pub fn launch(&mut self, index: usize, initial: &str, state: &str) -> Result<(), String> {
-        let machine = &mut self.machines[index];
-        machine.member.initial_cluster = Some(initial.to_owned());
-        machine.member.initial_cluster_state = if state == "new" { "new" } else { "existing" };
-        machine.member.try_launch()?;
-        machine.state = State::Up;
-        Ok(())
+        let member = &mut self.members[index];
+        member.initial_cluster = Some(initial.to_owned());
+        member.initial_cluster_state = if state == "new" { "new" } else { "existing" };
+        member.try_launch()
     }
 
     /// Kills a member, deletes its data, and assigns its machine and address to a new member. Call
     /// [`Self::launch`] to start the new member. The machine keeps its binary, and is powered on.
     pub fn replace(&mut self, index: usize) {
-        let old = &mut self.machines[index];
-        old.member.kill();
-        let _ = std::fs::remove_dir_all(&old.member.data_dir);
-        let (host, disk) = (old.host.clone(), old.disk.clone());
-        let version = old.version;
-        self.machines[index] = self.new_machine(host, disk);
-        self.set_version(index, version);
+        self.kill(index);
+        let _ = self.members[index].wipe();
+        self.members_created += 1;
+        let machine = &mut self.machines[index];
+        let (number, host) = (self.members_created, Some(&machine.host));
+        let mut member = self.server.member(&self.directory, number, host);
+        member.binary = self.members[index].binary.clone();
+        member.data_dir = self.members[index].data_dir.with_file_name(&member.name);
+        self.members[index] = member;
+        machine.is_powered_off = false;
         self.update_links();
     }
 
@@ -227,55 +208,55 @@ impl Cluster {
 
     /// Returns a member's name.
     pub fn name(&self, index: usize) -> &str {
-        &self.machines[index].member.name
+        &self.members[index].name
     }
 
     /// Returns a member's data directory.
     pub fn data(&self, index: usize) -> &Path {
-        &self.machines[index].member.data_dir
+        &self.members[index].data_dir
     }
 
     /// Returns the state of a member's process.
     pub fn state(&self, index: usize) -> State {
-        self.machines[index].state
+        match self.members[index].process_id() {
+            None => State::Down,
+            Some(_) if self.members[index].is_paused() => State::Paused,
+            Some(_) => State::Up,
+        }
     }
 
     /// Returns a member's client URL.
     pub fn client_url(&self, index: usize) -> String {
-        self.machines[index].member.client_url.clone()
+        self.members[index].client_url.clone()
     }
 
     /// Returns a member's peer URL.
     pub fn peer_url(&self, index: usize) -> String {
-        self.machines[index].member.peer_url.clone()
+        self.members[index].peer_url.clone()
     }
 
     /// Kills a member's process with SIGKILL.
     pub fn kill(&mut self, index: usize) {
-        let machine = &mut self.machines[index];
-        machine.member.kill();
-        machine.state = State::Down;
-        machine.is_stopping = false;
+        self.members[index].kill();
+        self.machines[index].is_stopping = false;
     }
 
     /// Sends SIGTERM to a member's process. Poll [`Self::has_stopped`], and then call
     /// [`Self::kill`] to discard the process.
     pub(crate) fn terminate(&mut self, index: usize) {
-        let machine = &mut self.machines[index];
-        machine.is_stopping = machine.state != State::Down;
-        machine.member.signal(Signal::TERM);
+        self.machines[index].is_stopping = self.state(index) != State::Down;
+        self.members[index].signal(Signal::TERM);
     }
 
     /// Returns whether a member is down, or has exited cleanly after [`Self::terminate`].
     pub(crate) fn has_stopped(&mut self, index: usize) -> bool {
-        let machine = &mut self.machines[index];
-        let status = machine.member.exit_status();
-        machine.state == State::Down || status.is_some_and(|status| machine.expects_exit(status))
+        let (status, machine) = (self.members[index].exit_status(), &self.machines[index]);
+        self.state(index) == State::Down || status.is_some_and(|it| machine.expects_exit(it))
     }
 
     /// Returns whether a member's latest process has logged `text`.
     pub(crate) fn has_logged(&self, index: usize, text: &str) -> bool {
-        self.machines[index].member.has_logged(text)
+        self.members[index].has_logged(text)
     }
 
     /// Simulates power loss: disconnects the machine and then kills its process, so that peers get
@@ -292,35 +273,25 @@ impl Cluster {
             self.machines[index].is_powered_off = false;
             self.update_links();
         }
-        let machine = &mut self.machines[index];
-        if machine.state == State::Down {
-            machine.member.try_launch()?;
-            machine.state = State::Up;
+        if self.state(index) == State::Down {
+            self.members[index].try_launch()?;
         }
         Ok(())
     }
 
     /// Pauses a member's process with SIGSTOP, or resumes it with SIGCONT.
     pub fn pause(&mut self, index: usize, is_paused: bool) {
-        let machine = &mut self.machines[index];
-        let (from, to, signal) = match is_paused {
-            true => (State::Up, State::Paused, Signal::STOP),
-            false => (State::Paused, State::Up, Signal::CONT),
-        };
-        if machine.state == from {
-            machine.member.signal(signal);
-            machine.state = to;
-        }
+        self.members[index].pause(is_paused);
     }
 
     /// If a member's process has exited on its own, marks the member as down and returns the
     /// reason.
     pub fn poll_exit(&mut self, index: usize) -> Option<String> {
-        let machine = &mut self.machines[index];
-        let status = machine.member.exit_status();
-        let status =
-            status.filter(|it| machine.state == State::Up && !machine.expects_exit(*it))?;
-        let reason = machine.member.log().exit_reason();
+        let status = self.members[index].exit_status()?;
+        if self.state(index) != State::Up || self.machines[index].expects_exit(status) {
+            return None;
+        }
+        let reason = self.members[index].log().exit_reason();
         self.kill(index);
         let binary = match self.old_binary {
             Some(_) => format!(" ({} binary)", self.version(index)),
@@ -433,11 +404,9 @@ impl LinkFault {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for machine in &mut self.machines {
-            machine.member.kill();
-            if let Some(disk) = &machine.disk {
-                let _ = Command::new("umount").arg(disk).output();
-            }
+        self.members.kill();
+        for disk in self.machines.iter().filter_map(|it| it.disk.as_ref()) {
+            let _ = Command::new("umount").arg(disk).output();
         }
     }
 }

@@ -12,8 +12,8 @@ use quorate_net::grpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
-use quorate_testkit::requests;
 use quorate_testkit::retry::{until, until_with_attempt_timeout};
+use quorate_testkit::{Cluster, requests};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
@@ -78,6 +78,15 @@ pub async fn list(url: &str) -> Result<Vec<pb::Member>, String> {
     Ok(unwrap_response(url, client.member_list(request).await)?.members)
 }
 
+/// Returns the ID of the member called `name`, which need not be running.
+pub async fn member_id(urls: &[String], name: &str) -> Result<u64, String> {
+    retry_on_any_member("listing members", urls, async |url| {
+        let found = list(url).await?.into_iter().find(|it| it.name == name);
+        Ok(found.ok_or(format!("{name} is not in the member list"))?.id)
+    })
+    .await
+}
+
 /// Adds a learner, and returns its ID and the new member list.
 pub async fn add_learner(
     urls: &[String],
@@ -133,11 +142,35 @@ pub async fn status(url: &str) -> Result<pb::StatusResponse, String> {
 
 /// Waits until a member reports that it is the leader, and returns its ID.
 pub async fn leader(urls: &[String]) -> Result<u64, String> {
+    Ok(find_leader(urls).await?.0)
+}
+
+/// Waits until an online member reports that it is the leader, and returns its name.
+pub async fn leader_name(cluster: &Cluster) -> Result<String, String> {
+    let (_, url) = find_leader(&cluster.client_urls()).await?;
+    let leader = cluster.iter().find(|it| it.client_url == url);
+    Ok(leader.expect("the URL is a member's").name.clone())
+}
+
+/// Returns the name of the newest member that is not the leader.
+pub async fn follower_name(cluster: &Cluster) -> Result<String, String> {
+    let mut followers = cluster.names_except(&leader_name(cluster).await?);
+    Ok(followers.pop().ok_or("there is no follower")?)
+}
+
+/// Transfers leadership to the member called `name`.
+pub async fn transfer_leadership(cluster: &Cluster, name: &str) -> Result<(), String> {
+    let urls = cluster.client_urls();
+    move_leader(&urls, member_id(&urls, name).await?).await
+}
+
+/// Returns the leader's ID and client URL.
+async fn find_leader(urls: &[String]) -> Result<(u64, String), String> {
     retry_on_any_member("waiting for a leader", urls, async |url| {
         let status = status(url).await?;
         let member_id = status.header.map_or(0, |header| header.member_id);
         if member_id != 0 && member_id == status.leader {
-            return Ok(member_id);
+            return Ok((member_id, url.to_owned()));
         }
         Err(format!("{url} is not the leader"))
     })

@@ -4,6 +4,10 @@
 pub use crate::compat::server::*;
 use std::path::{Path, PathBuf};
 
+use quorate_testkit::Member;
+
+use crate::network::Host;
+
 /// A server binary, and the flags for all members that run this binary.
 #[derive(Clone, Debug)]
 pub struct Server {
@@ -44,6 +48,18 @@ impl Server {
             flags: flags.to_vec(),
             binary,
         })
+    }
+
+    /// Configures the member `m<number>` of this server, on `host` or else on loopback.
+    pub fn member(&self, directory: &Path, number: usize, host: Option<&Host>) -> Member {
+        let mut member = Member::new(&self.binary, directory, &format!("m{number}"));
+        if let Some(host) = host {
+            member = member.with_host(&host.address);
+            member.wrapper = host.command();
+        }
+        member
+            .with_flag("--initial-cluster-token", "scenario")
+            .with_args(&self.flags)
     }
 
     /// Returns whether the binary is etcd, based on its file name.

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::ports::free_address;
 use crate::process::{Log, Process, assert_contains, quorate, shell_wrapper};
+use crate::retry::until;
 use crate::tls::CertificateAuthority;
 
 /// The message that a member logs once it accepts client requests.
@@ -43,6 +44,9 @@ pub struct Member {
     pub wrapper: Vec<String>,
     variables: Vec<(String, String)>,
     is_detached: bool,
+    is_paused: bool,
+    /// See [`crate::Cluster::set_offline`].
+    pub(crate) is_offline: bool,
     log: Log,
     // Declared before `temporary_directory`, so that on drop the process is killed before its files
     // are deleted.
@@ -66,6 +70,8 @@ impl Member {
             wrapper: Vec::new(),
             variables: Vec::new(),
             is_detached: false,
+            is_paused: false,
+            is_offline: false,
             log: Log::new(directory.join(format!("{name}.log"))),
             process: None,
             temporary_directory: None,
@@ -191,6 +197,7 @@ impl Member {
         let process = Process::try_spawn(&mut command, self.log.path())?;
         self.log = process.log().clone();
         self.process = Some(process);
+        self.is_paused = false;
         Ok(())
     }
 
@@ -233,6 +240,22 @@ impl Member {
         self.log.contains(text)
     }
 
+    /// Returns the output of all processes of this member, including those before a restart.
+    pub fn full_log(&self) -> String {
+        Log::new(self.log.path()).text()
+    }
+
+    /// Counts the occurrences of `text` in [`Self::full_log`].
+    pub fn times_logged(&self, text: &str) -> usize {
+        self.full_log().matches(text).count()
+    }
+
+    /// Returns whether the binary is etcd, based on its file name.
+    pub fn is_etcd(&self) -> bool {
+        let name = self.binary.file_name().unwrap_or_default();
+        name.to_string_lossy().contains("etcd")
+    }
+
     /// Waits until the running process has logged `text`.
     #[track_caller]
     pub fn wait_for_log(&self, text: &str) {
@@ -251,6 +274,21 @@ impl Member {
         }
     }
 
+    /// Pauses the process with SIGSTOP, or resumes it with SIGCONT.
+    pub fn pause(&mut self, is_paused: bool) {
+        self.signal(if is_paused {
+            Signal::STOP
+        } else {
+            Signal::CONT
+        });
+        self.is_paused = is_paused;
+    }
+
+    /// Returns whether [`Self::pause`] has stopped the current process.
+    pub fn is_paused(&self) -> bool {
+        self.is_paused && self.process.is_some()
+    }
+
     /// Returns the exit status if the process has exited on its own. Does not block. After such an
     /// exit, call [`Self::kill`] to discard the old process before launching the member again.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
@@ -261,6 +299,24 @@ impl Member {
     /// the page cache survives.
     pub fn kill(&mut self) {
         self.process = None;
+    }
+
+    /// Kills the process, and deletes the data directory if it exists.
+    pub fn wipe(&mut self) -> Result<(), String> {
+        self.kill();
+        match std::fs::remove_dir_all(&self.data_dir) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(|error| format!("{}: {error}", self.data_dir.display())),
+        }
+    }
+
+    /// Waits until the process, if there is one, exits on its own.
+    pub async fn wait_until_exited(&mut self) -> Result<(), String> {
+        if let Some(mut process) = self.process.take() {
+            let exit = async || process.exit_status().ok_or("still running".into());
+            until(&format!("waiting for {} to exit", self.name), exit).await?;
+        }
+        Ok(())
     }
 
     /// Sends SIGTERM, and asserts that the process exits successfully.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::thread::{CpuSet, sched_getaffinity};
+use quorate_testkit::cpus;
 
 use crate::scheduling::{pin_to_core, set_realtime_priority};
 
@@ -27,8 +27,7 @@ impl Stalls {
     /// uses real-time threads, so the result is empty if this process is not permitted to use
     /// real-time scheduling.
     pub(crate) fn record(is_done: &AtomicBool) -> Self {
-        let allowed = sched_getaffinity(None).unwrap_or_default();
-        let cores = (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core));
+        let cores = cpus::allowed().into_iter();
         thread::scope(|scope| {
             let threads =
                 cores.map(|core| scope.spawn(move || Self::record_on_core(core, is_done)));

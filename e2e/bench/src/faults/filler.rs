@@ -2,8 +2,8 @@
 //! key, which the consistency checks ignore.
 
 use super::write_log::WriteLog;
-use crate::fleet::Fleet;
 use quorate_sim_real::operator as api;
+use quorate_testkit::Cluster;
 use quorate_testkit::retry::until;
 
 /// The size of each value. It must stay below etcd's request size limit.
@@ -16,17 +16,17 @@ pub(super) const KEY: &str = "filler";
 
 /// Writes large values until `is_enough` returns `true`, and compacts the store periodically.
 pub(super) async fn fill_until(
-    fleet: &Fleet,
+    cluster: &Cluster,
     write_log: &mut WriteLog,
     label: &str,
-    is_enough: impl AsyncFn(&Fleet) -> Result<bool, String>,
+    is_enough: impl AsyncFn(&Cluster) -> Result<bool, String>,
 ) -> Result<(), String> {
     let value = vec![b'f'; VALUE_BYTES];
     for written in 0..VALUES_MAX {
-        if is_enough(fleet).await? {
+        if is_enough(cluster).await? {
             return Ok(());
         }
-        let urls = fleet.urls();
+        let urls = cluster.client_urls();
         // Spread the writes over all members.
         let put = async || api::put(&urls[written % urls.len()], KEY, &value).await;
         let revision = until("writing a large value", put).await?;
@@ -42,9 +42,9 @@ pub(super) async fn fill_until(
 }
 
 /// Writes large values without compacting, until a write is rejected for exceeding the quota.
-pub(super) async fn fill_quota(fleet: &Fleet) -> Result<(), String> {
+pub(super) async fn fill_quota(cluster: &Cluster) -> Result<(), String> {
     let value = vec![b'f'; VALUE_BYTES];
-    let urls = fleet.urls();
+    let urls = cluster.client_urls();
     for _ in 0..VALUES_MAX {
         let result = api::put(&urls[0], KEY, &value).await;
         if result.is_err_and(|error| error.ends_with("database space exceeded")) {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_sim_real::operator as api;
-use quorate_testkit::{Cluster, Member, Signal};
+use quorate_testkit::Cluster;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -51,10 +51,8 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
     let temporary = std::env::temp_dir().join(name);
     let directory = options.directory.clone().unwrap_or(temporary);
     std::fs::create_dir(&directory).context(directory.display())?;
-    let mut cluster =
-        Cluster::new(&options.binary, &directory, options.members).with_args(&options.extra);
-    cluster.try_launch()?;
-    wait_until_ready(&mut cluster).await?;
+    let cluster = Cluster::new(&options.binary, &directory, options.members);
+    let mut cluster = cluster.with_args(&options.extra).serving().await?;
     let urls = cluster.client_urls();
     let mut clients = ClientPool::new(options.clients, Duration::ZERO, options.seed);
     clients.attach(urls.clone());
@@ -91,24 +89,25 @@ async fn inject_faults(cluster: &mut Cluster, options: &Options) -> Result<(), S
                 cluster[number].kill();
                 tokio::time::sleep(downtime).await;
                 cluster[number].try_launch()?;
-                format!("kill -9 of member {number}")
+                format!("kill -9 of m{number}")
             }
             5..7 => {
-                cluster.iter_mut().for_each(Member::kill);
+                cluster.kill();
                 tokio::time::sleep(downtime / 4).await;
                 cluster.try_launch()?;
                 "kill -9 of all members".to_string()
             }
             _ => {
-                let leader = leader(&cluster.client_urls()).await.unwrap_or(number);
-                cluster[leader].signal(Signal::STOP);
+                let leader = api::leader_name(cluster).await?;
+                cluster.member_mut(&leader).pause(true);
                 tokio::time::sleep(downtime + Duration::from_millis(500)).await;
-                cluster[leader].signal(Signal::CONT);
-                format!("pause of the leader, member {leader}")
+                cluster.member_mut(&leader).pause(false);
+                format!("pause of the leader, {leader}")
             }
         };
         let started = Instant::now();
-        wait_until_ready(cluster)
+        cluster
+            .wait_until_serving()
             .await
             .context(format_args!("after fault {fault}"))?;
         longest = longest.max(started.elapsed());
@@ -116,32 +115,10 @@ async fn inject_faults(cluster: &mut Cluster, options: &Options) -> Result<(), S
             "fault {fault}: {name}; recovered in {:.1?}",
             started.elapsed()
         );
-        if let Some(number) = cluster.exited_member() {
-            let log = cluster[number].log().last_lines();
-            return Err(format!(
-                "member {number} exited unexpectedly after fault {fault}:\n{log}"
-            ));
-        }
+        cluster
+            .check_alive()
+            .context(format_args!("after fault {fault}"))?;
     }
     eprintln!("longest recovery of all members: {longest:.1?}");
     Ok(())
-}
-
-/// Waits until every member serves a linearizable read.
-async fn wait_until_ready(cluster: &mut Cluster) -> Result<(), String> {
-    for member in cluster.iter_mut() {
-        member.wait_until_serving().await?;
-    }
-    Ok(())
-}
-
-/// Returns the index of the current leader, if it can be determined.
-async fn leader(urls: &[String]) -> Option<usize> {
-    for (number, url) in urls.iter().enumerate() {
-        let status = api::status(url).await.ok()?;
-        if status.leader != 0 && status.header?.member_id == status.leader {
-            return Some(number);
-        }
-    }
-    None
 }

@@ -9,13 +9,13 @@ use clap::Args;
 use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
 use quorate_testkit::retry::until;
+use quorate_testkit::{Cluster, wal};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::filler::{KEY, fill_until};
 use super::step_runner::{LoadOptions, StepRunner};
 use crate::error::Context as _;
-use crate::fleet::Fleet;
 
 const REPAIRED: &str = "repaired a damaged file";
 const REJOINED: &str = "finished rejoining";
@@ -71,14 +71,14 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
         .step("stopped, damaged checkpoint", stopped_checkpoint)
         .await?;
 
-    put_random(&runner.fleet, options.data_mib, &mut random).await?;
-    let follower = runner.fleet.follower().await?;
+    put_random(&runner.cluster, options.data_mib, &mut random).await?;
+    let follower = api::follower_name(&runner.cluster).await?;
     runner.detach_clients(&follower).await?;
     let failed_before = runner.failed_requests().len();
     runner
         .step("data directory lost", async |runner| {
-            runner.fleet.lose_disk(&follower)?;
-            start_and_heal(&mut runner.fleet, &follower, REJOINED).await
+            runner.cluster.lose_disk(&follower)?;
+            start_and_heal(&mut runner.cluster, &follower, REJOINED).await
         })
         .await?;
     let failed = runner.failed_requests().split_off(failed_before);
@@ -91,93 +91,98 @@ pub(crate) async fn run(options: Options) -> Result<bool, String> {
 }
 
 async fn leader_checkpoint(runner: &mut StepRunner) -> Result<(), String> {
-    let follower = runner.fleet.follower().await?;
-    runner.fleet.stop(&follower).await?;
-    let leader = runner.fleet.leader().await?;
-    let url = runner.fleet.member(&leader).process.client_url.clone();
+    let follower = api::follower_name(&runner.cluster).await?;
+    runner.cluster.stop_member(&follower).await?;
+    let leader = api::leader_name(&runner.cluster).await?;
+    let url = runner.cluster.member(&leader).client_url.clone();
     let index = api::status(&url).await?.raft_index;
-    let is_purged = async |fleet: &Fleet| Ok(fleet.member(&leader).first_wal_index()? > index);
+    let is_purged =
+        async |cluster: &Cluster| Ok(wal::first_index(&cluster.member(&leader).data_dir)? > index);
     fill_until(
-        &runner.fleet,
+        &runner.cluster,
         &mut runner.write_log,
         "purging the WAL",
         is_purged,
     )
     .await?;
     api::defragment(&url).await?;
-    flip_checkpoint(&runner.fleet, &leader)?;
-    catch_up(&mut runner.fleet, &follower, &leader).await
+    flip_checkpoint(&runner.cluster, &leader)?;
+    catch_up(&mut runner.cluster, &follower, &leader).await
 }
 
 async fn leader_wal(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), String> {
-    let fleet = &mut runner.fleet;
-    let follower = fleet.follower().await?;
-    fleet.stop(&follower).await?;
-    let leader = fleet.leader().await?;
+    let cluster = &mut runner.cluster;
+    let follower = api::follower_name(cluster).await?;
+    cluster.stop_member(&follower).await?;
+    let leader = api::leader_name(cluster).await?;
     // A fresh checkpoint keeps the next one from purging the entry.
-    api::defragment(&fleet.member(&leader).process.client_url).await?;
-    let needle = put_random(fleet, LOG_CACHE_MIB, random).await?;
-    flip_value(fleet, &leader, "member/wal", &needle)?;
-    catch_up(fleet, &follower, &leader).await
+    api::defragment(&cluster.member(&leader).client_url).await?;
+    let needle = put_random(cluster, LOG_CACHE_MIB, random).await?;
+    flip_value(cluster, &leader, "member/wal", &needle)?;
+    catch_up(cluster, &follower, &leader).await
 }
 
 /// Starts a follower that needs the damaged data of `leader`, which must then repair itself.
-async fn catch_up(fleet: &mut Fleet, follower: &str, leader: &str) -> Result<(), String> {
-    let repairs = fleet.member(leader).times_logged(REPAIRED);
-    fleet.start(follower).await?;
-    if fleet.leader().await? != leader {
+async fn catch_up(cluster: &mut Cluster, follower: &str, leader: &str) -> Result<(), String> {
+    let repairs = cluster.member(leader).times_logged(REPAIRED);
+    cluster.start_member(follower).await?;
+    if api::leader_name(cluster).await? != leader {
         println!("  the leader changed, so nothing may have read the damaged data");
         return Ok(());
     }
-    wait_for_log(fleet, leader, REPAIRED, repairs).await
+    wait_for_log(cluster, leader, REPAIRED, repairs).await
 }
 
 async fn covered_entry(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), String> {
-    let fleet = &mut runner.fleet;
-    let follower = fleet.follower().await?;
-    let url = fleet.member(&follower).process.client_url.clone();
-    let needle = put_random(fleet, 1, random).await?;
+    let cluster = &mut runner.cluster;
+    let follower = api::follower_name(cluster).await?;
+    let url = cluster.member(&follower).client_url.clone();
+    let needle = put_random(cluster, 1, random).await?;
     api::read(&url).await?;
     api::defragment(&url).await?;
-    fleet.stop(&follower).await?;
-    flip_value(fleet, &follower, "member/wal", &needle)?;
-    start_and_heal(fleet, &follower, REPAIRED).await
+    cluster.stop_member(&follower).await?;
+    flip_value(cluster, &follower, "member/wal", &needle)?;
+    start_and_heal(cluster, &follower, REPAIRED).await
 }
 
 async fn value(runner: &mut StepRunner, random: &mut SmallRng) -> Result<(), String> {
-    let fleet = &mut runner.fleet;
-    let follower = fleet.follower().await?;
-    let url = fleet.member(&follower).process.client_url.clone();
-    let needle = put_random(fleet, RESIDENT_MIB, random).await?;
+    let cluster = &mut runner.cluster;
+    let follower = api::follower_name(cluster).await?;
+    let url = cluster.member(&follower).client_url.clone();
+    let needle = put_random(cluster, RESIDENT_MIB, random).await?;
     api::read(&url).await?;
     api::defragment(&url).await?;
     // After a restart, the oldest large values are read from the checkpoint.
-    fleet.stop(&follower).await?;
-    fleet.start(&follower).await?;
-    let repairs = fleet.member(&follower).times_logged(REPAIRED);
-    flip_value(fleet, &follower, "member/snap", &needle)?;
-    wait_for_log(fleet, &follower, REPAIRED, repairs).await
+    cluster.stop_member(&follower).await?;
+    cluster.start_member(&follower).await?;
+    let repairs = cluster.member(&follower).times_logged(REPAIRED);
+    flip_value(cluster, &follower, "member/snap", &needle)?;
+    wait_for_log(cluster, &follower, REPAIRED, repairs).await
 }
 
 async fn stopped_checkpoint(runner: &mut StepRunner) -> Result<(), String> {
-    let fleet = &mut runner.fleet;
-    let leader = fleet.leader().await?;
-    fleet.stop(&leader).await?;
-    flip_checkpoint(fleet, &leader)?;
-    start_and_heal(fleet, &leader, REJOINED).await
+    let cluster = &mut runner.cluster;
+    let leader = api::leader_name(cluster).await?;
+    cluster.stop_member(&leader).await?;
+    flip_checkpoint(cluster, &leader)?;
+    start_and_heal(cluster, &leader, REJOINED).await
 }
 
 /// Starts a stopped member, and waits until it has logged `outcome` once more.
-async fn start_and_heal(fleet: &mut Fleet, name: &str, outcome: &str) -> Result<(), String> {
-    let before = fleet.member(name).times_logged(outcome);
-    fleet.start(name).await?;
-    wait_for_log(fleet, name, outcome, before).await?;
-    fleet.update_ids().await
+async fn start_and_heal(cluster: &mut Cluster, name: &str, outcome: &str) -> Result<(), String> {
+    let before = cluster.member(name).times_logged(outcome);
+    cluster.start_member(name).await?;
+    wait_for_log(cluster, name, outcome, before).await
 }
 
-async fn wait_for_log(fleet: &Fleet, name: &str, text: &str, before: usize) -> Result<(), String> {
+async fn wait_for_log(
+    cluster: &Cluster,
+    name: &str,
+    text: &str,
+    before: usize,
+) -> Result<(), String> {
     until(&format!("waiting for {name} to log {text:?}"), async || {
-        let is_logged = fleet.member(name).times_logged(text) > before;
+        let is_logged = cluster.member(name).times_logged(text) > before;
         is_logged
             .then_some(())
             .ok_or_else(|| "it has not".to_owned())
@@ -186,9 +191,13 @@ async fn wait_for_log(fleet: &Fleet, name: &str, text: &str, before: usize) -> R
 }
 
 /// Writes `count` incompressible values of 1 MiB, and returns the start of the first one.
-async fn put_random(fleet: &Fleet, count: usize, random: &mut SmallRng) -> Result<Vec<u8>, String> {
+async fn put_random(
+    cluster: &Cluster,
+    count: usize,
+    random: &mut SmallRng,
+) -> Result<Vec<u8>, String> {
     let (mut value, mut needle) = (vec![0; 1 << 20], None);
-    let url = &fleet.urls()[0];
+    let url = &cluster.client_urls()[0];
     for _ in 0..count {
         random.fill(&mut value[..]);
         needle.get_or_insert_with(|| value[..32].to_vec());
@@ -200,14 +209,14 @@ async fn put_random(fleet: &Fleet, count: usize, random: &mut SmallRng) -> Resul
     Ok(needle.unwrap_or_default())
 }
 
-fn flip_checkpoint(fleet: &Fleet, name: &str) -> Result<(), String> {
-    let path = fleet.member(name).process.data_dir.join("member/snap/db");
+fn flip_checkpoint(cluster: &Cluster, name: &str) -> Result<(), String> {
+    let path = cluster.member(name).data_dir.join("member/snap/db");
     flip(&path, path.metadata().context(path.display())?.len() / 2)
 }
 
 /// Flips a bit in the value that starts with `needle`, in a file of the member's `directory`.
-fn flip_value(fleet: &Fleet, name: &str, directory: &str, needle: &[u8]) -> Result<(), String> {
-    let directory = fleet.member(name).process.data_dir.join(directory);
+fn flip_value(cluster: &Cluster, name: &str, directory: &str, needle: &[u8]) -> Result<(), String> {
+    let directory = cluster.member(name).data_dir.join(directory);
     for entry in directory.read_dir().context(directory.display())?.flatten() {
         let bytes = std::fs::read(entry.path()).unwrap_or_default();
         if let Some(offset) = bytes

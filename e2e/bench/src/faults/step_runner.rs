@@ -2,22 +2,23 @@
 //! each step, it checks that the members have the same data, and reports the step's duration and
 //! the longest time without a successful write.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_sim_clients::history::Outcome;
-use quorate_sim_real::network::Network;
+use quorate_sim_real::network::{Host, Network};
 use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
 use quorate_testkit::retry::until;
+use quorate_testkit::{Cluster, Member};
 
 use super::check::{Agreed, check, check_hashes_agree};
 use super::client_pool::{ClientPool, count_failures, write_downtime};
 use super::write_log::WriteLog;
 use crate::error::Context as _;
-use crate::fleet::Fleet;
 
 /// Options for the client workload and the output files.
 #[derive(Args, Clone)]
@@ -60,7 +61,10 @@ impl StepResult {
 /// unreachable member therefore does not stop the writes to the other members, and the measured
 /// downtime covers only periods in which no member could commit a write.
 pub(super) struct StepRunner {
-    pub(super) fleet: Fleet,
+    pub(super) cluster: Cluster,
+    pub(super) hosts: Hosts,
+    /// When a member last received a snapshot. Adding a member is assumed to send one.
+    pub(super) snapshot_at: Instant,
     pub(super) write_log: WriteLog,
     pub(super) rows: Vec<StepResult>,
     clients: ClientPool,
@@ -70,6 +74,26 @@ pub(super) struct StepRunner {
     directory: PathBuf,
     is_temporary: bool,
     history: Option<PathBuf>,
+}
+
+/// Gives each new member a unique name and, if there is a network, its own namespace.
+#[derive(Default)]
+pub(super) struct Hosts {
+    network: Option<Rc<Network>>,
+    pub(super) by_member: BTreeMap<String, Option<Host>>,
+}
+
+impl Hosts {
+    pub(super) fn next_number(&self) -> usize {
+        self.by_member.len() + 1
+    }
+
+    fn new_member(&mut self, server: &Server, directory: &Path) -> Result<Member, String> {
+        let host = self.network.as_deref().map(Network::add_host).transpose()?;
+        let member = server.member(directory, self.next_number(), host.as_ref());
+        self.by_member.insert(member.name.clone(), host);
+        Ok(member)
+    }
 }
 
 impl StepRunner {
@@ -85,16 +109,24 @@ impl StepRunner {
         let directory = load.directory.clone().unwrap_or(temporary);
         let directory = directory.with_added_extension(&server.name);
         std::fs::create_dir(&directory).context(directory.display())?;
-        let fleet = Fleet::bootstrap(&directory, network, &vec![server.clone(); size]).await;
-        let fleet = fleet.map_err(|error| with_log_location(&error, &directory))?;
+        let mut hosts = Hosts {
+            network,
+            ..Hosts::default()
+        };
+        let members = (0..size).map(|_| hosts.new_member(server, &directory));
+        let members: Vec<_> = members.collect::<Result<_, _>>()?;
+        let cluster = Cluster::from_members(members).serving().await;
+        let cluster = cluster.map_err(|error| with_log_location(&error, &directory))?;
         let mut clients =
             ClientPool::new(load.clients, Duration::from_millis(load.rest), load.seed);
-        for url in fleet.urls() {
+        for url in cluster.client_urls() {
             clients.attach(vec![url]);
         }
         let mut runner = Self {
-            write_log: WriteLog::start(fleet.subscribe_to_urls()),
-            fleet,
+            write_log: WriteLog::start(cluster.online_urls()),
+            cluster,
+            hosts,
+            snapshot_at: Instant::now(),
             clients,
             measured_since_ns: 0,
             rows: Vec::new(),
@@ -117,25 +149,40 @@ impl StepRunner {
         Ok(runner)
     }
 
-    /// Adds a member that runs `server`, and starts workload clients that connect to the new
-    /// member.
+    /// Adds a learner that runs `server`, promotes it, and starts its workload clients.
     pub(super) async fn join(&mut self, server: &Server) -> Result<(), String> {
-        let url = self.fleet.join(server).await?;
+        let urls = self.cluster.client_urls();
+        let mut member = self.hosts.new_member(server, &self.directory)?;
+        let (name, url) = (member.name.clone(), member.client_url.clone());
+        let (id, listed) = api::add_learner(&urls, &member.peer_url).await?;
+        member.initial_cluster = Some(api::initial_cluster(&listed, id, &name));
+        member.initial_cluster_state = "existing";
+        member.try_launch()?;
+        api::promote(&urls, id).await?;
+        self.cluster.push(member);
+        self.cluster.start_member(&name).await?;
+        self.snapshot_at = Instant::now();
         self.clients.attach(vec![url]);
         Ok(())
     }
 
     /// Stops the workload clients that connect to the named member, and removes that member from
-    /// the cluster.
+    /// the cluster. Its process must then exit on its own.
     pub(super) async fn remove(&mut self, name: &str) -> Result<(), String> {
-        let url = &self.fleet.member(name).process.client_url;
+        let url = &self.cluster.member(name).client_url;
         let _ = self.clients.detach(std::slice::from_ref(url));
-        self.fleet.remove(name).await
+        self.cluster.set_offline(name, true);
+        let urls = self.cluster.client_urls();
+        api::remove(&urls, api::member_id(&urls, name).await?).await?;
+        self.cluster.member_mut(name).wait_until_exited().await?;
+        self.cluster.member_mut(name).wipe()?;
+        self.cluster.retain(|member| member.name != name);
+        Ok(())
     }
 
     /// Stops the workload clients that connect to the named member.
     pub(super) async fn detach_clients(&mut self, name: &str) -> Result<(), String> {
-        let url = &self.fleet.member(name).process.client_url;
+        let url = &self.cluster.member(name).client_url;
         let have_stopped = self.clients.detach(std::slice::from_ref(url));
         until("stopping the member's clients", async || {
             have_stopped()
@@ -210,10 +257,15 @@ impl StepRunner {
     }
 
     async fn settle(&mut self) -> Result<Agreed, String> {
-        self.fleet.wait_until_all_ready().await?;
-        self.fleet.check_alive()?;
+        self.cluster.wait_until_serving().await?;
+        self.cluster.check_alive()?;
         self.wait_for_client_write().await?;
-        let urls = self.fleet.urls();
+        let urls = self.cluster.client_urls();
+        let listed = until("listing members", async || api::list(&urls[0]).await).await?;
+        let is_listed = |it: &Member| listed.iter().any(|l| l.peer_urls.contains(&it.peer_url));
+        if listed.len() != self.cluster.len() || !self.cluster.iter().all(is_listed) {
+            return Err(format!("unexpected member list: {listed:?}"));
+        }
         let revision = api::revision(&urls).await?;
         check_hashes_agree(&urls, revision).await
     }
@@ -222,7 +274,7 @@ impl StepRunner {
     /// violation.
     pub(super) async fn finish(mut self) -> Result<bool, String> {
         self.clients.stop().await;
-        let urls = self.fleet.urls();
+        let urls = self.cluster.client_urls();
         let recorder = &self.clients.recorder;
         let file = self.history.as_deref();
         let verdict = check(&urls, recorder, Some(&mut self.write_log), file).await;
@@ -236,7 +288,7 @@ impl StepRunner {
         match verdict {
             Ok(report) => {
                 println!("  {report}");
-                drop(self.fleet);
+                drop(self.cluster);
                 if self.is_temporary {
                     let _ = std::fs::remove_dir_all(&self.directory);
                 }

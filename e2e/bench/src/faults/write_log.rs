@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use quorate_proto::{etcdserverpb as pb, mvccpb};
 use quorate_sim_clients::recorder::member_client;
-use quorate_testkit::requests;
 use quorate_testkit::retry::WAIT_TIMEOUT;
+use quorate_testkit::{OnlineUrls, requests};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Streaming;
@@ -34,7 +34,7 @@ pub(super) type WriteHistory = Vec<(i64, String, String)>;
 /// Records all writes to [`CHECKED_KEYS`]. A background watch collects the writes in memory, and
 /// switches to another member if its current member fails.
 pub(super) struct WriteLog {
-    members: watch::Receiver<Vec<String>>,
+    members: OnlineUrls,
     recorded: watch::Receiver<Recorded>,
     task: tokio::task::JoinHandle<()>,
 }
@@ -49,7 +49,7 @@ struct Recorded {
 impl WriteLog {
     /// Starts a watch that records the cluster's writes from revision 1 on. `members` provides the
     /// client URLs to connect to. The list of URLs can change at any time.
-    pub(super) fn start(members: watch::Receiver<Vec<String>>) -> Self {
+    pub(super) fn start(members: OnlineUrls) -> Self {
         let (sender, recorded) = watch::channel(Recorded::default());
         let task = tokio::spawn(follow(members.clone(), sender));
         Self {
@@ -65,7 +65,7 @@ impl WriteLog {
         let Ok(Ok(recorded)) = timeout(WAIT_TIMEOUT, wait).await else {
             return Err(format!(
                 "the watch that records all writes did not reach revision {revision} on any of {:?}",
-                *self.members.borrow()
+                self.members.get()
             ));
         };
         let writes = recorded.writes.iter();
@@ -99,9 +99,9 @@ impl Recorded {
     }
 }
 
-async fn follow(members: watch::Receiver<Vec<String>>, recorded: watch::Sender<Recorded>) {
+async fn follow(members: OnlineUrls, recorded: watch::Sender<Recorded>) {
     for attempt in 0.. {
-        let urls = members.borrow().clone();
+        let urls = members.get();
         if let Some(url) = urls.get(attempt % urls.len().max(1)) {
             // Ignore errors. The next attempt watches another member, and resumes after the last
             // recorded revision.
@@ -115,7 +115,7 @@ async fn follow(members: watch::Receiver<Vec<String>>, recorded: watch::Sender<R
 /// removed from `members`.
 async fn follow_member(
     url: &String,
-    members: &watch::Receiver<Vec<String>>,
+    members: &OnlineUrls,
     recorded: &watch::Sender<Recorded>,
 ) -> Result<(), String> {
     let start_revision = recorded.borrow().revision + 1;
@@ -125,7 +125,7 @@ async fn follow_member(
     let progress = pb::WatchRequest { request_union };
     let mut progress_timer = tokio::time::interval(PROGRESS_INTERVAL);
     let mut idle_deadline = Instant::now() + IDLE_TIMEOUT;
-    while members.borrow().contains(url) {
+    while members.get().contains(url) {
         tokio::select! {
             response = next_response(&mut responses, idle_deadline) => {
                 let response = response?;

@@ -16,9 +16,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use quorate_net::client::{Client, Config, User};
 use quorate_proto::etcdserverpb as pb;
-use quorate_testkit::{Member, READY, requests};
-use rustix::process::Pid;
-use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
+use quorate_testkit::{Member, READY, cpus, requests};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -41,15 +39,16 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 const FLOOD_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
-/// The longest path of a Unix socket on Linux.
-const SOCKET_PATH_MAX: usize = 107;
+/// The longest path of a Unix socket.
+const SOCKET_PATH_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
 
 #[derive(Debug)]
 pub(crate) struct Cluster {
     state: Arc<State>,
     reaper: Arc<Reaper>,
-    /// Each member, and its process group while it runs.
-    members: Mutex<Vec<(Option<Group>, Member)>>,
+    /// The process group of each running member.
+    groups: Mutex<[Option<Group>; MEMBERS]>,
+    members: Mutex<quorate_testkit::Cluster>,
     /// For each member, a client that connects only to that member.
     clients: Vec<Arc<Client>>,
     recorders: Mutex<JoinSet<()>>,
@@ -104,11 +103,11 @@ impl Cluster {
             let (socket, urls) = (socket(directory, index, "peer"), peer_urls.clone());
             tokio::spawn(peers::serve(state.clone(), port, index, socket, urls));
         }
-        let mut members = quorate_testkit::Cluster::from_members(members);
         let cluster = Self {
             state: state.clone(),
             reaper: reaper.clone(),
-            members: Mutex::new(members.drain(..).map(|it| (None, it)).collect()),
+            groups: Mutex::default(),
+            members: Mutex::new(quorate_testkit::Cluster::from_members(members)),
             clients,
             recorders: Mutex::default(),
             directory: directory.to_owned(),
@@ -138,49 +137,35 @@ impl Cluster {
 
     /// Starts `member` unless it is running, and waits until it serves requests.
     pub(crate) async fn launch(&self, member: usize) -> Result<(), String> {
-        let cpus = sched_getaffinity(None).map_err(text)?;
-        let allowed = (0..CpuSet::MAX_CPU).filter(|cpu| cpus.is_set(*cpu));
-        let mut one = CpuSet::new();
-        one.set(allowed.cycle().nth(sched_getcpu() + member).unwrap_or(0));
+        if !self.is_down(member) {
+            return Ok(());
+        }
         let id = {
-            let (group, member) = &mut lock(&self.members)[member];
-            if group.is_some() {
-                return Ok(());
-            }
+            let process = &mut lock(&self.members)[member];
             // A member that starts on one CPU has one I/O thread, and so a single request queue
             // for the overload fault to fill.
-            sched_setaffinity(None, &one).map_err(text)?;
-            let launched = member.try_launch();
-            sched_setaffinity(None, &cpus).map_err(text)?;
+            let launched = cpus::on_one(member, || process.try_launch());
             launched.map_err(|error| format!("cannot start the server {error}"))?;
-            let id = member.process_id().expect("the member was launched");
-            *group = Some(self.reaper.adopt(id));
-            id
+            process.process_id().expect("the member was launched")
         };
+        lock(&self.groups)[member] = Some(self.reaper.adopt(id));
         let deadline = Instant::now() + START_TIMEOUT;
-        while !self.is_ready(member, deadline)? {
+        // Another fault may kill the member again.
+        while !self.is_down(member) && !self.is_ready(member, deadline)? {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.state
-            .set_down(member, lock(&self.members)[member].0.is_none());
-        let threads = std::fs::read_dir(format!("/proc/{id}/task")).into_iter();
-        for thread in threads.flatten().flatten() {
-            if let Ok(Some(id)) = thread
-                .file_name()
-                .to_string_lossy()
-                .parse()
-                .map(Pid::from_raw)
-            {
-                let _ = sched_setaffinity(Some(id), &cpus);
-            }
-        }
+        self.state.set_down(member, self.is_down(member));
+        cpus::unpin_process(id);
         Ok(())
     }
 
+    fn is_down(&self, member: usize) -> bool {
+        lock(&self.groups)[member].is_none()
+    }
+
     fn is_ready(&self, member: usize, deadline: Instant) -> Result<bool, String> {
-        let (group, member) = &mut lock(&self.members)[member];
-        // Another fault may have killed the member again.
-        if group.is_none() || member.has_logged(READY) {
+        let member = &mut lock(&self.members)[member];
+        if member.has_logged(READY) {
             return Ok(true);
         }
         if member.exit_status().is_some() || Instant::now() > deadline {
@@ -191,22 +176,15 @@ impl Cluster {
     }
 
     pub(crate) fn kill(&self, member: usize) {
-        let (group, process) = &mut lock(&self.members)[member];
-        *group = None;
-        process.kill();
+        lock(&self.groups)[member] = None;
+        lock(&self.members)[member].kill();
         self.state.set_down(member, true);
         self.state.break_links(member);
     }
 
     /// Returns an error if a member has exited on its own.
     pub(crate) fn check_members(&self) -> Result<(), String> {
-        for (_, member) in lock(&self.members).iter_mut() {
-            if let Some(status) = member.exit_status() {
-                let (name, reason) = (&member.name, member.log().exit_reason());
-                return Err(format!("member {name} exited ({status}): {reason}"));
-            }
-        }
-        Ok(())
+        lock(&self.members).check_alive()
     }
 
     /// Waits until a member reports that it is the leader, and returns its index and status.
@@ -226,7 +204,7 @@ impl Cluster {
     }
 
     async fn status(&self, member: usize) -> Result<pb::StatusResponse, String> {
-        if self.state.is_blocked(Block::Peers(member)) || lock(&self.members)[member].0.is_none() {
+        if self.state.is_blocked(Block::Peers(member)) || self.is_down(member) {
             return Err(format!("m{} is down or partitioned", member + 1));
         }
         let status = timeout(STATUS_TIMEOUT, self.clients[member].status());
@@ -374,8 +352,8 @@ impl Cluster {
         (0..MEMBERS).for_each(|member| self.kill(member));
         for member in 0..MEMBERS {
             let flags = {
-                let (_, member) = &lock(&self.members)[member];
-                std::fs::remove_dir_all(&member.data_dir).map_err(text)?;
+                let member = &mut lock(&self.members)[member];
+                member.wipe()?;
                 let initial_cluster = member.initial_cluster.as_deref().unwrap_or_default();
                 [
                     "restore".to_owned(),

@@ -5,11 +5,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_sim::check::Violation;
-use quorate_testkit::retry::until;
 
 use super::journal::{Journal, JournalEvent};
 use crate::cluster::Cluster;
-use crate::operator::{add_learner, initial_cluster, list, promote, remove};
+use crate::operator::{add_learner, initial_cluster, member_id, promote, remove};
 
 /// The interval between checks that the new member's process is still running.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,23 +47,7 @@ async fn try_replace_member(
         let others: Vec<_> = others.map(|other| cluster.client_url(other)).collect();
         (cluster.name(index).to_owned(), others)
     };
-    let id = until("listing members", async || {
-        let mut last_error = "no member to send the request to".to_owned();
-        for url in &others {
-            match list(url).await {
-                Ok(members) => {
-                    let found = members.iter().find(|member| member.name == name);
-                    return found
-                        .map(|member| member.id)
-                        .ok_or_else(|| format!("{name} is missing from the member list"));
-                }
-                Err(error) => last_error = error,
-            }
-        }
-        Err(last_error)
-    })
-    .await?;
-    remove(&others, id).await?;
+    remove(&others, member_id(&others, &name).await?).await?;
     let (new_name, peer_url) = {
         let mut cluster = cluster.borrow_mut();
         // Give the old member's machine to the new member. This kills the old member, even if it

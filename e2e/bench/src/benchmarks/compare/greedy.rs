@@ -112,7 +112,7 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
         for _ in 0..options.rounds {
             for (number, rounds) in rounds.iter_mut().enumerate() {
                 for (other, server) in servers.iter_mut().enumerate() {
-                    server.pause(other != number);
+                    server.cluster.pause(other != number);
                 }
                 let server = &servers[number];
                 rounds.push(round(options, &server.address, work).context(&server.name)?);

@@ -262,7 +262,7 @@ impl<'a> Comparison<'a> {
     /// the time until member 0 serves a linearizable read.
     fn restart(&mut self, rounds: usize) -> Result<(), String> {
         let seconds = self.alternate(rounds, |server| {
-            server.kill();
+            server.cluster.kill();
             server.cluster.try_launch()?;
             let started = Instant::now();
             server.wait_until_ready()?;

@@ -190,7 +190,7 @@ fn alternate<B: Benchmark>(options: &Options, scale: Scale) -> Result<Vec<Row>, 
         }
         server.start()?;
         let bench = B::prepare(&server, scale).context(name)?;
-        server.pause(true);
+        server.cluster.pause(true);
         sides.push((server, bench));
     }
     // `rounds[server][metric]` holds one sample per round. An extra metric at the end holds the
@@ -198,12 +198,12 @@ fn alternate<B: Benchmark>(options: &Options, scale: Scale) -> Result<Vec<Row>, 
     let mut rounds = [(); 2].map(|()| vec![Vec::new(); B::METRICS.len() + 1]);
     for round in 1..=scale.rounds {
         for ((server, bench), samples) in sides.iter_mut().zip(&mut rounds) {
-            server.pause(false);
+            server.cluster.pause(false);
             server.wait_until_ready()?;
             let (started, cpu) = (Instant::now(), cpu_seconds(std::process::id()));
             let mut figures = bench.round(server).context(&server.name)?;
             let cpu = cpu_seconds(std::process::id()) - cpu;
-            server.pause(true);
+            server.cluster.pause(true);
             figures.push(cpu / started.elapsed().as_secs_f64());
             let texts: Vec<_> = figures.iter().copied().map(format_number).collect();
             let (name, all, texts) = (&server.name, scale.rounds, texts.join(", "));

@@ -329,7 +329,7 @@ impl PodStore {
     /// the file from the page cache or loads it. Returns the milliseconds from the start to the
     /// first successful read.
     async fn restart(&mut self, prepare: fn(&mut File) -> io::Result<()>) -> Result<u64, String> {
-        self.server.kill();
+        self.server.cluster.kill();
         let directory = self.server.directory();
         disk::for_each_file(directory, prepare).context(directory.display())?;
         let started = Instant::now();

@@ -76,7 +76,7 @@ impl Fixture {
     }
 
     fn failure(&mut self, error: String) -> Failure {
-        match self.server.check_alive() {
+        match self.server.cluster.check_alive() {
             Err(exit) => Failure::Error(exit),
             Ok(()) if self.time_left().is_zero() => Failure::Timeout,
             Ok(()) => Failure::Error(error),
@@ -136,11 +136,11 @@ impl Fixture {
 
     /// Kills the server, and measures a new process until it serves reads and has become idle.
     pub(super) fn measure_restart(&mut self) -> Result<(), String> {
-        self.server.kill();
+        self.server.cluster.kill();
         let started = Instant::now();
         self.server.cluster.try_launch()?;
         while let Err(error) = self.check_ready() {
-            self.server.check_alive()?;
+            self.server.cluster.check_alive()?;
             if self.time_left().is_zero() {
                 return Err(error);
             }

@@ -16,8 +16,9 @@ use super::known_differences::{self, Outcome};
 use super::pair::{added_member_id, substitute_member_id};
 use super::schema::Method;
 use super::{Difference, Harness, Stats, state};
-use crate::fleet::Fleet;
+use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
+use quorate_testkit::Cluster;
 use quorate_testkit::retry::until;
 
 /// The timeout for all members to converge on the same data.
@@ -36,7 +37,7 @@ pub(super) struct MixedCluster<'a> {
 }
 
 struct Running {
-    fleet: Fleet,
+    cluster: Cluster,
     /// Holds the members' data and log output, which are deleted on drop.
     _directory: TempDir,
     names: Vec<String>,
@@ -63,19 +64,25 @@ impl<'a> MixedCluster<'a> {
 
     async fn prepare_round(&mut self, with_auth: bool) -> Result<Running, String> {
         if let Some(mut running) = self.running.take()
-            && running.fleet.check_alive().is_ok()
+            && running.cluster.check_alive().is_ok()
             && running.begin_round(self.leader, with_auth).await.is_ok()
         {
             return Ok(running);
         }
         let directory = TempDir::new_in(self.directory).map_err(|error| error.to_string())?;
-        let fleet = Fleet::bootstrap(directory.path(), None, &self.servers).await?;
-        let clients: Result<_, _> = fleet.urls().iter().map(|url| Client::new(url)).collect();
+        let servers = self.servers.iter().zip(1..);
+        let members = servers.map(|(it, number)| it.member(directory.path(), number, None));
+        let cluster = Cluster::from_members(members).serving().await?;
+        let clients: Result<_, _> = cluster
+            .client_urls()
+            .iter()
+            .map(|url| Client::new(url))
+            .collect();
         let mut running = Running {
-            names: fleet.names(),
+            names: cluster.names(),
             clients: clients?,
             added_member_id: MEMBER_ID_PLACEHOLDER,
-            fleet,
+            cluster,
             _directory: directory,
         };
         running.begin_round(self.leader, with_auth).await?;
@@ -123,7 +130,7 @@ impl Running {
     /// authentication if requested.
     async fn begin_round(&mut self, leader: usize, with_auth: bool) -> Result<(), String> {
         self.disable_auth().await?;
-        self.fleet.transfer_leadership(&self.names[leader]).await?;
+        api::transfer_leadership(&self.cluster, &self.names[leader]).await?;
         self.added_member_id = MEMBER_ID_PLACEHOLDER;
         let revision = state::clear(&mut self.clients[leader]).await?;
         state::advance_revision(&mut self.clients[leader], revision, revision + 1).await?;
@@ -137,7 +144,7 @@ impl Running {
         Ok(())
     }
 
-    /// Disables authentication, because the readiness checks in [`Fleet`] send no auth token.
+    /// Disables authentication, because the readiness checks in [`Cluster`] send no auth token.
     async fn disable_auth(&mut self) -> Result<(), String> {
         state::disable_auth(&mut self.clients[0]).await?;
         for client in &mut self.clients {
@@ -189,9 +196,9 @@ impl Harness for MixedCluster<'_> {
                 *self.stats.rejections.entry(message).or_default() += 1;
             }
             if is_transport_error(&response) {
-                running.fleet.wait_for_crash().await;
+                running.cluster.wait_for_crash().await;
             }
-            if let Some((exited, output)) = running.fleet.exited_member() {
+            if let Some((exited, output)) = running.cluster.first_exit() {
                 drop(running);
                 return self.classify_exit(calls, index, exited, output).await;
             }
@@ -201,7 +208,7 @@ impl Harness for MixedCluster<'_> {
             }
         }
         let divergence = running.wait_for_convergence(self.methods).await;
-        if let Some((exited, output)) = running.fleet.exited_member() {
+        if let Some((exited, output)) = running.cluster.first_exit() {
             drop(running);
             let last = calls.len().saturating_sub(1);
             return self.classify_exit(calls, last, exited, output).await;
@@ -228,8 +235,8 @@ impl Harness for MixedCluster<'_> {
         };
         running.disable_auth().await?;
         for name in running.names.clone() {
-            running.fleet.stop(&name).await?;
-            running.fleet.start(&name).await?;
+            running.cluster.stop_member(&name).await?;
+            running.cluster.start_member(&name).await?;
             if let Some(states) = running.wait_for_convergence(self.methods).await? {
                 return Ok(Some(Difference {
                     call_count: 0,

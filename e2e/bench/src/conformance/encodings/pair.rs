@@ -16,8 +16,8 @@ use super::known_differences::{self, Outcome};
 use super::schema::{Method, normalize};
 use super::wire::{Field, Value, encode, parse};
 use super::{Difference, Harness, Stats, state};
-use crate::fleet::Fleet;
 use quorate_sim_real::server::Server;
+use quorate_testkit::Cluster;
 
 /// The fuzzer immediately revokes any lease whose TTL is below this many seconds. No lease can then
 /// expire during the run, so results never depend on timing.
@@ -35,7 +35,7 @@ pub(super) struct ServerPair<'a> {
 
 /// A running single-member cluster and its client.
 struct RunningServer {
-    fleet: Fleet,
+    cluster: Cluster,
     /// Holds the member's data and log output, which are deleted on drop.
     _directory: TempDir,
     client: Client,
@@ -146,16 +146,16 @@ impl Harness for ServerPair<'_> {
         };
         if servers
             .iter_mut()
-            .any(|server| server.fleet.check_alive().is_err())
+            .any(|server| server.cluster.check_alive().is_err())
         {
             // A server has exited, which `replay` has already reported as a difference.
             return Ok(None);
         }
         for server in &mut servers {
             state::disable_auth(&mut server.client).await?;
-            let name = server.fleet.names().remove(0);
-            server.fleet.stop(&name).await?;
-            server.fleet.start(&name).await?;
+            let name = server.cluster.names().remove(0);
+            server.cluster.stop_member(&name).await?;
+            server.cluster.start_member(&name).await?;
         }
         self.compare_states(&mut servers, &[]).await
     }
@@ -188,10 +188,11 @@ async fn begin_round(servers: &mut [RunningServer; 2], with_auth: bool) -> Resul
 impl RunningServer {
     async fn start(directory: &Path, server: &Server) -> Result<Self, String> {
         let directory = TempDir::new_in(directory).map_err(|error| error.to_string())?;
-        let fleet = Fleet::bootstrap(directory.path(), None, std::slice::from_ref(server)).await?;
-        let client = Client::new(&fleet.urls()[0])?;
+        let member = server.member(directory.path(), 1, None);
+        let cluster = Cluster::from_members([member]).serving().await?;
+        let client = Client::new(&cluster.client_urls()[0])?;
         Ok(Self {
-            fleet,
+            cluster,
             _directory: directory,
             client,
             added_member_id: MEMBER_ID_PLACEHOLDER,
@@ -203,7 +204,7 @@ impl RunningServer {
         let message = substitute_member_id(call, self.added_member_id);
         let result = self.client.call_as(call.user, &call.method, message).await;
         if is_transport_error(&result)
-            && let Some((_, output)) = self.fleet.wait_for_crash().await
+            && let Some((_, output)) = self.cluster.wait_for_crash().await
         {
             return Outcome::Exited(output);
         }

@@ -125,7 +125,7 @@ async fn run_attack(
             // Pause every server except the one that is about to be measured. The servers share a
             // CPU core, and a server might still be busy with work from the last attack.
             for (other, target) in targets.iter_mut().enumerate() {
-                target.server.pause(other != number);
+                target.server.cluster.pause(other != number);
             }
             let target = &mut targets[number];
             let round = target.run_round(options, attack).await;
@@ -187,7 +187,7 @@ impl Target {
         );
         let counts = counts?;
         self.wait_until_ready(attack).await?;
-        self.server.check_alive().context(attack.name)?;
+        self.server.cluster.check_alive().context(attack.name)?;
         Ok(Round {
             counts,
             baseline,

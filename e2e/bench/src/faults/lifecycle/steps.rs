@@ -1,13 +1,13 @@
 //! The steps of the cluster lifecycle test.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::faults::filler::{fill_quota, fill_until};
 use crate::faults::step_runner::StepRunner;
-use crate::fleet::Fleet;
 use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
 use quorate_testkit::retry::{until, until_with_attempt_timeout};
+use quorate_testkit::{Cluster, Member, wal};
 
 /// The value of `--snapshot-count`: the number of entries after which etcd compacts its Raft log.
 /// The compaction keeps the last `CATCHUP_ENTRIES` entries for slow followers.
@@ -15,6 +15,9 @@ pub(super) const SNAPSHOT_COUNT: u64 = 500;
 pub(super) const CATCHUP_ENTRIES: u64 = 100;
 /// etcd discards Raft log entries in batches of this many entries.
 const ETCD_COMPACTION_BATCH: u64 = 100;
+/// After sending a snapshot, etcd suspends Raft log compaction for this long.
+const ETCD_LOG_RETENTION: Duration = Duration::from_secs(31);
+const SNAPSHOT_RECEIVED: &str = "received and saved database snapshot";
 /// A member that does not serve a linearizable read within this time is considered cut off from the
 /// quorum.
 const MINORITY_READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,13 +40,14 @@ pub(super) async fn grow(
 /// leadership so that the first member is removed as the leader, and every later member is removed
 /// as a follower.
 pub(super) async fn replace_all(runner: &mut StepRunner, server: &Server) -> Result<(), String> {
-    for (index, name) in runner.fleet.names().into_iter().enumerate() {
+    for (index, name) in runner.cluster.names().into_iter().enumerate() {
         let is_leader = index == 0;
-        let last = runner.fleet.names().pop().expect("the cluster has members");
-        runner
-            .fleet
-            .transfer_leadership(if is_leader { &name } else { &last })
-            .await?;
+        let last = runner
+            .cluster
+            .names()
+            .pop()
+            .expect("the cluster has members");
+        api::transfer_leadership(&runner.cluster, if is_leader { &name } else { &last }).await?;
         runner.reset_downtime().await?;
         let role = if is_leader {
             "the leader"
@@ -65,12 +69,12 @@ pub(super) async fn lose_leader_disk(
     runner: &mut StepRunner,
     server: &Server,
 ) -> Result<(), String> {
-    let leader = runner.fleet.leader().await?;
+    let leader = api::leader_name(&runner.cluster).await?;
     runner
         .step(
             "replace the leader after it loses its disk",
             async |runner| {
-                runner.fleet.lose_disk(&leader)?;
+                runner.cluster.lose_disk(&leader)?;
                 runner.remove(&leader).await?;
                 runner.join(server).await
             },
@@ -80,11 +84,11 @@ pub(super) async fn lose_leader_disk(
 
 /// Performs a rolling restart.
 pub(super) async fn restart_all(runner: &mut StepRunner) -> Result<(), String> {
-    for name in runner.fleet.names() {
+    for name in runner.cluster.names() {
         runner
             .step(&format!("rolling restart: {name}"), async |runner| {
-                runner.fleet.stop(&name).await?;
-                runner.fleet.start(&name).await
+                runner.cluster.stop_member(&name).await?;
+                runner.cluster.start_member(&name).await
             })
             .await?;
     }
@@ -104,39 +108,49 @@ pub(super) async fn force_snapshot_catch_up(
     runner: &mut StepRunner,
     outage: Outage,
 ) -> Result<(), String> {
-    let follower = runner.fleet.follower().await?;
+    let follower = api::follower_name(&runner.cluster).await?;
     let name = match outage {
         Outage::Stopped => "follower stopped until it needs a snapshot",
         Outage::Isolated => "follower isolated until it needs a snapshot",
     };
-    runner.fleet.wait_for_log_retention_to_end().await;
+    if runner.cluster.iter().any(Member::is_etcd) {
+        tokio::time::sleep_until((runner.snapshot_at + ETCD_LOG_RETENTION).into()).await;
+    }
     runner
         .step(name, async |runner| {
-            let snapshots = runner.fleet.member(&follower).snapshots_received();
+            let snapshots = runner
+                .cluster
+                .member(&follower)
+                .times_logged(SNAPSHOT_RECEIVED);
             match outage {
-                Outage::Stopped => runner.fleet.stop(&follower).await?,
+                Outage::Stopped => runner.cluster.stop_member(&follower).await?,
                 Outage::Isolated => {
-                    set_isolated(&mut runner.fleet, &follower, Direction::Both, true);
-                    if !runner.fleet.member(&follower).is_etcd {
-                        wait_until_disconnected(&runner.fleet, &follower).await?;
+                    set_isolated(runner, &follower, Direction::Both, true);
+                    if !runner.cluster.member(&follower).is_etcd() {
+                        wait_until_disconnected(&runner.cluster, &follower).await?;
                     }
                 }
             }
-            let index = commit_index(&runner.fleet).await?;
+            let index = commit_index(&runner.cluster).await?;
             let label = format!("writing until {follower} needs a snapshot");
-            let is_enough = async |fleet: &Fleet| is_log_compacted(fleet, index).await;
-            fill_until(&runner.fleet, &mut runner.write_log, &label, is_enough).await?;
+            let is_enough = async |cluster: &Cluster| is_log_compacted(cluster, index).await;
+            fill_until(&runner.cluster, &mut runner.write_log, &label, is_enough).await?;
             match outage {
-                Outage::Stopped => runner.fleet.start(&follower).await?,
+                Outage::Stopped => runner.cluster.start_member(&follower).await?,
                 Outage::Isolated => {
-                    set_isolated(&mut runner.fleet, &follower, Direction::Both, false);
-                    runner.fleet.wait_until_all_ready().await?;
+                    set_isolated(runner, &follower, Direction::Both, false);
+                    runner.cluster.wait_until_serving().await?;
                 }
             }
-            if runner.fleet.member(&follower).snapshots_received() == snapshots {
+            if runner
+                .cluster
+                .member(&follower)
+                .times_logged(SNAPSHOT_RECEIVED)
+                == snapshots
+            {
                 return Err(format!("{follower} caught up without receiving a snapshot"));
             }
-            runner.fleet.on_snapshot();
+            runner.snapshot_at = Instant::now();
             Ok(())
         })
         .await
@@ -149,23 +163,27 @@ pub(super) async fn force_snapshot_catch_up(
 /// Callers skip this wait for etcd 3.7, which takes many minutes to close the connections. An etcd
 /// member needs a snapshot anyway, because the test writes more data than the connections can
 /// buffer.
-async fn wait_until_disconnected(fleet: &Fleet, name: &str) -> Result<(), String> {
-    let member = fleet.member(name);
-    let others = fleet.names_except(name);
-    let label = format!("waiting for {name} to lose contact with all peers");
-    until(&label, async || {
-        let kept = others
-            .iter()
-            .find(|other| !member.is_disconnected_from(fleet.member(other).id));
-        kept.map_or(Ok(()), |other| Err(format!("still connected to {other}")))
-    })
-    .await
+async fn wait_until_disconnected(cluster: &Cluster, name: &str) -> Result<(), String> {
+    for other in cluster.names_except(name) {
+        let id = api::member_id(&cluster.client_urls(), &other).await?;
+        let id = format!("\"peer-id\":\"{id:x}\"");
+        let is_transition = |line: &&str| line.contains(&id) && line.contains("\"peer became ");
+        let label = format!("waiting for {name} to lose contact with {other}");
+        until(&label, async || {
+            match cluster.member(name).full_log().lines().rfind(is_transition) {
+                Some(line) if line.contains("became active") => Err("still connected".into()),
+                _ => Ok(()),
+            }
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 /// Commits a write while a member is offline, and returns the resulting commit index. The offline
 /// member does not receive the write, so its Raft log cannot extend past the returned index.
-async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
-    let urls = fleet.urls();
+async fn commit_index(cluster: &Cluster) -> Result<u64, String> {
+    let urls = cluster.client_urls();
     // Commit a new entry. Its index is higher than that of any entry that the offline member could
     // have received, including entries that were still in flight.
     let put = async || api::put(&urls[0], "filler", b"small").await;
@@ -178,19 +196,19 @@ async fn commit_index(fleet: &Fleet) -> Result<u64, String> {
 
 /// Returns whether the Raft log of every online member now starts after `index`. A follower that
 /// stopped at `index` then needs a snapshot to catch up.
-async fn is_log_compacted(fleet: &Fleet, index: u64) -> Result<bool, String> {
-    for member in fleet.online_members() {
+async fn is_log_compacted(cluster: &Cluster, index: u64) -> Result<bool, String> {
+    for member in cluster.online_members() {
         // Quorate sends entries to followers from its WAL files, so check where the WAL starts.
         // etcd sends them from its in-memory Raft log, so infer where that log starts from the
         // applied index.
-        let is_compacted = if member.is_etcd {
-            let label = format!("requesting the status of {}", member.process.name);
-            let status = async || api::status(&member.process.client_url).await;
+        let is_compacted = if member.is_etcd() {
+            let label = format!("requesting the status of {}", member.name);
+            let status = async || api::status(&member.client_url).await;
             let status = until(&label, status).await?;
             let kept = SNAPSHOT_COUNT + CATCHUP_ENTRIES + 2 * ETCD_COMPACTION_BATCH;
             status.raft_applied_index > index + kept
         } else {
-            member.first_wal_index()? > index
+            wal::first_index(&member.data_dir)? > index
         };
         if !is_compacted {
             return Ok(false);
@@ -216,15 +234,15 @@ pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
         ("leader's outbound traffic dropped", Direction::Outbound),
         ("leader's inbound traffic dropped", Direction::Inbound),
     ] {
-        let leader = runner.fleet.leader().await?;
+        let leader = api::leader_name(&runner.cluster).await?;
         runner
             .step(name, async |runner| {
-                set_isolated(&mut runner.fleet, &leader, direction, true);
+                set_isolated(runner, &leader, direction, true);
                 // Wait until the other members have elected a new leader and serve reads.
-                runner.fleet.leader().await?;
-                api::revision(&runner.fleet.urls()).await?;
+                api::leader_name(&runner.cluster).await?;
+                api::revision(&runner.cluster.client_urls()).await?;
                 wait_until_reads_fail(runner, &leader).await?;
-                set_isolated(&mut runner.fleet, &leader, direction, false);
+                set_isolated(runner, &leader, direction, false);
                 Ok(())
             })
             .await?;
@@ -237,32 +255,32 @@ pub(super) async fn partition(runner: &mut StepRunner) -> Result<(), String> {
 /// Splits the cluster into two groups, with one follower connected to both. The leader's group
 /// stays available.
 async fn bridged_partition(runner: &mut StepRunner) -> Result<(), String> {
-    let leader = runner.fleet.leader().await?;
-    let mut near = runner.fleet.names_except(&leader);
+    let leader = api::leader_name(&runner.cluster).await?;
+    let mut near = runner.cluster.names_except(&leader);
     let far = near.split_off(near.len() - (near.len() / 2));
     // Remove one follower from `near`, so that it belongs to neither side of the partition. None of
     // its links are blocked, so it can reach both sides.
     near.pop();
     near.push(leader);
-    let set_partitioned = |fleet: &mut Fleet, is_partitioned| {
+    let set_partitioned = |runner: &mut StepRunner, is_partitioned| {
         for name in &far {
-            set_links(fleet, name, &near, Direction::Both, is_partitioned);
-            fleet.set_offline(name, is_partitioned);
+            set_links(runner, name, &near, Direction::Both, is_partitioned);
+            runner.cluster.set_offline(name, is_partitioned);
         }
     };
-    set_partitioned(&mut runner.fleet, true);
+    set_partitioned(runner, true);
     for name in &far {
         wait_until_reads_fail(runner, name).await?;
     }
-    api::revision(&runner.fleet.urls()).await?;
-    set_partitioned(&mut runner.fleet, false);
+    api::revision(&runner.cluster.client_urls()).await?;
+    set_partitioned(runner, false);
     Ok(())
 }
 
 /// Waits until a member stops serving linearizable reads, which confirms that the partition has cut
 /// it off from the quorum.
 async fn wait_until_reads_fail(runner: &StepRunner, name: &str) -> Result<(), String> {
-    let url = &runner.fleet.member(name).process.client_url;
+    let url = &runner.cluster.member(name).client_url;
     let label = format!("waiting for {name} to stop serving linearizable reads");
     until_with_attempt_timeout(&label, 2 * MINORITY_READ_TIMEOUT, async || {
         let read = tokio::time::timeout(MINORITY_READ_TIMEOUT, api::read(url)).await;
@@ -276,16 +294,22 @@ async fn wait_until_reads_fail(runner: &StepRunner, name: &str) -> Result<(), St
 
 /// If `is_isolated` is set, blocks a member's traffic with all other members in `direction`, and
 /// marks the member as offline. Otherwise, unblocks the traffic and marks the member as online.
-fn set_isolated(fleet: &mut Fleet, name: &str, direction: Direction, is_isolated: bool) {
-    let peers = fleet.names_except(name);
-    set_links(fleet, name, &peers, direction, is_isolated);
-    fleet.set_offline(name, is_isolated);
+fn set_isolated(runner: &mut StepRunner, name: &str, direction: Direction, is_isolated: bool) {
+    let peers = runner.cluster.names_except(name);
+    set_links(runner, name, &peers, direction, is_isolated);
+    runner.cluster.set_offline(name, is_isolated);
 }
 
 /// Blocks or unblocks the links between a member and `peers`.
-fn set_links(fleet: &Fleet, name: &str, peers: &[String], direction: Direction, is_blocked: bool) {
+fn set_links(
+    runner: &StepRunner,
+    name: &str,
+    peers: &[String],
+    direction: Direction,
+    is_blocked: bool,
+) {
     let host = |name: &str| {
-        let host = fleet.member(name).host.as_ref();
+        let host = runner.hosts.by_member[name].as_ref();
         host.expect("partitions need namespaces")
     };
     let set_link = |from, to| match is_blocked {
@@ -307,9 +331,9 @@ fn set_links(fleet: &Fleet, name: &str, peers: &[String], direction: Direction, 
 pub(super) async fn exhaust_quota(runner: &mut StepRunner) -> Result<(), String> {
     runner
         .step("fill the quota, then free space", async |runner| {
-            let fleet = &runner.fleet;
-            fill_quota(fleet).await?;
-            let urls = fleet.urls();
+            let cluster = &runner.cluster;
+            fill_quota(cluster).await?;
+            let urls = cluster.client_urls();
             let raised = until("waiting for the NOSPACE alarm", async || {
                 let alarms = api::alarms(&urls).await?;
                 if alarms.is_empty() {
@@ -347,12 +371,12 @@ pub(super) async fn exhaust_quota(runner: &mut StepRunner) -> Result<(), String>
 
 /// Removes members until one is left, alternating between the leader and a follower.
 pub(super) async fn shrink(runner: &mut StepRunner) -> Result<(), String> {
-    while runner.fleet.names().len() > 1 {
-        let size = runner.fleet.names().len() - 1;
+    while runner.cluster.names().len() > 1 {
+        let size = runner.cluster.names().len() - 1;
         let (leaving, role) = if size.is_multiple_of(2) {
-            (runner.fleet.leader().await?, "the leader")
+            (api::leader_name(&runner.cluster).await?, "the leader")
         } else {
-            (runner.fleet.follower().await?, "a follower")
+            (api::follower_name(&runner.cluster).await?, "a follower")
         };
         let step = async |runner: &mut StepRunner| runner.remove(&leaving).await;
         let title = format!("shrink to {size}: remove {role}");

@@ -17,6 +17,7 @@ use clap::Args;
 use crate::faults::lifecycle::server;
 use crate::faults::step_runner::{LoadOptions, StepRunner};
 use crate::flags::positive;
+use quorate_sim_real::operator as api;
 use quorate_sim_real::server::Server;
 
 /// Options of the `migrate` subcommand.
@@ -70,13 +71,14 @@ async fn replace_all(
     replacement: &Server,
     round: usize,
 ) -> Result<(), String> {
-    for old in runner.fleet.names() {
-        let new = runner.fleet.next_name();
+    for old in runner.cluster.names() {
+        let new = format!("m{}", runner.hosts.next_number());
         let name = &replacement.name;
         let step = async |runner: &mut StepRunner| runner.join(replacement).await;
         let title = format!("{round}: {name} joins as {new}");
         runner.step(&title, step).await?;
-        let step = async |runner: &mut StepRunner| runner.fleet.transfer_leadership(&new).await;
+        let step =
+            async |runner: &mut StepRunner| api::transfer_leadership(&runner.cluster, &new).await;
         let title = format!("{round}: {new} becomes leader");
         runner.step(&title, step).await?;
         let step = async |runner: &mut StepRunner| runner.remove(&old).await;

@@ -127,7 +127,7 @@ impl Step {
 
 impl CommandRunner {
     async fn plan(&self, runner: &StepRunner) -> Result<Report, String> {
-        let endpoints = runner.fleet.urls().join(",");
+        let endpoints = runner.cluster.client_urls().join(",");
         let command = format!("quoratectl --endpoints {endpoints} check migration -w json");
         let command = command.split(' ').map(str::to_owned);
         // Ignore the exit status. A nonzero status only signals that the migration is blocked, and
@@ -138,14 +138,13 @@ impl CommandRunner {
 
     async fn execute(&self, runner: &mut StepRunner, step: &Step) -> Result<(), String> {
         match step.act {
-            Action::Stop => runner.fleet.stop(&step.member).await,
+            Action::Stop => runner.cluster.stop_member(&step.member).await,
             Action::Start => {
                 let (binary, arguments) = split(&step.command)?;
-                let server = Server::new(&self.resolve(binary), &[])?;
-                runner
-                    .fleet
-                    .start_as(&step.member, &server, arguments)
-                    .await
+                let member = runner.cluster.member_mut(&step.member);
+                member.binary = self.resolve(binary);
+                member.try_launch_with(arguments)?;
+                runner.cluster.start_member(&step.member).await
             }
             Action::Run => self.run_and_check(step).await,
             Action::Await => until(&step.label(), async || self.run_and_check(step).await).await,
