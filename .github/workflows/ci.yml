@@ -47,6 +47,18 @@ jobs:
         if: env.IS_CHANGE != 'true'
         run: .ci/run full
 
+  # The README's commands on the portable fallbacks. The other checks need Linux.
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      # Some tests listen on a second loopback address, which macOS does not configure.
+      - run: sudo ifconfig lo0 alias 127.0.0.2
+      - run: cargo build --locked
+      - run: cargo test --locked --no-fail-fast
+
   # This check is too slow for the gate, but a parallel job does not delay it.
   semver:
     if: github.event_name == 'pull_request' || github.event_name == 'push'

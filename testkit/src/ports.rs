@@ -1,5 +1,6 @@
 //! Allocates free TCP ports for the processes that tests start.
 
+use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -24,7 +25,11 @@ pub fn free_port() -> u16 {
     let is_free = |port: &u16| {
         HOSTS
             .iter()
-            .all(|host| TcpListener::bind((*host, *port)).is_ok())
+            .all(|host| match TcpListener::bind((*host, *port)) {
+                Ok(_) => true,
+                // By default, macOS has only 127.0.0.1.
+                Err(error) => error.kind() == ErrorKind::AddrNotAvailable,
+            })
     };
     ports.find(is_free).expect("no loopback port is free")
 }

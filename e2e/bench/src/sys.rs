@@ -11,8 +11,15 @@ struct Timespec {
 }
 
 unsafe extern "C" {
+    #[cfg(target_os = "linux")]
     fn clock_getcpuclockid(pid: c_int, clock: *mut c_int) -> c_int;
     fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int;
+}
+
+/// macOS cannot read the CPU clock of another process.
+#[cfg(not(target_os = "linux"))]
+fn clock_getcpuclockid(_pid: c_int, _clock: *mut c_int) -> c_int {
+    -1
 }
 
 /// Reads the CPU clock of a process, or returns `None` if the process does not exist.

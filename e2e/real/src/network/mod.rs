@@ -10,6 +10,7 @@
 //! ```
 
 mod switch;
+mod tap;
 
 use std::cell::Cell;
 use std::os::unix::process::CommandExt;
@@ -17,11 +18,11 @@ use std::process::Command;
 use std::sync::Arc;
 
 use tokio::runtime::Runtime;
-use tokio_tun::{Tun, TunBuilder};
 
 pub use crate::compat::network::*;
 pub use switch::LinkQuality;
 use switch::Switch;
+use tap::Tap;
 
 /// The environment variable that marks a process as already re-executed in private namespaces.
 const IN_NAMESPACES_VAR: &str = "IN_OWN_NAMESPACES";
@@ -87,6 +88,9 @@ fn reexec_in_namespaces(probe: &str) -> Result<(), String> {
 /// Returns `unshare` flags with which the shell command `probe` succeeds. Tries first without a
 /// user namespace, and then with one.
 fn unshare_flags(probe: &str) -> Result<&'static [&'static str], String> {
+    if !cfg!(target_os = "linux") {
+        return Err("network namespaces need Linux".to_owned());
+    }
     let as_root: &[_] = &["--net", "--mount"];
     let as_user: &[_] = &["--map-root-user", "--net", "--mount"];
     let mut last_error = String::new();
@@ -136,17 +140,12 @@ impl Network {
             .expect("the runtime is taken only in drop")
     }
 
-    fn create_tap(&self, name: &str) -> Result<Tun, String> {
+    fn create_tap(&self, name: &str) -> Result<Tap, String> {
         let _context = self.runtime().enter();
-        let devices = TunBuilder::new().name(name).tap().build();
-        let mut devices =
-            devices.map_err(|error| format!("cannot create the TAP device {name}: {error}"))?;
-        devices
-            .pop()
-            .ok_or_else(|| format!("the TAP device {name} was not created"))
+        tap::create(name).map_err(|error| format!("cannot create the TAP device {name}: {error}"))
     }
 
-    fn attach(&self, host: u8, tap: Tun) {
+    fn attach(&self, host: u8, tap: Tap) {
         self.switch.add(self.runtime().handle(), host, tap);
     }
 

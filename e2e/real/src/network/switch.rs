@@ -17,8 +17,8 @@ use quorate_sim::random::{Purpose, Stream};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_tun::Tun;
 
+use super::tap::Tap;
 /// The receive buffer size, which fits one Ethernet frame including its header.
 const FRAME_BYTES_MAX: usize = 1600;
 /// The EtherType of ARP frames.
@@ -52,7 +52,7 @@ pub(super) struct Switch {
 }
 
 struct Links {
-    taps: BTreeMap<u8, Arc<Tun>>,
+    taps: BTreeMap<u8, Arc<Tap>>,
     blocked: BTreeSet<(u8, u8)>,
     /// The quality of each `(from, to)` link. A link without an entry forwards frames immediately.
     qualities: BTreeMap<(u8, u8), LinkQuality>,
@@ -109,7 +109,7 @@ impl Switch {
     }
 
     /// Attaches a host's TAP device and starts forwarding its frames.
-    pub(super) fn add(self: &Arc<Self>, runtime: &Handle, host: u8, tap: Tun) {
+    pub(super) fn add(self: &Arc<Self>, runtime: &Handle, host: u8, tap: Tap) {
         let tap = Arc::new(tap);
         self.links().taps.insert(host, Arc::clone(&tap));
         runtime.spawn(forward_frames(Arc::clone(self), host, tap));
@@ -134,7 +134,7 @@ impl Switch {
 }
 
 /// Forwards the frames that a host sends, until reading its TAP device fails.
-async fn forward_frames(switch: Arc<Switch>, host: u8, tap: Arc<Tun>) {
+async fn forward_frames(switch: Arc<Switch>, host: u8, tap: Arc<Tap>) {
     let mut buffer = vec![0; FRAME_BYTES_MAX];
     while let Ok(length) = tap.recv(&mut buffer).await {
         let frame = &buffer[..length];
@@ -170,7 +170,7 @@ async fn deliver_delayed_frames(switch: Arc<Switch>) {
 #[derive(Default)]
 struct Forwarding {
     /// The TAP devices that receive the frame immediately.
-    taps: Vec<Arc<Tun>>,
+    taps: Vec<Arc<Tap>>,
     /// Whether the frame was delayed and is due before all other delayed frames. If so, the caller
     /// must wake the task that delivers delayed frames.
     is_earliest: bool,
@@ -179,7 +179,7 @@ struct Forwarding {
 /// The delayed frames whose arrival time has passed, each with its destination.
 #[derive(Default)]
 struct DueFrames {
-    frames: Vec<(Arc<Tun>, Vec<u8>)>,
+    frames: Vec<(Arc<Tap>, Vec<u8>)>,
     /// The arrival time of the next delayed frame, if any.
     next: Option<Instant>,
 }

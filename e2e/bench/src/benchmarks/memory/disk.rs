@@ -21,6 +21,7 @@ pub(super) fn directory_bytes(directory: &Path) -> u64 {
 /// Syncs the file system that holds `directory`, and returns its used bytes.
 pub(super) fn file_system_bytes(directory: &Path) -> Result<u64, String> {
     let used = File::open(directory).and_then(|directory| {
+        #[cfg(target_os = "linux")]
         rustix::fs::syncfs(&directory)?;
         let stats = rustix::fs::fstatvfs(&directory)?;
         Ok((stats.f_blocks - stats.f_bfree) * stats.f_frsize)
@@ -29,6 +30,7 @@ pub(super) fn file_system_bytes(directory: &Path) -> Result<u64, String> {
 }
 
 /// Evicts a file from the page cache.
+#[cfg(target_os = "linux")]
 pub(super) fn evict(file: &mut File) -> io::Result<()> {
     file.sync_data()?;
     Ok(rustix::fs::fadvise(
@@ -37,6 +39,11 @@ pub(super) fn evict(file: &mut File) -> io::Result<()> {
         None,
         rustix::fs::Advice::DontNeed,
     )?)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn evict(_file: &mut File) -> io::Result<()> {
+    Err(io::Error::other("evicting cached files needs Linux"))
 }
 
 /// Reads a file to load it into the page cache, as far as memory allows.
