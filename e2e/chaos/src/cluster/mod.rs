@@ -37,7 +37,8 @@ const FLAGS: [&str; 4] = [
 ];
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-const FLOOD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than any request timeout. It only guards against a member that never responds.
+const FLOOD_TIMEOUT: Duration = Duration::from_secs(110);
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// The longest path of a Unix socket.
 const SOCKET_PATH_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
@@ -268,21 +269,28 @@ impl Cluster {
     /// Floods `member`, which must be partitioned, and waits until it rejects requests. Dropping
     /// the result stops the flood.
     pub(crate) async fn overload(&self, member: usize) -> Result<JoinSet<()>, String> {
-        let flood = flood::flood(&self.client_socket(member))
-            .await
-            .map_err(text)?;
-        let deadline = Instant::now() + FLOOD_TIMEOUT;
-        while Instant::now() < deadline {
-            // A probe that is admitted may need a quorum.
-            let probe = timeout(25 * POLL_INTERVAL, self.clients[member].member_list(false));
-            if let Ok(Err(error)) = probe.await
-                && error.to_string().ends_with("too many requests")
-            {
-                return Ok(flood);
+        let socket = self.client_socket(member);
+        let first_timeout = flood::first_timeout(&socket).await.map_err(text)?;
+        let flood = flood::flood(&socket).await.map_err(text)?;
+        tokio::select! {
+            () = self.wait_for_rejection(member) => Ok(flood),
+            _ = timeout(FLOOD_TIMEOUT, first_timeout) => {
+                Err("the member did not reject any request before the flood timed out".to_owned())
             }
-            tokio::time::sleep(5 * POLL_INTERVAL).await;
         }
-        Err("the member did not reject any request".to_owned())
+    }
+
+    async fn wait_for_rejection(&self, member: usize) {
+        // A probe that is admitted may need a quorum, so it cannot be awaited for long. The limit
+        // grows because a member that is short of CPU time also rejects slowly.
+        let mut limit = 25 * POLL_INTERVAL;
+        loop {
+            match timeout(limit, self.clients[member].member_list(false)).await {
+                Ok(Err(error)) if error.to_string().ends_with("too many requests") => return,
+                Ok(_) => tokio::time::sleep(5 * POLL_INTERVAL).await,
+                Err(_) => limit += 25 * POLL_INTERVAL,
+            }
+        }
     }
 
     /// Raises or clears the NOSPACE alarm of `member_id`.

@@ -1,7 +1,9 @@
 //! Each fault, triggered through the HTTP API of `serve` and observed by a client.
 
+use std::fs;
 use std::io::ErrorKind;
 use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use futures_util::{SinkExt as _, StreamExt as _};
@@ -12,7 +14,7 @@ use quorate_net::tls::TlsInfo;
 use quorate_proto::etcdserverpb as pb;
 use quorate_testkit::retry::wait_for;
 use quorate_testkit::{
-    Process, Signal, TIMEOUT, assert_contains, http, requests, tls_channel, wait_until,
+    Process, Signal, TIMEOUT, assert_contains, http, quorate, requests, tls_channel, wait_until,
 };
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -266,7 +268,18 @@ async fn a_blackhole_holds_a_request_until_it_ends() {
 
 #[tokio::test]
 async fn members_reject_writes_during_no_space_and_overload() {
-    let served = Served::start(&[]);
+    // The flood must queue 20,000 reads before the first one times out, which an unoptimized member
+    // on a busy machine cannot do in the usual 5.6 s. This raises m2's request timeout to 105 s.
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (wrapper, server) = (directory.path().join("quorate"), quorate());
+    let script = format!(
+        r#"#!/bin/sh
+        case "$*" in *"--name m2 "*) set -- "$@" --election-timeout=50000 ;; esac
+        exec {server:?} "$@""#
+    );
+    fs::write(&wrapper, script).unwrap();
+    fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755)).unwrap();
+    let served = Served::start(&["--binary", wrapper.to_str().unwrap()]);
     for (fault, error) in [
         (
             json!({"do": "no-space", "for": "1h"}),
@@ -277,14 +290,13 @@ async fn members_reject_writes_during_no_space_and_overload() {
             "too many requests",
         ),
     ] {
-        // On a slow machine, the first requests of a flood can time out before the last arrive.
+        served.inject(fault);
         wait_until(error, async || {
-            let is_injected = served.api("POST", &[], &fault.to_string()).0 == 200;
             let response = served.kv(1).put(requests::put("k", "v")).await;
-            served.heal();
-            is_injected && response.is_err_and(|status| status.message().contains(error))
+            response.is_err_and(|status| status.message().contains(error))
         })
         .await;
+        served.heal();
         served.put(1, "k").await;
     }
 }
@@ -308,7 +320,7 @@ fn the_api_rejects_a_restore_if_quorateutl_is_missing() {
     let installed = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     for name in ["quorate", "quorate-sim-chaos"] {
         let built = Path::new(crate::BINARY).with_file_name(name);
-        std::fs::hard_link(built, installed.path().join(name)).unwrap();
+        fs::hard_link(built, installed.path().join(name)).unwrap();
     }
     let served = Served::start_binary(&installed.path().join("quorate-sim-chaos"), &[]);
     let (status, body) = served.api("POST", &[], r#"{"do": "restore"}"#);
