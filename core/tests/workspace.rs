@@ -40,7 +40,10 @@ fn dependencies_point_down() {
         ("daemon", ""),
         ("backup", "net core proto"),
         ("proxy", "daemon etcd-cli net proto"),
-        ("server", "proxy backup daemon etcd-cli net core proto"),
+        (
+            "server",
+            "proxy backup daemon etcd-cli net client core proto",
+        ),
         ("ctl", "etcd-cli net client proto"),
         ("utl", "server backup etcd-cli net core proto"),
         ("release", ""),

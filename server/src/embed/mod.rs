@@ -8,6 +8,7 @@
 //! # let directory = tempfile::tempdir()?;
 //! let member = Member::builder(directory.path()).start()?;
 //! member.ready().await?;
+//! member.client().put("greeting", "hello", None).await?;
 //! member.shutdown().await?;
 //! # Ok(())
 //! # }
@@ -39,6 +40,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::{fmt, io};
 
+use quorate_client::transport::Endpoint;
+use quorate_client::{Client, ConnectOptions};
 use tokio::sync::watch;
 use tracing::error_span;
 
@@ -91,14 +94,26 @@ impl Member {
     /// # Errors
     /// Returns the reason if the member cannot start or has stopped.
     pub async fn ready(&self) -> Result<(), Error> {
-        let mut stage = self.watch_stage();
-        tokio::select! {
-            biased;
-            outcome = self.stopped() => {
-                outcome.and(Err(Error::new(ErrorKind::Stopped, "the member has been shut down")))
-            }
-            _ = stage.wait_for(|stage| matches!(stage, Stage::Ready(_))) => Ok(()),
-        }
+        self.supervisor.ready().await.map(drop)
+    }
+
+    /// Returns a client of this member, which needs a Tokio runtime.
+    ///
+    /// The client connects inside the process, so it needs no client URL or certificate. Users and
+    /// roles apply as usual. It does not fail over to other members.
+    pub fn client(&self) -> Client {
+        let client = self.client_with(ConnectOptions::default());
+        client.expect("the default options are valid")
+    }
+
+    /// Like [`client`](Self::client), with options such as a user or a timeout.
+    ///
+    /// # Errors
+    /// Fails if the options are invalid.
+    pub fn client_with(&self, options: ConnectOptions) -> quorate_client::Result<Client> {
+        let supervisor = Arc::clone(&self.supervisor);
+        let endpoint = Endpoint::from_stream(&self.name, move || Arc::clone(&supervisor).connect());
+        Client::from_endpoints(vec![endpoint], Some(options))
     }
 
     /// Waits until the member has stopped for good. A restart to rejoin does not count.

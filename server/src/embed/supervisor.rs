@@ -4,14 +4,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_net::rt::{Detached, Remote};
+use tokio::net::UnixStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::Error;
+use super::{Error, ErrorKind};
 use crate::config::MemberConfig;
 use crate::host::ThreadGroup;
+use crate::io::{IoThreadSender, Traffic, assign};
 use crate::lifecycle::{self, Control, Exit, Stage};
 use crate::log::lines;
 use crate::start_error::StartError;
@@ -49,6 +52,35 @@ impl Supervisor {
         });
         let _ = self.released.set(self.release());
         result.map(drop)
+    }
+
+    /// Waits until the member serves clients, and returns the threads that do so.
+    pub(super) async fn ready(&self) -> Result<Vec<IoThreadSender>, Error> {
+        let mut stage = self.control.stage.subscribe();
+        stage.mark_changed();
+        loop {
+            tokio::select! {
+                biased;
+                outcome = self.stopped() => break outcome?,
+                _ = stage.changed() => {}
+            }
+            if let Stage::Ready(threads) = &*stage.borrow_and_update() {
+                return Ok(threads.clone());
+            }
+        }
+        Err(Error::new(
+            ErrorKind::Stopped,
+            "the member has been shut down",
+        ))
+    }
+
+    /// Opens a client connection that bypasses the listeners.
+    pub(super) async fn connect(self: Arc<Self>) -> io::Result<UnixStream> {
+        let threads = self.ready().await.map_err(io::Error::other)?;
+        let (client, server) = UnixStream::pair()?;
+        let server = Detached::Unix(server.into_std()?);
+        assign(&threads, server, Remote::Local, Traffic::Grpc).await;
+        Ok(client)
     }
 
     /// Reports a failure at once, even if the broken disk blocks the main thread.

@@ -69,7 +69,9 @@ async fn two_hundred_starts_and_stops_leak_nothing() {
     let directory = member.data_dir.to_str().unwrap();
     for round in 0..200 {
         let handle = started(builder(&member)).await;
-        assert_eq!(member.put("key", "value").await, round + 2);
+        let client = handle.client();
+        client.put("key", "value", None).await.unwrap();
+        assert_eq!(member.put("key", "value").await, 2 * round + 3);
         handle.shutdown().await.unwrap();
         let left = resources();
         assert!(!left.iter().any(|it| it.contains(directory)), "{left:?}");

@@ -7,6 +7,7 @@ mod host;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
+use quorate_client::ConnectOptions;
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::embed::{self, Builder, ErrorKind};
 use quorate_testkit::{Cluster, Member, assert_contains, http, retry, wait_until};
@@ -96,6 +97,21 @@ async fn members_in_one_process_share_no_data_metrics_port_or_directory() {
 }
 
 #[tokio::test]
+async fn in_process_client_needs_no_port_but_a_password() {
+    let directory = tempfile::tempdir().unwrap();
+    let builder = embed::Member::builder(directory.path()).flag("bcrypt-cost", 4);
+    let member = started(builder.root_password("secret")).await;
+    let error = member.client().put("key", "", None).await.unwrap_err();
+    assert_contains(&error.to_string(), "user name is empty");
+    let options = ConnectOptions::new().with_user("root", "secret");
+    let root = member.client_with(options).unwrap();
+    root.put("key", "", None).await.unwrap();
+    // Another task can own the handle.
+    let shutdown = tokio::spawn(async move { member.ready().await.and(member.shutdown().await) });
+    shutdown.await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn member_without_a_quorum_can_be_shut_down() {
     for auto_rejoin in [false, true] {
         let members = Cluster::temporary(3);
@@ -128,11 +144,14 @@ async fn diverged_member_restarts_in_the_process_and_rejoins() {
     let checked = builder(&members[0]).flag("feature-gates", "InitialCorruptCheck=true");
     assert_eq!(start_error(checked.clone()).await, ErrorKind::Damaged);
 
-    let _member = started(checked.auto_rejoin(true)).await;
+    let member = checked.auto_rejoin(true).start().unwrap();
+    let client = member.client();
+    member.ready().await.unwrap();
     let is_voter = async || !members[0].status().await.is_learner;
     wait_until("the member is promoted", is_voter).await;
     assert_ne!(members[0].id().await, old);
-    assert_eq!(members[0].get("key").await.unwrap(), "value");
+    let response = client.get("key", None).await.unwrap();
+    assert_eq!(response.kvs()[0].value(), b"value");
 }
 
 #[tokio::test]
