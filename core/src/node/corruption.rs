@@ -25,8 +25,8 @@ use super::context::Context;
 use super::reads::ReadPurpose;
 use crate::boundary::{GatheredHashes, Output};
 use crate::corruption::{
-    CompactionAgreement, Finding, InitialHash, MemberHash, PeerHash, compare_compaction,
-    compare_with_leader, find_divergence,
+    CompactionAgreement, Finding, InitialHash, MemberHash, PeerHash, PeerHashError,
+    compare_compaction, compare_with_leader, find_divergence,
 };
 use crate::mvcc::HashKv;
 use crate::types::{MemberId, Revision, Term, Ticket, Time};
@@ -46,6 +46,8 @@ pub(super) struct CorruptionChecks {
     self_check: Option<(Time, u32)>,
     /// A peer whose hash differed at startup, until a CORRUPT alarm is active.
     disputed_by: Option<MemberId>,
+    /// This member's hash, while the peers are asked again for a hash that is not cached.
+    own_hash: Option<MemberHash>,
     pub(super) agreement: Agreement,
 }
 
@@ -84,6 +86,7 @@ impl CorruptionChecks {
             verified_revision: Revision(0),
             self_check: None,
             disputed_by: None,
+            own_hash: None,
             agreement: Agreement::default(),
         }
     }
@@ -168,8 +171,8 @@ impl CorruptionChecks {
 
     /// Advances the running corruption check with the hashes that the driver (the code that
     /// performs this node's I/O) has collected.
-    pub(super) fn on_hashes(&mut self, cx: &mut Context, gathered: GatheredHashes) {
-        if gathered.number != self.request_number {
+    pub(super) fn on_hashes(&mut self, cx: &mut Context, mut gathered: GatheredHashes) {
+        if gathered.number != self.request_number || self.bypass_cached_hashes(cx, &mut gathered) {
             return;
         }
         let stage = std::mem::replace(&mut self.stage, Stage::Idle);
@@ -210,6 +213,35 @@ impl CorruptionChecks {
             // Hashing the local store failed. The next scheduled check retries.
             _ => {}
         }
+    }
+
+    /// Returns whether the peers are asked again, because their hashes cannot be compared.
+    ///
+    /// For the revision of a compaction, a peer returns the hash that it cached, which has the
+    /// previous compact revision. An idle store stays at that revision, so waiting would block a
+    /// repair until the next write. A request for revision 0 is never served from the cache.
+    fn bypass_cached_hashes(&mut self, cx: &mut Context, gathered: &mut GatheredHashes) -> bool {
+        if let Some(own) = self.own_hash.take() {
+            gathered.own = Some(Ok(own));
+            for peer in &mut gathered.peers {
+                if peer
+                    .answer
+                    .as_ref()
+                    .is_ok_and(|it| it.hash.hash_revision != own.hash.hash_revision)
+                {
+                    peer.answer = Err(PeerHashError::NoAnswer(
+                        "the peer is at another revision".to_owned(),
+                    ));
+                }
+            }
+        } else if let (Stage::SelfCheck | Stage::Agreement(_), Some(Ok(own))) =
+            (&self.stage, &gathered.own)
+            && own.hash.compact_revision == own.hash.hash_revision
+        {
+            self.own_hash = Some(*own);
+            self.request_hashes(cx, Some(Revision(0)), other_members(cx));
+        }
+        self.own_hash.is_some()
     }
 
     /// Requests a second hash of the local store. A full corruption check hashes the store,

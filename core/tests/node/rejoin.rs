@@ -330,3 +330,11 @@ fn a_first_member_that_bootstrapped_again_stops_and_keeps_any_new_writes() {
         assert_eq!(cluster.stopped.len(), 1);
     }
 }
+
+#[test]
+fn a_member_rejoins_an_idle_cluster_that_compacted_its_latest_revision() {
+    let mut cluster = Cluster::led_by_first(3);
+    cluster.put(1, "key", "value").unwrap();
+    cluster.compact(1, 2, true).unwrap();
+    cluster.rejoin(3);
+}
