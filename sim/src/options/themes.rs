@@ -308,7 +308,10 @@ fn sick_minority(options: &mut Options, stream: &mut Stream) {
     options.last_at_least(16);
     let (delay_ns, network) = (options.election_ns() / 250, &mut options.network);
     (network.loss_ppm, network.bandwidth, network.queue_max) = (0, 0, u32::MAX);
-    options.disk.stall_ppm = 0;
+    (options.disk.stall_ppm, options.pre_vote) = (0, true);
+    if stream.chance(500_000) {
+        options.plan.clear();
+    }
     for it in [
         &mut network.delay_ns,
         &mut options.disk.sync_ns,

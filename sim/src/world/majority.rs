@@ -16,7 +16,7 @@ use crate::plan::Kind;
 use crate::plan::action::Action;
 
 /// The checks need an election timeout of this many typical delays, so that no outlier reaches it.
-const DELAYS_PER_ELECTION_MIN: u64 = 200;
+const DELAYS_PER_ELECTION_MIN: u64 = 100;
 /// The election timeouts for which a voter must have followed the leader before it counts.
 const SETTLING_ELECTIONS: u64 = 2;
 /// A request may take an election timeout plus this long, which covers one ReadIndex retry.

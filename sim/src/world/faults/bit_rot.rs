@@ -103,7 +103,7 @@ impl World {
             let is_found = self
                 .machines
                 .keys()
-                .any(|it| matches!(copy(*it), Some(ValueCopy::Found(_))));
+                .any(|it| copy(*it).is_some_and(|it| id.is_repaired_by(&it)));
             let may_exit = self
                 .applied_membership(member)
                 .have_quorum(|it| copy(it) == Some(ValueCopy::Gone));

@@ -129,12 +129,20 @@ impl World {
                     || view.compact_revision() != Revision(model.compacted())
                     || !view.is_hash_comparable_at(view.revision()))
         };
+        // A disputed leader sends no snapshot, so only the members that have caught up can outvote it.
+        let is_disputed = running.iter().any(|it| corruption.is_altered(*it));
+        let is_current = |id| {
+            running.contains(&id)
+                && self.checks.ledger.revisions_at(raft.position(id).applied)
+                    == self.checks.ledger.revisions_at(self.checks.ledger.last())
+        };
         if !raft.history.last().have_quorum(has_data) {
             Some("exempt: convergence, after a majority lost its data")
-        } else if !raft
-            .history
-            .last()
-            .have_quorum(|id| has_data(id) && !corruption.is_altered(id))
+        } else if is_disputed
+            && !raft
+                .history
+                .last()
+                .have_quorum(|id| is_current(id) && !corruption.is_altered(id))
         {
             Some("exempt: convergence, with no quorum of unaltered members")
         } else if !self.has_leader() && running.iter().any(is_blocked) {
