@@ -108,8 +108,12 @@ impl Checkers {
         if *error == RequestError::Stopped && self.is_removed(member) {
             return Ok(()); // This error is legitimate: a removed member fails all pending requests and exits.
         }
+        // A write whose response needs an unobtainable value is applied, and times out at once.
+        let is_lost = process.damage_search.has_bit_rot
+            && *error == RequestError::Timeout
+            && matches!(pending.call, Call::Propose(_));
         if self.coverage.exempts(
-            process.is_excused(error),
+            is_lost || process.is_excused(error),
             "exempt: one request that needs a damaged value",
         ) {
             return Ok(());
