@@ -7,7 +7,7 @@ use std::process::Command;
 use quorate_sim::disaster::Simulation;
 
 /// Enough seeds to reach the rarest required event.
-const REPAIR_SEEDS: u64 = 100;
+const REPAIR_SEEDS: u64 = 200;
 
 /// Runs `seeds`, which must pass, and returns the names of the events that occurred.
 fn run_passing(simulation: Simulation, seeds: Range<u64>) -> BTreeSet<&'static str> {
