@@ -87,7 +87,9 @@ impl Failure {
         match &*self.checker {
             PANICKED => "Panic",
             ASSERTED => "Failed assertion",
-            other => self.property().map_or(other, |it| it.anomaly()),
+            other => self
+                .property()
+                .map_or(other, |it| it.anomaly_of(&self.message)),
         }
     }
 

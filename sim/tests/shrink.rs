@@ -285,7 +285,7 @@ fn an_analyzed_failure_starts_with_five_lines_whose_command_reproduces_it() {
         assert_eq!(code, Some(1), "{text}");
         assert!(text.lines().count() < 20, "{text}");
         let lines @ [anomaly, evidence, faults, hint, command] = headline(&text);
-        let name = Property::find(property).unwrap().anomaly();
+        let name = Property::find(property).unwrap().anomaly_of(evidence);
         assert_eq!(anomaly, format!("{name} ({property})"));
         assert!(faults.contains(fault), "{text}");
         assert!(!faults.contains("unknown"), "{text}");

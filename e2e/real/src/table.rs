@@ -88,7 +88,7 @@ fn notes(report: &Value) -> Vec<String> {
 /// the anomaly, such as "Stale read".
 pub(crate) fn describe(checker: &str, message: &str) -> String {
     match Property::find(checker) {
-        Some(property) => format!("{} ({checker}): {message}", property.anomaly()),
+        Some(property) => format!("{} ({checker}): {message}", property.anomaly_of(message)),
         None => format!("{checker}: {message}"),
     }
 }

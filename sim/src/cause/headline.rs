@@ -43,7 +43,7 @@ impl Headline {
     /// the member names and the injected faults.
     pub fn new(failure: &Failure, record: &Record, command: impl Into<String>) -> Self {
         let anomaly = match failure.property() {
-            Some(property) => format!("{} ({})", property.anomaly(), property.id()),
+            Some(property) => format!("{} ({})", failure.anomaly(), property.id()),
             None => failure.anomaly().to_owned(),
         };
         let evidence = match &*failure.checker {

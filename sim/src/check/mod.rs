@@ -5,6 +5,7 @@
 //! whole set of runs means that a checker never ran, which is as serious as a violation.
 
 pub mod addresses;
+mod anomalies;
 pub mod auth;
 pub mod commitment;
 pub mod configuration;

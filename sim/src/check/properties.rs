@@ -173,7 +173,7 @@ const ALL: &[Property] = &[
     ),
     property(
         "durable.recovered",
-        "Data loss on restart",
+        "Wrong recovery from disk",
         "A member that restarts recovers everything that it had synced to disk, unchanged.",
     ),
     property(
@@ -358,7 +358,7 @@ const ALL: &[Property] = &[
     ),
     property(
         "recover.kept",
-        "Data loss in quorum recovery",
+        "Wrong result of a recovery or migration",
         "A member that is recovered after quorum loss keeps every entry that it knew was committed, and its state matches the log.",
     ),
     property(
@@ -368,7 +368,7 @@ const ALL: &[Property] = &[
     ),
     property(
         "recover.works",
-        "Failed quorum recovery",
+        "Failed recovery or restore",
         "A recovered cluster accepts a write within two minutes, at a revision that the old cluster never reached.",
     ),
     property(
