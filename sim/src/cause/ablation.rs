@@ -77,6 +77,37 @@ pub struct Necessity {
     pub swapped: Option<Share>,
 }
 
+/// What the experiments show about a fault. Reports use this instead of [`Need`], which is a best
+/// guess even if the evidence is weak.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// Several seeds fail with the fault, and none without it.
+    Needed,
+    /// The failure occurs without the fault too, but much less often.
+    Contributes,
+    NotNeeded,
+    /// The failure is so rare that any change to the run would hide it.
+    Inconclusive,
+}
+
+impl Necessity {
+    /// Returns whether the failure vanished when this fault was removed, in enough reruns to
+    /// conclude that it needs the fault.
+    pub fn is_needed(&self) -> bool {
+        self.verdict() == Verdict::Needed
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        // One of the failures with the fault is the original run, which is not a random sample.
+        match self.without.failed {
+            0 if self.with.failed > EXPECTED_FAILURES_MIN => Verdict::Needed,
+            0 => Verdict::Inconclusive,
+            _ if self.without.is_far_below(self.with) => Verdict::Contributes,
+            _ => Verdict::NotNeeded,
+        }
+    }
+}
+
 impl Share {
     /// Returns the failure rate as a percentage.
     pub fn percent(self) -> u64 {
@@ -154,7 +185,7 @@ impl Experiments<'_> {
             let is_needed = without.is_far_below(with);
             needs.push(Necessity {
                 fault: super::describe(fault),
-                kind: fault.kind.name(),
+                kind: fault.kind_name(),
                 need: if is_needed {
                     Need::Needed
                 } else {
@@ -253,4 +284,32 @@ fn next_fault(plan: &[Fault], index: usize, unneeded: &[usize]) -> Option<usize>
     let later = (0..plan.len()).filter(|other| time(*other) > time(index));
     let left = later.filter(|other| !unneeded.contains(other));
     left.min_by_key(|other| time(*other))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fault_is_needed_only_if_a_repeatable_failure_vanishes_without_it() {
+        for (failed, verdict) in [
+            ([20, 0], Verdict::Needed),
+            ([20, 1], Verdict::Contributes),
+            ([20, 15], Verdict::NotNeeded),
+            ([1, 0], Verdict::Inconclusive),
+        ] {
+            let [with, without] = failed.map(|failed| Share { failed, of: 32 });
+            let necessity = Necessity {
+                fault: String::new(),
+                kind: "crash",
+                need: Need::Needed,
+                with,
+                without,
+                sooner: with,
+                later: with,
+                swapped: None,
+            };
+            assert_eq!(necessity.verdict(), verdict);
+        }
+    }
 }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use quorate_sim_search::{NOT_ANALYZED, Report};
 
+use super::ablation::Verdict;
 use super::{Attribution, Cause, Need, Origin, describe, fault_label};
 use crate::options::Options;
 use crate::record::{EventKind, Record};
@@ -15,10 +16,8 @@ use crate::shrink::Failing;
 /// report.
 const EVIDENCE_CHARS_MAX: usize = 220;
 
-/// A label on the "Faults needed" line of a failure report. It introduces random faults, such as
-/// message loss, that were enabled during the run (see [`background_faults`]). The analysis did not
-/// test whether the failure depends on each of these faults.
-const UNTESTED: &str = "Also enabled, and possibly needed";
+/// Introduces the faults for which the analysis has no result.
+const UNTESTED: &str = "Not ruled out";
 
 /// The five lines that start every failure report. `Display` prints them with their labels and
 /// without a final newline.
@@ -65,23 +64,39 @@ impl Headline {
     /// failing run after shrinking.
     #[must_use]
     pub fn with_cause(mut self, cause: &Cause, minimized: &Failing) -> Self {
-        let needed = cause.faults.iter().filter(|it| it.need != Need::NotNeeded);
-        let names: Vec<_> = needed.map(|it| it.fault.as_str()).collect();
-        let is_ordered = cause.faults.iter().any(|it| it.need == Need::InThisOrder);
-        let options = &minimized.case.options;
-        let untested = options.plan.iter().skip(cause.faults.len()).map(describe);
-        let background = background_faults(options).into_iter().map(str::to_owned);
-        let background = untested.chain(background).collect::<Vec<_>>().join(", ");
-        let needed = list_faults(&names, is_ordered);
-        self.faults = match (names.is_empty(), background.is_empty()) {
-            (true, true) => "none".to_owned(),
-            (true, false) if cause.faults.len() < options.plan.len() => {
-                format!("not determined within the time limit. Possibly needed: {background}")
-            }
-            (true, false) => format!("no scheduled fault. {UNTESTED}: {background}"),
-            (false, true) => needed,
-            (false, false) => format!("{needed}. {UNTESTED}: {background}"),
+        let names = |verdict| -> Vec<_> {
+            let faults = cause.faults.iter().filter(|it| it.verdict() == verdict);
+            faults.map(|it| it.fault.as_str()).collect()
         };
+        let options = &minimized.case.options;
+        let untested = options.plan.iter().skip(cause.faults.len());
+        let untested: Vec<_> = untested.map(describe).collect();
+        let mut open = names(Verdict::Inconclusive);
+        open.extend(untested.iter().map(String::as_str));
+        let (needed, background) = (names(Verdict::Needed), background_faults(options));
+        let contributing = names(Verdict::Contributes);
+        // The list is in plan order, which is not always the order in time.
+        let is_ordered = options.plan.is_sorted_by_key(|it| it.from.latest_ns())
+            && cause.faults.iter().any(|it| it.need == Need::InThisOrder);
+        self.faults = if !needed.is_empty() {
+            list_faults(&needed, is_ordered)
+        } else if !open.is_empty() {
+            "not determined".to_owned()
+        } else if !contributing.is_empty() {
+            "no single fault".to_owned()
+        } else if !background.is_empty() {
+            "no scheduled fault".to_owned()
+        } else {
+            "none".to_owned()
+        };
+        for (label, names) in [
+            ("More likely with", contributing),
+            (UNTESTED, [open, background].concat()),
+        ] {
+            if !names.is_empty() {
+                self.faults += &format!(". {label}: {}", names.join(", "));
+            }
+        }
         self.with_origin(&cause.origin)
     }
 

@@ -117,7 +117,7 @@ impl Cause {
     /// Returns the kind of each fault that is needed to reproduce the failure. The faults are
     /// listed in the same order as in the run's fault schedule.
     pub fn needed(&self) -> Vec<&'static str> {
-        let needed = self.faults.iter().filter(|it| it.need != Need::NotNeeded);
+        let needed = self.faults.iter().filter(|it| it.is_needed());
         needed.map(|it| it.kind).collect()
     }
 

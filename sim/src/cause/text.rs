@@ -1,6 +1,7 @@
 //! The body of a failure report, which follows its five-line summary
 //! ([`Headline`](super::Headline)).
 
+use super::ablation::Verdict;
 use super::{Cause, Need, fault_label, seconds};
 use crate::record::{EventKind, Record, record};
 use crate::run::{ASSERTED, Failure};
@@ -72,7 +73,7 @@ pub fn explain(cause: &Cause, minimized: &Failing, faults_before: usize) -> Stri
     let (_, record) = record(|| run_case(&minimized.case, u64::MAX));
     let mut text = format!("{}.\n", cause.origin.sentence(&record));
     text += &format!(
-        "Scheduled faults: {faults_before} in the original run, {} needed",
+        "Scheduled faults: {faults_before} in the original run, {} shown to be needed",
         cause.needed().len()
     );
     text += &match minimized
@@ -152,10 +153,12 @@ fn fault_table(cause: &Cause) -> String {
     let titles = ["unchanged", "removed", "earlier", "later", "swapped"];
     row("fault", titles.map(str::to_owned), "verdict");
     for it in &cause.faults {
-        let verdict = match it.need {
-            Need::Needed => "needed",
-            Need::InThisOrder => "needed before the next fault",
-            Need::NotNeeded => "not needed",
+        let verdict = match it.verdict() {
+            Verdict::Needed if it.need == Need::InThisOrder => "needed before the next fault",
+            Verdict::Needed => "needed",
+            Verdict::Contributes => "makes the failure more likely",
+            Verdict::NotNeeded => "not needed",
+            Verdict::Inconclusive => "unknown: too few seeds fail",
         };
         let shares = [it.with, it.without, it.sooner, it.later].map(|share| share.to_string());
         let [with, without, sooner, later] = shares;

@@ -130,7 +130,9 @@ pub(super) fn describe_minimized(seed: &str, events_before: u64, minimized: &Fai
     );
     let minimized_seed = minimized.case.seed;
     if minimized.events >= events_before {
-        return format!("no run shorter than {seed} ({before}) was found within the time limit");
+        return format!(
+            "no run shorter than {seed} ({before}) was found; the saved scenario has {after}"
+        );
     }
     format!(
         "from {seed} ({before}) to {after}; the minimized scenario fails with seed {minimized_seed}"
@@ -162,15 +164,13 @@ pub(super) fn analyze(
 
 /// Shrinks `failing` until `limit` is reached or the user presses Ctrl-C. Prints progress on stderr.
 pub(super) fn shrink(failing: Failing, jobs: usize, limit: Limit) -> Failing {
-    let (first, current) = (failing.events, AtomicU64::new(failing.events));
+    let current = AtomicU64::new(failing.events);
     let progress = Mutex::new(ProgressTimer::start());
     let show_progress = || {
         let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
         if progress.is_due() {
             let current = current.load(Ordering::Relaxed);
-            eprintln!(
-                "minimizing: down from {first} to {current} events (Ctrl-C keeps this result)"
-            );
+            eprintln!("minimizing: the simplest run so far has {current} events (Ctrl-C keeps it)");
         }
     };
     let mut shrinker = Shrinker {
@@ -295,9 +295,14 @@ pub(super) fn write_analysis(
 
 /// Converts the cause analysis to the form that the HTML report displays.
 fn page_findings(cause: &Cause, scenario: String) -> Findings<'_> {
-    let faults = cause.faults.iter().map(|it| page::Fault {
+    let decided = cause
+        .faults
+        .iter()
+        .filter(|it| it.is_needed() || it.without.failed > 0);
+    let faults = decided.map(|it| page::Fault {
         name: it.fault.clone(),
         need: match it.need {
+            _ if !it.is_needed() => page::FaultRole::NotNeeded,
             Need::Needed => page::FaultRole::Needed,
             Need::InThisOrder => page::FaultRole::InThisOrder,
             Need::NotNeeded => page::FaultRole::NotNeeded,

@@ -41,7 +41,6 @@ struct Group {
 /// The cause analysis of a minimized run.
 struct Analysis {
     headline: Headline,
-    events_before: u64,
     smallest: Failing,
     cause: Cause,
     attribution: Attribution,
@@ -84,7 +83,7 @@ pub(super) fn find<'a>(failed: &'a [Failed<'a>], out: &Path, time: Duration) -> 
             Ok(it) => Finding {
                 minimized: artifacts::describe_minimized(
                     &seeds[0].source.describe(seeds[0].seed),
-                    it.events_before,
+                    seeds[0].events,
                     &it.smallest,
                 ),
                 headline: it.headline,
@@ -151,7 +150,6 @@ fn analyze_failure(failed: &Failed<'_>, out: &Path, limit: Limit) -> Result<Anal
             false => "the failure does not recur when the run is written as a scenario",
         })
     })?;
-    let events_before = failing.events;
     let smallest = artifacts::shrink(failing, cores(), shrink_limit);
     let directory = artifacts::directory(out, source, seed);
     let write_error = |error| artifacts::write_error(&directory, &error);
@@ -170,7 +168,6 @@ fn analyze_failure(failed: &Failed<'_>, out: &Path, limit: Limit) -> Result<Anal
     Ok(Analysis {
         file,
         headline,
-        events_before,
         smallest,
         cause,
         attribution,

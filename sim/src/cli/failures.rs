@@ -24,6 +24,7 @@ pub(super) struct Failed<'a> {
     pub(super) source: &'a CaseSource,
     pub(super) seed: u64,
     pub(super) failure: Failure,
+    pub(super) events: u64,
     /// The report that was written as soon as the seed failed, if any.
     pub(super) report: Option<InitialReport>,
 }

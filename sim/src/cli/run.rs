@@ -141,6 +141,7 @@ impl Run {
                     source,
                     seed,
                     failure,
+                    events: finished.report.events,
                     report: None,
                 };
                 if is_new || failed.len() < REPORTS_MAX {

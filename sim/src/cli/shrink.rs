@@ -41,16 +41,16 @@ impl Shrink {
         let name = source.describe(seed);
         let limit = Limit::new(self.time_limit);
         let shrink_limit = limit.share(if self.output.is_some() { 95 } else { 60 });
-        let failing = source.run(seed, false).failure.and_then(|failure| {
-            shrink_limit.apply(|budget| Failing::find_within(source.case(seed), &failure, budget))
-        });
-        let failing = failing.ok_or(format!(
-            "nothing to minimize: {name} passes, or its failure does not recur when the run is \
-             written as a scenario"
-        ))?;
+        let original = source.run(seed, false);
+        let failure = original
+            .failure
+            .ok_or(format!("nothing to minimize: {name} passes"))?;
+        let failing =
+            shrink_limit.apply(|budget| Failing::find_within(source.case(seed), &failure, budget));
+        let failing = failing.ok_or(format!("cannot minimize {name}: its failure does not recur when the run is written as a scenario"))?;
         let jobs = self.jobs.map_or_else(cores, |jobs| jobs as usize);
-        let (start, before) = (Instant::now(), failing.events);
-        let faults_before = failing.case.options.plan.len();
+        let (start, before) = (Instant::now(), original.events);
+        let faults_before = source.case(seed).options.plan.len();
         let smallest = artifacts::shrink(failing, jobs, shrink_limit);
         eprintln!("minimized in {:.1} s", start.elapsed().as_secs_f64());
         let start = Instant::now();

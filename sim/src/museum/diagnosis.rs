@@ -134,7 +134,13 @@ impl Diagnosis {
     /// faults that the injected bug is known to require.
     pub fn has_expected_faults(&self, bug_info: &BugInfo) -> bool {
         let (property, step_kind) = (&self.small.failure.checker, self.cause.origin.occasion);
-        match_requirements(&self.cause.needed(), bug_info.bug, property, step_kind)
+        let suspects = self
+            .cause
+            .faults
+            .iter()
+            .filter(|it| it.need != crate::cause::Need::NotNeeded);
+        let kinds: Vec<_> = suspects.map(|it| it.kind).collect();
+        match_requirements(&kinds, bug_info.bug, property, step_kind)
     }
 
     /// Returns the event that the analysis reports as the origin of the failure.
