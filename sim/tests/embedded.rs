@@ -477,6 +477,24 @@ fn nondeterministic_test_is_not_shrunk() {
     assert_eq!(calls.get(), 2, "the test is rerun only once");
 }
 
+/// Fails on every run, but never sends the same request twice.
+#[test]
+#[ignore = "fails on purpose"]
+fn a_value_differs_between_runs() {
+    let runs = Cell::new(0);
+    embedded::check("differs", 0..1, |cluster| {
+        let value = runs.replace(runs.get() + 1).to_string();
+        with_client(cluster, async |client| client.put("k", value).await).unwrap_err();
+    });
+}
+
+#[test]
+fn nondeterministic_test_is_reported_without_a_seed() {
+    let text = run_failing_test("a_value_differs_between_runs", None).join("\n");
+    assert!(text.contains("the test is not deterministic"), "{text}");
+    assert!(!text.contains("QUORATE_CASE"), "{text}");
+}
+
 #[test]
 fn injected_faults_pause_tasks_stop_members_and_end() {
     let (mut task_pauses, mut down) = (0, 0);

@@ -20,6 +20,7 @@
 //! | `groups.rs` | grouping of failures by root cause |
 //! | `headline.rs` | the five-line summary at the top of a failure report |
 //! | `text.rs` | the rest of the report |
+//! | `operations.rs` | the client operations that faults affected |
 //! | `labels.rs` | human-readable descriptions of faults |
 
 mod ablation;
@@ -30,6 +31,7 @@ mod groups;
 mod headline;
 mod labels;
 mod nearest;
+pub(crate) mod operations;
 mod origin;
 mod phases;
 mod suspects;

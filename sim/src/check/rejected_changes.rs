@@ -13,7 +13,12 @@ pub(crate) const LEARNERS_MAX: usize = 3;
 
 /// Returns whether `entry` is a membership change that every member must reject. `members` and
 /// `urls` describe the cluster before the entry.
-pub(super) fn is_rejected(entry: &Entry, members: &Members, urls: &Urls) -> bool {
+pub(super) fn is_rejected(
+    entry: &Entry,
+    members: &Members,
+    urls: &Urls,
+    learners_max: usize,
+) -> bool {
     let Some(change) = conf_change_of(entry) else {
         return false;
     };
@@ -35,6 +40,6 @@ pub(super) fn is_rejected(entry: &Entry, members: &Members, urls: &Urls) -> bool
         || match change.kind() {
             Ok(ConfChangeType::ConfChangeUpdateNode) => false,
             _ if urls.contains_key(&member) => true,
-            _ => record.is_learner && members.learners.len() >= LEARNERS_MAX,
+            _ => record.is_learner && members.learners.len() >= learners_max,
         }
 }

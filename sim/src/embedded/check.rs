@@ -1,19 +1,20 @@
 //! Property-test driver: runs a test over many seeds, then shrinks and reports the first failure.
 
-use std::any::Any;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io::{self, Write as _};
 use std::panic::resume_unwind;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use quorate_sim_search::output::ProgressTimer;
 
 use super::case::Case;
-use super::report::{Report, command, warn_of_other_build};
-use super::shrink::{FailingRun, Shrinker};
-use super::trial::{self, EventLimitExceeded};
+use super::report::{TestFailure, command, warn_of_other_build};
+use super::shrink::Shrinker;
+use super::trial::{self, FailingRun};
 use super::{Cluster, Options, environment};
 use crate::budget;
 use crate::record::{Record, record};
-use crate::run::{ASSERTED, Failure, Panic, catch_panics};
+use crate::run::catch_panics;
 
 /// Approximate time limit for minimizing a failing run. The limit is not measured with a clock. It
 /// is converted to the number of events that one CPU core simulates in this time.
@@ -24,8 +25,9 @@ const SHRINK_BUDGET: Duration = Duration::from_secs(30);
 const SHRINK_RUNS_MAX: u64 = 2_000;
 /// How long to wait for a new cluster's first leader, in virtual time. An election takes far less.
 const ELECTION_DEADLINE: Duration = Duration::from_secs(60);
-/// Minimum interval between progress messages.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// A case is reported only after this many reruns had the same trace. A single rerun would miss
+/// half of the tests that depend on one coin flip.
+const CONFIRMATIONS: usize = 8;
 
 /// Runs `test` once per seed, each time on a new cluster that has already elected a leader.
 ///
@@ -71,18 +73,15 @@ pub fn check_seeds(name: &str, seeds: impl IntoIterator<Item = u64>, test: impl 
     let test = Test { name, run: &test };
     if let Some(case) = environment::case(name) {
         warn_of_other_build();
-        return test.check_case(case);
+        return test.check(case, false);
     }
     let run = |seeds: &mut dyn Iterator<Item = u64>| {
-        let mut last_progress = Instant::now();
+        let mut progress = ProgressTimer::start();
         for (passed, seed) in seeds.enumerate() {
-            if last_progress.elapsed() >= PROGRESS_INTERVAL {
-                last_progress = Instant::now();
+            if progress.is_due() {
                 eprintln!("{name}: {passed} seeds passed");
             }
-            if let Some((failing, payload)) = test.try_case(Case::from(seed)) {
-                test.report(&failing, |failing| test.shrink(failing), payload);
-            }
+            test.check(seed.into(), true);
         }
     };
     match environment::seeds() {
@@ -101,10 +100,8 @@ pub fn check_case(name: &str, case: &str, test: impl Fn(&mut Cluster)) {
     let run = |seed| test(&mut cluster_with_leader(seed));
     let case = case.parse();
     let case = case.unwrap_or_else(|error| panic!("invalid case for {name}: {error}"));
-    Test { name, run: &run }.check_case(case);
+    Test { name, run: &run }.check(case, false);
 }
-
-type Payload = Box<dyn Any + Send>;
 
 struct Test<'t> {
     name: &'t str,
@@ -112,49 +109,66 @@ struct Test<'t> {
 }
 
 impl Test<'_> {
-    fn check_case(&self, case: Case) {
-        if let Some((failing, payload)) = self.try_case(case) {
-            self.report(&failing, FailingRun::clone, payload);
-        }
-    }
-
-    /// Runs a case with normal panic output and no event limit. Returns `None` if the test passes.
-    fn try_case(&self, case: Case) -> Option<(FailingRun, Payload)> {
-        let (result, stats) = trial::run(&case, u64::MAX, false, || (self.run)(case.seed));
-        let Panic { message, payload } = result.err()?;
-        let failure = failure(message, &payload);
-        let failing = FailingRun {
-            case,
-            stats,
-            failure,
+    /// Runs a case. If the test panics, reports the failure and resumes the panic.
+    fn check(&self, case: Case, shrinks: bool) {
+        let Some((first, payload)) = trial::run(&case, u64::MAX, false, || (self.run)(case.seed))
+        else {
+            return;
         };
-        Some((failing, payload))
+        if let Err(evidence) = self.report(&first, shrinks) {
+            eprintln!(
+                "\n{} failed, but the test is not deterministic, so no seed reproduces the failure: \
+             {evidence}.\nCheck for HashMap iteration order, real clocks, random numbers, threads, \
+             state that survives a run, and tokio's `select!` without `biased;`.",
+                self.name
+            );
+        }
+        resume_unwind(payload);
     }
 
-    /// Runs a case with panic output suppressed. Returns `None` if the test passes, or if the run
-    /// is aborted because it exceeds `events_max` simulation events.
+    /// Prints and saves the report. An error is the evidence that the test is not deterministic.
+    fn report(&self, first: &FailingRun, shrinks: bool) -> Result<(), &'static str> {
+        let mut failure = TestFailure {
+            name: Some(self.name),
+            first,
+            minimized: first.clone(),
+            record: self.confirm(first)?,
+        };
+        if shrinks {
+            // The test harness captures `eprintln!` until the test ends, and shrinking takes a while.
+            let _ = writeln!(io::stderr(), "{} failed. {}", self.name, failure.save());
+            failure.minimized = self.shrink(first);
+            failure.record = self.confirm(&failure.minimized)?;
+        }
+        failure.print();
+        Ok(())
+    }
+
+    /// Checks that a failure reproduces exactly, and records its run.
+    fn confirm(&self, failing: &FailingRun) -> Result<Record, &'static str> {
+        let rerun = || match self.run_quietly(&failing.case, u64::MAX) {
+            None => Err("it passed when it was rerun with the same seed"),
+            Some(it) if !it.failure.is_equivalent(&failing.failure) => {
+                Err("it failed in another way when it was rerun with the same seed")
+            }
+            Some(it) if it.stats.trace_hash != failing.stats.trace_hash => {
+                Err("its requests differed when it was rerun with the same seed")
+            }
+            Some(_) => Ok(()),
+        };
+        (1..CONFIRMATIONS).try_for_each(|_| rerun())?;
+        let (result, mut record) = record(rerun);
+        record.fail(&failing.failure.checker, &failing.failure.message);
+        result.map(|()| record)
+    }
+
     fn run_quietly(&self, case: &Case, events_max: u64) -> Option<FailingRun> {
-        let (result, stats) = trial::run(case, events_max, true, || (self.run)(case.seed));
-        let panic = result
-            .err()
-            .filter(|it| !it.payload.is::<EventLimitExceeded>())?;
-        Some(FailingRun {
-            case: case.clone(),
-            stats,
-            failure: failure(panic.message, &panic.payload),
-        })
-    }
-
-    fn record(&self, failing: &FailingRun) -> Option<(FailingRun, Record)> {
-        let (rerun, mut record) = record(|| self.run_quietly(&failing.case, u64::MAX));
-        let rerun = rerun.filter(|it| it.failure.is_equivalent(&failing.failure))?;
-        record.fail(ASSERTED, &rerun.failure.message);
-        Some((rerun, record))
+        trial::run(case, events_max, true, || (self.run)(case.seed)).map(|(failing, _)| failing)
     }
 
     fn shrink(&self, failing: &FailingRun) -> FailingRun {
         let end = budget::spent().saturating_add(budget::events_in(SHRINK_BUDGET));
-        let (runs, last_progress) = (Cell::new(0), Cell::new(Instant::now()));
+        let (runs, progress) = (Cell::new(0), RefCell::new(ProgressTimer::start()));
         let shrinker = Shrinker {
             run: &|case, events_max| {
                 runs.set(runs.get() + 1);
@@ -163,90 +177,12 @@ impl Test<'_> {
             is_exhausted: &|| budget::spent() >= end || runs.get() >= SHRINK_RUNS_MAX,
             // Print the smallest case so far, so that the user can stop shrinking early.
             on_progress: &|failing| {
-                if last_progress.get().elapsed() >= PROGRESS_INTERVAL {
-                    last_progress.set(Instant::now());
+                if progress.borrow_mut().is_due() {
                     let command = command(Some(self.name), &failing.case);
                     let _ = writeln!(io::stderr(), "Smallest failing run so far: {command}");
                 }
             },
         };
         shrinker.shrink(failing.clone())
-    }
-
-    /// Reports a failed test. First writes an HTML report of the original failing run, `first`.
-    /// Then calls `minimize` and overwrites the report with one for the minimized run. Finally,
-    /// resumes the test's panic.
-    fn report(
-        &self,
-        first: &FailingRun,
-        minimize: impl FnOnce(&FailingRun) -> FailingRun,
-        payload: Payload,
-    ) {
-        let name = self.name;
-        let Some((_, record)) = self.record(first) else {
-            eprintln!(
-                "{name} failed with seed {}, but did not fail the same way on a second run, so the test is \
-                 not deterministic. Check for HashMap iteration order, real clocks, threads, or state that \
-                 survives from one run to the next.",
-                first.case.seed
-            );
-            resume_unwind(payload);
-        };
-        let report = |minimized, record| Report {
-            name: Some(name),
-            first,
-            minimized,
-            record,
-        };
-        match report(first, &record).write_files() {
-            // Write to stderr directly: the test harness captures `eprintln!` until the test ends,
-            // and shrinking can take a while.
-            Ok(path) => {
-                let path = path.display();
-                let seed = first.case.seed;
-                let _ = writeln!(
-                    io::stderr(),
-                    "{name} failed with seed {seed}. HTML report: {path}"
-                );
-            }
-            Err(error) => eprintln!("cannot write the HTML report: {error}"),
-        }
-        let minimized = minimize(first);
-        match self.record(&minimized) {
-            Some((minimized, record)) => {
-                let report = report(&minimized, &record);
-                eprintln!("\n{}", report.text());
-                match report.write_files() {
-                    Ok(path) => eprintln!("HTML report: {}", path.display()),
-                    Err(error) => eprintln!("cannot write the HTML report: {error}"),
-                }
-                eprintln!(
-                    "To reproduce, run:\n{}",
-                    command(Some(name), &minimized.case)
-                );
-            }
-            None => eprintln!("To reproduce, run:\n{}", command(Some(name), &first.case)),
-        }
-        resume_unwind(payload);
-    }
-}
-
-/// Builds a `Failure` from `message`, which the simulator's panic hook captured. If another hook
-/// has replaced ours, `message` is empty and the text of the panic payload is used instead.
-fn failure(message: String, payload: &Payload) -> Failure {
-    let text = || {
-        let owned = payload.downcast_ref::<String>().cloned();
-        owned.or_else(|| {
-            payload
-                .downcast_ref::<&str>()
-                .map(|text| (*text).to_owned())
-        })
-    };
-    Failure {
-        checker: ASSERTED.to_owned(),
-        message: match message.is_empty() {
-            true => text().unwrap_or_default(),
-            false => message,
-        },
     }
 }

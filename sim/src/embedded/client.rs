@@ -1,27 +1,25 @@
 //! The client API that code under test uses to access the simulated cluster.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fmt;
-use std::future::{Future, poll_fn};
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::boundary::{Request, Response};
+use quorate_core::boundary::Response;
 use quorate_core::error::RequestError;
-use quorate_core::types::LeaseId;
-use quorate_core::watch::StreamId;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::{Event, KeyValue};
 
-use super::{CallResult, ClientRequest, Outcome, State};
+use super::channel::{Channel, Shared, next_number};
+use super::membership::is_membership_rejection;
+use crate::check::linearizability::is_apply_error;
 use crate::record::{EventKind, EventLocation};
+use crate::world::application::{Call, Message, call};
 
 /// Delay before retrying once every member has been tried without success.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -57,73 +55,64 @@ impl std::error::Error for Error {}
 /// The client sends requests to one member and fails over to the next when that member is
 /// unavailable. It never retries a write that may have taken effect.
 pub struct Client {
-    pub(super) state: Rc<RefCell<State>>,
+    pub(super) shared: Rc<Shared>,
     member: Cell<usize>,
     /// One-based client number, shown in reports.
     number: usize,
 }
 
-/// A future that resolves to the result of one request or timer.
-struct Call {
-    state: Rc<RefCell<State>>,
-    slot: u64,
-}
-
-impl Future for Call {
-    type Output = CallResult;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CallResult> {
-        let mut state = self.state.borrow_mut();
-        let slot = state.calls.get_mut(&self.slot);
-        let slot = slot.expect("a call stays in `State::calls` until its future is dropped");
-        match slot.result.clone() {
-            Some(result) => Poll::Ready(result),
-            None => {
-                slot.waker = Some(context.waker().clone());
-                Poll::Pending
-            }
+/// Records `message` as the result of the request on `channel`, and returns its error, if any.
+pub(super) fn end_request(shared: &Shared, channel: &Channel, message: &Message) -> Option<Error> {
+    let error = match message {
+        Message::Response(_) | Message::Range(_) => None,
+        Message::Refused | Message::Error(RequestError::NotLeader) => Some(Error::NotSent),
+        Message::Error(it) if is_apply_error(it) || is_membership_rejection(it) => {
+            Some(Error::Refused(it.clone()))
         }
-    }
-}
-
-impl Drop for Call {
-    fn drop(&mut self) {
-        self.state.borrow_mut().calls.remove(&self.slot);
-    }
+        _ => Some(Error::Unknown),
+    };
+    let rejection = error.as_ref().filter(|it| **it != Error::Unknown);
+    let mut world = shared.world.borrow_mut();
+    world.end_request(channel.id, message, rejection.map(Error::to_string));
+    error
 }
 
 impl Client {
-    pub(super) fn new(state: Rc<RefCell<State>>) -> Self {
-        let (number, members) = {
-            let mut state = state.borrow_mut();
-            state.client_count += 1;
-            (state.client_count as usize, state.members.len())
-        };
+    pub(super) fn new(shared: Rc<Shared>) -> Self {
+        let number = next_number(&shared.clients);
         Self {
-            state,
-            member: Cell::new(number % members),
+            member: Cell::new(number % shared.member_count()),
+            shared,
             number,
         }
     }
 
-    fn send(&self, request: ClientRequest) -> Call {
-        let state = Rc::clone(&self.state);
-        let slot = state
+    async fn send(&self, call: Call) -> Result<Message, Error> {
+        let (shared, member) = (&self.shared, self.shared.id(self.member.get()));
+        let channel = shared.open(self.number).with_timeout(shared.call_timeout);
+        shared.last_client.set(Some(self.number));
+        shared
+            .world
             .borrow_mut()
-            .begin_call(self.number, self.member.get(), request);
-        Call { state, slot }
+            .send_request(channel.id, member, call);
+        let message = match channel.next().await {
+            // This client notices a member's exit only through its timeout.
+            Message::Reset => channel.next().await,
+            message => message,
+        };
+        end_request(shared, &channel, &message).map_or(Ok(message), Err)
     }
 
     fn switch_member(&self) {
-        let members = self.state.borrow().members.len();
-        self.member.set((self.member.get() + 1) % members);
+        self.member
+            .update(|it| (it + 1) % self.shared.member_count());
     }
 
     /// Sends a request, and fails over to other members until one responds or the attempts run out.
     /// If an attempt might have taken effect, the request is retried only if `is_idempotent` is
     /// set.
-    pub(super) async fn call(&self, request: ClientRequest, is_idempotent: bool) -> CallResult {
-        let members = self.state.borrow().members.len();
+    pub(super) async fn call(&self, request: Call, is_idempotent: bool) -> Result<Message, Error> {
+        let members = self.shared.member_count();
         let mut last_error = Error::NotSent;
         for attempt in 0..4 * members {
             match self.send(request.clone()).await {
@@ -146,54 +135,32 @@ impl Client {
         Err(last_error)
     }
 
-    /// Proposes a write through Raft. `fill` receives an empty request and sets the field for the
-    /// desired operation, such as `put` or `txn`.
-    async fn propose(
-        &self,
-        fill: impl FnOnce(&mut pb::InternalRaftRequest),
-    ) -> Result<Response, Error> {
-        let mut request = Box::default();
-        fill(&mut request);
-        match self.call(ClientRequest::Propose(request), false).await? {
-            Outcome::Response(response) => Ok(response),
-            _ => Err(Error::Unknown),
-        }
-    }
-
     /// Sleeps for the given amount of virtual time.
     pub async fn sleep(&self, time: Duration) {
-        let state = Rc::clone(&self.state);
-        let slot = state.borrow_mut().wake_after(time);
-        // A timer cannot fail.
-        let _ = Call { state, slot }.await;
+        self.shared.timer(time).next().await;
     }
 
     /// Returns the virtual time elapsed since the cluster was created.
     pub fn now(&self) -> Duration {
-        Duration::from_nanos(self.state.borrow().now_ns)
+        self.shared.now()
     }
 
     /// Adds a note to this client's timeline in the HTML report of a failing run.
     pub fn note(&self, text: impl Into<String>) {
         let location = EventLocation::Client(self.number);
-        self.state
-            .borrow()
-            .record_event(location, || EventKind::Remarks(text.into()));
+        let world = self.shared.world.borrow();
+        world.record_event(location, || EventKind::Remarks(text.into()));
     }
 
     /// Performs a linearizable read of one key.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<KeyValue>, Error> {
-        let range = pb::RangeRequest {
-            key: key.into(),
-            ..pb::RangeRequest::default()
-        };
-        Ok(self.range(range).await?.kvs.pop())
+        Ok(self.range(call::get_key(key.into())).await?.kvs.pop())
     }
 
     /// Performs a linearizable read of a key range.
     pub async fn range(&self, range: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
-        match self.call(ClientRequest::Read(range), true).await? {
-            Outcome::Range(response) => Ok(response),
+        match self.call(Call::Read(range), true).await? {
+            Message::Range(response) => Ok(response),
             _ => Err(Error::Unknown),
         }
     }
@@ -210,14 +177,11 @@ impl Client {
         value: impl Into<Bytes>,
         lease: i64,
     ) -> Result<i64, Error> {
-        let put = pb::PutRequest {
-            key: key.into(),
-            value: value.into(),
-            lease,
-            ..pb::PutRequest::default()
-        };
-        match self.propose(|it| it.put = Some(put)).await? {
-            Response::Put(response) => Ok(response.header.map_or(0, |header| header.revision)),
+        let put = call::put(call::put_key(key.into(), value, lease));
+        match self.call(put, false).await? {
+            Message::Response(Response::Put(response)) => {
+                Ok(response.header.map_or(0, |header| header.revision))
+            }
             _ => Err(Error::Unknown),
         }
     }
@@ -230,23 +194,11 @@ impl Client {
         value: impl Into<Bytes>,
         mod_revision: i64,
     ) -> Result<bool, Error> {
-        let put = pb::PutRequest {
-            key: key.into(),
-            value: value.into(),
-            ..pb::PutRequest::default()
-        };
-        let compare = pb::Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: put.key.clone(),
-            target_union: Some(TargetUnion::ModRevision(mod_revision)),
-            ..pb::Compare::default()
-        };
+        let put = call::put_key(key.into(), value, 0);
+        let compare = call::equals(put.key.clone(), TargetUnion::ModRevision(mod_revision));
         let txn = pb::TxnRequest {
             compare: vec![compare],
-            success: vec![pb::RequestOp {
-                request: Some(Operation::RequestPut(put)),
-            }],
+            success: vec![call::operation(Operation::RequestPut(put))],
             failure: Vec::new(),
         };
         Ok(self.txn(txn).await?.succeeded)
@@ -254,40 +206,33 @@ impl Client {
 
     /// Executes a transaction.
     pub async fn txn(&self, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Error> {
-        match self.propose(|it| it.txn = Some(txn)).await? {
-            Response::Txn(response) => Ok(response),
+        match self.call(call::txn(txn), false).await? {
+            Message::Response(Response::Txn(response)) => Ok(response),
             _ => Err(Error::Unknown),
         }
     }
 
     /// Deletes a key.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<(), Error> {
-        let delete = pb::DeleteRangeRequest {
-            key: key.into(),
-            ..pb::DeleteRangeRequest::default()
-        };
-        let response = self.propose(|it| it.delete_range = Some(delete));
+        let response = self.call(call::delete_key(key.into()), false);
         response.await.map(drop)
     }
 
     /// Grants a lease with a caller-chosen ID.
     pub async fn grant(&self, id: i64, ttl_seconds: i64) -> Result<(), Error> {
-        let ttl = ttl_seconds;
-        let response = self.propose(|it| it.lease_grant = Some(pb::LeaseGrantRequest { ttl, id }));
+        let response = self.call(call::grant_lease(id, ttl_seconds), false);
         response.await.map(drop)
     }
 
     /// Revokes a lease, which deletes its keys.
     pub async fn revoke(&self, id: i64) -> Result<(), Error> {
-        let response = self.propose(|it| it.lease_revoke = Some(pb::LeaseRevokeRequest { id }));
-        response.await.map(drop)
+        self.call(call::revoke_lease(id), false).await.map(drop)
     }
 
     /// Renews a lease. Only the leader can renew leases, so the client tries each member in turn.
     pub async fn keep_alive(&self, id: i64) -> Result<(), Error> {
-        let request = ClientRequest::Other(Request::LeaseRenew(LeaseId(id)));
-        match self.call(request, true).await? {
-            Outcome::Response(Response::LeaseRenewed { ttl }) if ttl > 0 => Ok(()),
+        match self.call(Call::Renew(id), true).await? {
+            Message::Response(Response::LeaseRenewed { ttl }) if ttl > 0 => Ok(()),
             _ => Err(Error::Refused(RequestError::LeaseNotFound)),
         }
     }
@@ -302,7 +247,7 @@ impl Client {
         start_revision: i64,
     ) -> Watch {
         Watch {
-            state: Rc::clone(&self.state),
+            shared: Rc::clone(&self.shared),
             request: pb::WatchCreateRequest {
                 key: key.into(),
                 range_end: range_end.into(),
@@ -311,20 +256,18 @@ impl Client {
             },
             connection: None,
             events: VecDeque::new(),
-            number: self.state.borrow_mut().next_watch_number(),
+            number: next_number(&self.shared.watches),
         }
     }
 }
 
 /// A watch that automatically reconnects to a running member if the member that serves it crashes.
 pub struct Watch {
-    state: Rc<RefCell<State>>,
+    shared: Rc<Shared>,
     /// The request that creates the watch. Its start revision advances as events arrive, so that a
     /// reconnect resumes at the right point.
     request: pb::WatchCreateRequest,
-    /// The current connection, as (member index, incarnation, watch stream ID). The member's
-    /// incarnation changes when its process exits, which shows that the connection is lost.
-    connection: Option<(usize, u64, StreamId)>,
+    connection: Option<Channel>,
     events: VecDeque<Event>,
     number: usize,
 }
@@ -336,56 +279,35 @@ impl Watch {
             if let Some(event) = self.events.pop_front() {
                 return event;
             }
-            let state = Rc::clone(&self.state);
-            let has_progress = poll_fn(|context| self.poll(context)).await;
-            if !has_progress {
-                // No member is running, so wait before reconnecting.
-                let slot = state.borrow_mut().wake_after(RETRY_DELAY);
-                let _ = Call { state, slot }.await;
+            self.connection = self.connection.take().or_else(|| self.connect());
+            let Some(connection) = &self.connection else {
+                self.shared.timer(RETRY_DELAY).next().await;
+                continue;
+            };
+            let next = &mut self.request.start_revision;
+            match connection.next().await {
+                Message::Watch(response) if response.canceled => {
+                    *next = response.compact_revision.max(*next);
+                    self.connection = None;
+                }
+                Message::Watch(response) => {
+                    let last = response.events.last().and_then(|event| event.kv.as_ref());
+                    *next = last.map_or(*next, |kv| kv.mod_revision + 1);
+                    self.events.extend(response.events);
+                }
+                _ => self.connection = None,
             }
         }
     }
 
-    /// Connects if necessary and polls for a watch response. Resolves to `true` after a response,
-    /// or to `false` if no member is running.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<bool> {
-        let mut state = self.state.borrow_mut();
-        let is_alive = |&(member, incarnation, _): &(usize, u64, StreamId)| {
-            state.members[member].is_up() && state.members[member].incarnation == incarnation
-        };
-        if !self.connection.as_ref().is_some_and(is_alive) {
-            let Some(member) = state.members.iter().position(|member| member.is_up()) else {
-                return Poll::Ready(false);
-            };
-            let incarnation = state.members[member].incarnation;
-            let now = state.members[member].clock.read(state.now_ns);
-            let process = state.members[member].process_mut();
-            let stream = process.hub.open(now);
-            let create = pb::WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
-            };
-            let view = process.node.view();
-            process.hub.handle(now, stream, create, &view);
-            self.connection = Some((member, incarnation, stream));
-        }
-        let (member, _, stream) = self.connection.expect("the watch is connected");
-        let process = state.members[member].process_mut();
-        let Some(response) = process.hub.next(stream, &process.node.view()) else {
-            process.watchers.push(context.waker().clone());
-            state.drive(member, |it, now_ns| it.schedule_step(now_ns + 1_000_000));
-            return Poll::Pending;
-        };
-        state.record_watch_response(self.number, &response);
-        if response.canceled {
-            self.request.start_revision =
-                self.request.start_revision.max(response.compact_revision);
-            self.connection = None;
-            return Poll::Ready(true);
-        }
-        if let Some(kv) = response.events.last().and_then(|event| event.kv.as_ref()) {
-            self.request.start_revision = kv.mod_revision + 1;
-        }
-        self.events.extend(response.events);
-        Poll::Ready(true)
+    /// Creates the watch on the first running member, if there is one.
+    fn connect(&self) -> Option<Channel> {
+        let channel = self.shared.open(self.number);
+        let (members, mut world) = (self.shared.members.borrow(), self.shared.world.borrow_mut());
+        let member = members.iter().find(|it| world.node(it.id).is_some())?;
+        world.open_watch_stream(channel.id, member.id);
+        let request_union = Some(RequestUnion::CreateRequest(self.request.clone()));
+        world.send_watch_request(channel.id, pb::WatchRequest { request_union });
+        Some(channel)
     }
 }

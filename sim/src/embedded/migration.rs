@@ -55,24 +55,31 @@ fn write(cluster: &mut Cluster, count: usize) {
 /// Rewrites the first member's checkpoint (its `db` file) to look like that of an old etcd version:
 /// removes the storage version, and calls `change` with the contents and the member's ID.
 fn rewrite_checkpoint(cluster: &Cluster, change: fn(&mut Contents, MemberId)) {
-    let state = cluster.state.borrow();
-    let mut disk = state.members[0].disk.clone();
+    let world = cluster.shared.world.borrow();
+    let mut disk = world.machine(cluster.shared.id(0)).disk.clone();
     let file = disk
         .read_file(DATABASE)
         .expect("the member has written a checkpoint");
     let checkpoint::Loaded { mut contents, rows } = checkpoint::load(file).unwrap();
     let rows: Vec<_> = rows.map(Result::unwrap).collect();
     contents.storage_version = None;
-    change(&mut contents, state.members[0].id);
+    change(&mut contents, cluster.shared.id(0));
     let file = disk.create(DATABASE, 0).unwrap();
     let (mut file, _) = checkpoint::write_database(file, &contents, rows.into_iter()).unwrap();
     file.sync().unwrap();
     disk.sync_directory(DIRECTORY).unwrap();
 }
 
+fn restart_first(cluster: &mut Cluster) {
+    cluster.restart(0);
+    assert!(cluster.run_until(cluster.now(), |it| it.is_up(0)));
+    cluster.act(0, crate::world::World::expect_checkpoint);
+}
+
 fn leaders(cluster: &Cluster) -> Vec<usize> {
-    let state = cluster.state.borrow();
-    (0..3).filter(|&it| state.members[it].is_leader()).collect()
+    (0..3)
+        .filter(|&it| cluster.node(it).is_some_and(|it| it.is_leader()))
+        .collect()
 }
 
 fn assert_membership_is_repaired(change: fn(&mut Contents, MemberId)) {
@@ -81,7 +88,7 @@ fn assert_membership_is_repaired(change: fn(&mut Contents, MemberId)) {
         cluster.crash(0);
         rewrite_checkpoint(&cluster, change);
         cluster.partition(&[0]);
-        cluster.restart(0);
+        restart_first(&mut cluster);
         cluster.run_for(20 * SECOND);
         let isolated = leaders(&cluster);
         assert!(
@@ -96,16 +103,20 @@ fn assert_membership_is_repaired(change: fn(&mut Contents, MemberId)) {
         for round in 1..8 {
             cluster.run_for(round * SECOND / 25);
             cluster.lose_power(0);
-            cluster.restart(0);
+            restart_first(&mut cluster);
         }
         write(&mut cluster, 3);
         cluster.run_for(5 * SECOND);
         assert_eq!(leaders(&cluster).len(), 1, "seed {seed}");
         assert_eq!(cluster.content(0), cluster.content(1), "seed {seed}");
-        let state = cluster.state.borrow();
-        let node = |member: usize| &state.members[member].process.as_ref().unwrap().node;
+        let world = cluster.shared.world.borrow();
+        let node = |member: usize| cluster.node(member).unwrap();
         assert_eq!(node(0).status().members, node(1).status().members);
-        let file = state.members[0].disk.read_file(DATABASE).unwrap();
+        let file = world
+            .machine(cluster.shared.id(0))
+            .disk
+            .read_file(DATABASE)
+            .unwrap();
         let stored = checkpoint::load(file).unwrap().contents;
         assert_eq!(stored.conf_state, node(1).conf_state(), "seed {seed}");
         assert_eq!(stored.members.len(), 3, "seed {seed}");

@@ -5,45 +5,59 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io, thread};
 
+use quorate_sim_search::output::shell_quote;
+
+use super::Cluster;
 use super::case::Case;
-use super::environment::CASE;
-use super::shrink::FailingRun;
-use crate::cause::Headline;
+use super::environment::{CASE, wants_report};
+use super::trial::{self, FailingRun, TrialStats};
+use crate::cause::operations::{affected_operations, last_events};
+use crate::cause::{Headline, seconds};
 use crate::page::{self, FaultRole, Findings, HtmlReport};
-use crate::record::affected::Effect;
-use crate::record::{EventIndex, EventKind, EventLocation, Record};
-use crate::run::Failure;
+use crate::record::{self, EventKind, EventLocation, Record};
+use crate::run::{ASSERTED, catch_panics, start_panic_capture, take_panic_message};
 use crate::version;
 
 /// The environment variable with which a reproduce command names the simulator's build.
 const FOUND_WITH: &str = "QUORATE_FOUND_WITH";
-/// The maximum number of operations that are listed as affected by faults.
-const AFFECTED_MAX: usize = 12;
 /// The terminal summary lists this many of the run's last client operations and faults.
 const TERMINAL_EVENTS: usize = 16;
 /// `report.txt` lists this many of the run's last events. Unlike the terminal summary, it includes
 /// events inside members, such as WAL writes.
 const FILE_EVENTS: usize = 200;
 
-/// The report of a failed test.
-pub(super) struct Report<'r> {
+/// A failed test.
+pub(super) struct TestFailure<'r> {
     /// The name passed to `check`, or `None` if the test created its cluster directly.
     pub(super) name: Option<&'r str>,
     /// The original failing run.
     pub(super) first: &'r FailingRun,
     /// The smallest failing run found so far. `record` holds its events.
-    pub(super) minimized: &'r FailingRun,
-    pub(super) record: &'r Record,
+    pub(super) minimized: FailingRun,
+    pub(super) record: Record,
 }
 
-impl Report<'_> {
-    /// Writes `report.txt` and `page.html`, and returns the path of the HTML report.
-    pub(super) fn write_files(&self) -> io::Result<PathBuf> {
+impl TestFailure<'_> {
+    pub(super) fn print(&self) {
+        let (text, saved) = (self.text(), self.save());
+        let command = command(self.name, &self.minimized.case);
+        eprintln!("\n{text}\n{saved}\nTo reproduce, run:\n{command}");
+    }
+
+    /// Writes `report.txt` and `page.html`. Returns a line with the latter's path, or with the error.
+    pub(super) fn save(&self) -> String {
+        match self.write_files() {
+            Ok(path) => format!("HTML report: {}", path.display()),
+            Err(error) => format!("cannot write the HTML report: {error}"),
+        }
+    }
+
+    fn write_files(&self) -> io::Result<PathBuf> {
         let (name, case) = (self.name.unwrap_or("cluster"), &self.first.case);
         let directory = report_directory().join(format!("{}-{}", file_name(name), case.seed));
         fs::create_dir_all(&directory)?;
         let command = command(self.name, &self.minimized.case);
-        let recent = last_events(self.record, FILE_EVENTS, |_| true);
+        let recent = last_events(&self.record, FILE_EVENTS, |_| true);
         let text = format!(
             "{}\nPanic message:\n{}\n\nLast events, including those inside members:\n{recent}\n\
              To reproduce, run:\n{command}\n",
@@ -51,19 +65,14 @@ impl Report<'_> {
             self.minimized.failure.message
         );
         fs::write(directory.join("report.txt"), text)?;
-        let faults = self.minimized.stats.faults.values();
-        let faults = faults.map(|description| page::Fault {
-            name: description.clone(),
+        let needed = self.minimized.faults.iter().flat_map(|it| &it.needed);
+        let faults = needed.map(|id| page::Fault {
+            name: self.minimized.stats.faults[id].clone(),
             need: FaultRole::Needed,
         });
         let findings = Findings {
             origin: None,
-            // List the faults only if the shrinker has determined which faults are needed to
-            // reproduce the failure. Otherwise `case.faults` is `None`.
-            faults: match self.minimized.case.faults {
-                Some(_) => faults.collect(),
-                None => Vec::new(),
-            },
+            faults: faults.collect(),
             shrunk: self
                 .name
                 .map(|name| regression_test(name, &self.minimized.case)),
@@ -75,8 +84,8 @@ impl Report<'_> {
             &HtmlReport {
                 title: &format!("{name}, seed {}", self.minimized.case.seed),
                 command: &command,
-                schedule: &(self.parameters_and_faults() + &affected_operations(self.record)),
-                record: self.record,
+                schedule: &(self.parameters_and_faults() + &affected_operations(&self.record)),
+                record: &self.record,
                 failure: Some(&self.minimized.failure),
                 findings,
             },
@@ -92,46 +101,46 @@ impl Report<'_> {
             case,
             stats,
             failure,
-        } = self.minimized;
+            faults,
+        } = &self.minimized;
         // The failure report shows the panic location on its "Where to look" line. To avoid
         // repeating the location, remove the "panicked at FILE:LINE" prefix from the description of
         // the failure.
-        let mut headline = Headline::new(failure, self.record, command(self.name, case));
+        let mut headline = Headline::new(failure, &self.record, command(self.name, case));
         let prefix = format!("panicked at {} ", failure.signature());
         if let Some(rest) = headline.evidence.strip_prefix(&prefix) {
             headline.evidence = rest.to_owned();
         }
-        // `case.faults` is `Some` only after the shrinker has removed the unnecessary random
-        // faults. In that case, the failure needs every fault that this run injected.
-        if case.faults.is_some() {
-            let faults: Vec<_> = stats.faults.values().map(String::as_str).collect();
-            headline.faults = match faults.is_empty() {
-                true => "no random faults".to_owned(),
-                false => faults.join(" and "),
-            };
+        if stats.faults.is_empty() && self.name.is_some() {
+            headline.faults = "no random faults".to_owned();
+        } else if let Some(faults) = faults {
+            headline.faults = faults.describe(|id| stats.faults[id].clone());
         }
         headline
     }
 
     /// Returns the report text for the terminal.
-    pub(super) fn text(&self) -> String {
-        let (first, minimized) = (self.first, self.minimized);
-        let name = self.name.map_or(String::new(), |name| format!("{name} "));
-        let mut text = format!(
-            "{}\n\nTest {name}failed with seed {} after {} of simulated time.\n",
-            self.headline(),
-            first.case.seed,
-            seconds(first.stats.now_ns)
-        );
-        if minimized.case != first.case {
-            let after = seconds(minimized.stats.now_ns);
-            let seed = minimized.case.seed;
-            text += &format!("The minimized run uses seed {seed} and fails after {after}.\n");
+    fn text(&self) -> String {
+        let describe = |it: &FailingRun| {
+            format!(
+                "seed {} fails after {} of simulated time",
+                it.case.seed,
+                seconds(it.stats.now_ns)
+            )
+        };
+        let suite = format!("embedded test {}", self.name.unwrap_or_default());
+        let mut report = self
+            .headline()
+            .report(suite.trim_end())
+            .field("Simulator", version::current())
+            .field("First failure", describe(self.first));
+        if self.minimized.case != self.first.case {
+            report = report.field("Minimized", describe(&self.minimized));
         }
-        text += &format!("Simulator: {}\n", version::current());
+        let mut text = format!("{report}\n\n");
         text += &self.parameters_and_faults();
-        text += &affected_operations(self.record);
-        let recent = last_events(self.record, TERMINAL_EVENTS, |event_index| {
+        text += &affected_operations(&self.record);
+        let recent = last_events(&self.record, TERMINAL_EVENTS, |event_index| {
             let event = &self.record.events[event_index];
             match event.what {
                 EventKind::FaultBegins(..) | EventKind::FaultEnds(_) => true,
@@ -169,58 +178,50 @@ impl Report<'_> {
     }
 }
 
-/// Lists the operations that faults affected, in order. If there are too many, keeps the most
-/// suspicious ones.
-fn affected_operations(record: &Record) -> String {
-    let mut affected = record.affected_operations();
-    if affected.is_empty() {
-        return String::new();
+/// Starts recording a cluster that runs outside `check`, if `QUORATE_CASE` is set to its seed.
+pub(super) fn start_recording(seed: u64) -> bool {
+    let is_wanted = !trial::is_active() && wants_report(seed);
+    if is_wanted {
+        warn_of_other_build();
+        catch_panics();
+        start_panic_capture(false);
+        record::begin();
     }
-    let omitted = affected.len().saturating_sub(AFFECTED_MAX);
-    affected.sort_by_key(|(_, effect)| *effect);
-    affected.truncate(AFFECTED_MAX);
-    affected.sort_unstable();
-    let mut text = "\nOperations that the faults affected:\n".to_owned();
-    for (index, effect) in affected {
-        let operation = &record.operations[index];
-        let answer = operation.answer.as_deref().unwrap_or("no response yet");
-        let outcome = match effect {
-            Effect::CommittedUnacknowledged(index) => {
-                format!("outcome unknown to the client, but committed at index {index}")
-            }
-            Effect::Unacknowledged => "outcome unknown to the client; not committed".to_owned(),
-            Effect::InFlight => format!("{answer}; in flight when a fault began"),
-            Effect::NotDelivered => answer.to_owned(),
-        };
-        text += &format!(
-            "  {:>10}  {:<10} {} on {} → {outcome}\n",
-            seconds(record.events[operation.began].at_ns),
-            record.location_name(operation.by),
-            operation.text,
-            record.name(operation.member),
-        );
-    }
-    if omitted > 0 {
-        text += &format!("  and {omitted} more\n");
-    }
-    text
+    is_wanted
 }
 
-/// Formats the last `count` events that `is_shown` accepts, one per line.
-fn last_events(record: &Record, count: usize, is_shown: impl Fn(EventIndex) -> bool) -> String {
-    let shown = (0..record.events.len()).rev().filter(|it| is_shown(*it));
-    let event_indexes: Vec<_> = shown.take(count).collect();
-    let mut text = String::new();
-    for event_index in event_indexes.into_iter().rev() {
-        let event = &record.events[event_index];
-        let description = match &event.what {
-            EventKind::Breaks(..) => "the test fails here".to_owned(),
-            _ => record.describe(event_index),
+/// Reports a panic in a test that does not run under `embedded::check`.
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        let recorded = self
+            .is_recording
+            .then(|| (take_panic_message(), record::end()));
+        if !thread::panicking() || trial::is_active() {
+            return;
+        }
+        let case = Case::from(self.seed);
+        let Some((message, mut record)) = recorded else {
+            return eprintln!(
+                "\nThe simulated cluster used seed {case}. To minimize failures automatically, wrap \
+                 the test in `quorate_sim::embedded::check`.\nTo reproduce this run and write an \
+                 HTML report, run:\n{}",
+                command(None, &case)
+            );
         };
-        let (at, location) = (seconds(event.at_ns), record.location_name(event.place));
-        text += &format!("  {at:>10}  {location:<10} {description}\n");
+        record.fail(ASSERTED, &message);
+        let stats = TrialStats {
+            now_ns: self.shared.world.borrow().now_ns(),
+            ..TrialStats::default()
+        };
+        let first = &FailingRun::new(case, stats, message);
+        let failure = TestFailure {
+            name: None,
+            first,
+            minimized: first.clone(),
+            record,
+        };
+        failure.print();
     }
-    text
 }
 
 /// Returns the shell command that reproduces a case.
@@ -260,16 +261,6 @@ pub(super) fn warn_of_other_build() {
     }
 }
 
-/// Quotes a word for a POSIX shell, if necessary.
-fn shell_quote(word: &str) -> String {
-    let is_plain =
-        |character: char| character.is_ascii_alphanumeric() || "_-.,:=+/@%".contains(character);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}
-
 /// Returns the source code of a regression test that runs only this case.
 fn regression_test(name: &str, case: &Case) -> String {
     let function: String = file_name(name).replace(['-', '.'], "_");
@@ -295,29 +286,4 @@ fn report_directory() -> PathBuf {
         .filter(|it| it.ends_with("deps") || it.ends_with("examples"));
     let target = built.and_then(|it| it.parent()?.parent());
     target.unwrap_or(Path::new("")).join("quorate-sim")
-}
-
-fn seconds(ns: u64) -> String {
-    format!("{:.3} s", ns as f64 / 1e9)
-}
-
-/// Describes the failure of a test that calls `Cluster::new` directly instead of using
-/// `embedded::check`. Such a test cannot be rerun automatically, so it cannot be shrunk.
-pub(super) fn standalone_failure(
-    seed: u64,
-    events: u64,
-    now_ns: u64,
-    message: String,
-) -> FailingRun {
-    let stats = super::trial::TrialStats {
-        events,
-        now_ns,
-        ..super::trial::TrialStats::default()
-    };
-    let checker = crate::run::ASSERTED.to_owned();
-    FailingRun {
-        case: Case::from(seed),
-        stats,
-        failure: Failure { checker, message },
-    }
 }

@@ -1,12 +1,10 @@
-//! Test-case shrinking for `embedded::check`, which runs a test against a simulated cluster. Given
-//! a failing run, searches for the smallest run that fails in the same way. A smaller run has fewer
-//! faults, smaller test parameters, or less network and disk randomness.
+//! The ways to simplify a failing run of a user's test: fewer faults, smaller test parameters, less
+//! randomness, or another seed.
 
-use std::collections::BTreeSet;
+use quorate_sim_search::{Trial, minimize};
 
 use super::case::{Case, FIXABLE_SOURCES};
-use super::trial::TrialStats;
-use crate::run::Failure;
+use super::trial::FailingRun;
 
 /// Limits the length of each run that the shrinker tries. A run is aborted once its event count
 /// reaches this multiple of the failing run's event count.
@@ -15,14 +13,6 @@ const EVENT_LIMIT_FACTOR: u64 = 4;
 /// Number of other seeds that the shrinker tries, in search of one that fails in the same way after
 /// fewer events.
 const ALTERNATIVE_SEEDS: u64 = 100;
-
-/// A failing run of a test.
-#[derive(Clone, Debug)]
-pub(super) struct FailingRun {
-    pub(super) case: Case,
-    pub(super) stats: TrialStats,
-    pub(super) failure: Failure,
-}
 
 /// Searches for smaller failing runs.
 pub(super) struct Shrinker<'s> {
@@ -130,35 +120,21 @@ impl Shrinker<'_> {
     }
 
     fn shrink_faults(&self, failing: &mut FailingRun) {
-        let with = |failing: &FailingRun, faults: BTreeSet<u64>| Case {
-            faults: Some(faults),
-            ..failing.case.clone()
-        };
-        let injected =
-            |failing: &FailingRun| failing.stats.faults.keys().copied().collect::<Vec<_>>();
-        let mut remaining = injected(failing);
-        if remaining.is_empty() || self.try_case(failing, with(failing, BTreeSet::new())) {
-            // The failure needs no random faults, so disable all of them.
-            failing.case.faults = Some(BTreeSet::new());
+        let injected = |failing: &FailingRun| failing.stats.faults.keys().copied().collect();
+        if failing.faults.is_some() {
             return;
         }
-        let mut size = remaining.len().div_ceil(2);
-        while size > 0 {
-            let mut start = 0;
-            while start < remaining.len() {
-                let end = (start + size).min(remaining.len());
-                let fewer = [&remaining[..start], &remaining[end..]].concat();
-                let is_smaller = !fewer.is_empty() && fewer.len() < remaining.len();
-                if is_smaller && self.try_case(failing, with(failing, fewer.into_iter().collect()))
-                {
-                    remaining = injected(failing);
-                } else {
-                    start = end;
-                }
+        let faults = minimize(injected(failing), |subset| {
+            let mut case = failing.case.clone();
+            case.faults = Some(subset.iter().copied().collect());
+            match self.try_case(failing, case) {
+                true => Trial::Fails(injected(failing)),
+                false if (self.is_exhausted)() => Trial::Stopped,
+                false => Trial::Passes,
             }
-            size = if size == 1 { 0 } else { size.div_ceil(2) };
-        }
-        failing.case.faults = Some(remaining.into_iter().collect());
+        });
+        failing.case.faults = Some(faults.kept.iter().copied().collect());
+        failing.faults = Some(faults);
     }
 
     fn remove_randomness(&self, failing: &mut FailingRun) {
@@ -178,7 +154,7 @@ impl Shrinker<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::ASSERTED;
+    use crate::embedded::trial::TrialStats;
 
     /// A fake test that fails if faults 3 and 9 are both injected and there are at least two
     /// rounds. Lower seeds fail after fewer events.
@@ -187,29 +163,23 @@ mod tests {
             let allowed = case.faults.as_ref();
             allowed.is_none_or(|allowed| allowed.contains(it))
         });
-        let faults: BTreeSet<u64> = faults.collect();
+        let faults: Vec<u64> = faults.collect();
         let rounds = case.parameters.get("rounds").copied().unwrap_or(8);
         let keys = case.parameters.get("keys").copied().unwrap_or(5);
         let events = 100 + case.seed;
         let fails = faults.contains(&3) && faults.contains(&9) && rounds >= 2;
         let fails = fails && events <= events_max;
-        fails.then(|| FailingRun {
-            case: case.clone(),
-            stats: TrialStats {
-                faults: faults.iter().map(|it| (*it, String::new())).collect(),
-                parameters: [
-                    ("rounds".to_owned(), (rounds, 1)),
-                    ("keys".to_owned(), (keys, 1)),
-                ]
-                .into(),
-                events,
-                now_ns: 0,
-            },
-            failure: Failure {
-                checker: ASSERTED.to_owned(),
-                message: "panicked at tests/lock.rs:1:2:\nwrong".to_owned(),
-            },
-        })
+        let stats = TrialStats {
+            faults: faults.iter().map(|it| (*it, String::new())).collect(),
+            parameters: [
+                ("rounds".to_owned(), (rounds, 1)),
+                ("keys".to_owned(), (keys, 1)),
+            ]
+            .into(),
+            events,
+            ..TrialStats::default()
+        };
+        fails.then(|| FailingRun::new(case.clone(), stats, String::new()))
     }
 
     #[test]
@@ -231,11 +201,7 @@ mod tests {
             is_exhausted: &|| true,
             on_progress: &|_| {},
         };
-        let faults = shrinker.shrink(first).case.faults.unwrap();
-        assert_eq!(
-            faults.len(),
-            20,
-            "a shrinker that may not run any case removes no fault"
-        );
+        let faults = shrinker.shrink(first).faults.unwrap();
+        assert_eq!((faults.kept.len(), faults.needed.len()), (20, 0));
     }
 }

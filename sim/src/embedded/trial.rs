@@ -5,14 +5,20 @@
 //! test parameters. A trial applies those overrides, and records which faults and parameters the
 //! run actually used.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 
+use quorate_sim_search::Minimized;
+
 use super::case::Case;
 use crate::budget;
+use crate::check::Violation;
 use crate::decisions::with_random_sources;
-use crate::run::{Panic, with_panic_capture};
+use crate::run::{ASSERTED, Failure, with_panic_capture};
+use crate::trace::TraceHash;
+use crate::world::World;
 
 /// The number of fault IDs reserved for each simulated cluster. A fault ID identifies one injected
 /// fault, and must stay unique when a test creates several clusters.
@@ -23,7 +29,7 @@ thread_local! {
 }
 
 /// Panic payload that aborts a run once it exceeds its event limit.
-pub(super) struct EventLimitExceeded;
+struct EventLimitExceeded;
 
 struct Trial {
     case: Case,
@@ -44,16 +50,48 @@ pub(super) struct TrialStats {
     pub(super) events: u64,
     /// Virtual time of the most recent event.
     pub(super) now_ns: u64,
+    pub(super) trace_hash: Option<TraceHash>,
+    /// The property that the cluster itself violated, if any.
+    pub(super) violation: Option<Violation>,
+}
+
+/// A failing run of a test.
+#[derive(Clone, Debug)]
+pub(super) struct FailingRun {
+    pub(super) case: Case,
+    pub(super) stats: TrialStats,
+    pub(super) failure: Failure,
+    /// The IDs of the faults that this run needs, if they were analyzed.
+    pub(super) faults: Option<Minimized<u64>>,
+}
+
+pub(super) type Payload = Box<dyn Any + Send>;
+
+impl FailingRun {
+    /// Describes a run that ended in a panic with `message`.
+    pub(super) fn new(case: Case, mut stats: TrialStats, message: String) -> Self {
+        let violation = stats.violation.take();
+        let (checker, message) =
+            violation.map_or((ASSERTED, message), |it| (it.property, it.detail));
+        let checker = checker.to_owned();
+        Self {
+            case,
+            stats,
+            failure: Failure { checker, message },
+            faults: None,
+        }
+    }
 }
 
 /// Runs `test` and catches any panic. `case` can override the random choices of the simulation,
-/// such as which faults are injected. The test is aborted after `events_max` simulation events.
+/// such as which faults are injected. Returns `None` if the test passes, or is aborted after
+/// `events_max` simulation events.
 pub(super) fn run(
     case: &Case,
     events_max: u64,
     is_quiet: bool,
     test: impl FnOnce(),
-) -> (Result<(), Panic>, TrialStats) {
+) -> Option<(FailingRun, Payload)> {
     let before = TRIAL.replace(Some(Trial {
         case: case.clone(),
         events_max,
@@ -65,7 +103,32 @@ pub(super) fn run(
         .replace(before)
         .expect("`TRIAL` stays set while the test runs");
     budget::on_run(trial.stats.events);
-    (result, trial.stats)
+    let mut panic = result
+        .err()
+        .filter(|it| !it.payload.is::<EventLimitExceeded>())?;
+    // The message is empty if another panic hook has replaced the simulator's.
+    if panic.message.is_empty() {
+        let owned = panic.payload.downcast_ref().map(String::as_str);
+        panic.message += owned
+            .or(panic.payload.downcast_ref().copied())
+            .unwrap_or_default();
+    }
+    Some((
+        FailingRun::new(trial.case, trial.stats, panic.message),
+        panic.payload,
+    ))
+}
+
+/// Fails the test if the cluster has violated one of its own properties.
+pub(super) fn check<T>(result: Result<T, Violation>) -> T {
+    result.unwrap_or_else(|violation| {
+        with_trial(|trial| trial.stats.violation = Some(violation.clone()));
+        panic!("this is a bug in Quorate or its simulator, not in your test: {violation}")
+    })
+}
+
+fn with_trial<T>(work: impl FnOnce(&mut Trial) -> T) -> Option<T> {
+    TRIAL.with_borrow_mut(|trial| trial.as_mut().map(work))
 }
 
 /// Returns whether this thread is running a test under `embedded::check`.
@@ -86,15 +149,14 @@ pub(super) fn on_cluster() -> u64 {
 }
 
 /// Counts a simulation event. Aborts the run once the count exceeds `events_max`.
-pub(super) fn on_event(now_ns: u64) {
-    let is_exceeded = TRIAL.with_borrow_mut(|trial| {
-        trial.as_mut().is_some_and(|trial| {
-            trial.stats.events += 1;
-            trial.stats.now_ns = now_ns;
-            trial.stats.events > trial.events_max
-        })
+pub(super) fn on_event(world: &World) {
+    let is_exceeded = with_trial(|trial| {
+        trial.stats.events += 1;
+        trial.stats.now_ns = world.now_ns();
+        trial.stats.trace_hash = Some(world.hash_so_far());
+        trial.stats.events > trial.events_max
     });
-    if is_exceeded {
+    if is_exceeded == Some(true) {
         // `resume_unwind` skips the panic hook, so nothing is printed.
         resume_unwind(Box::new(EventLimitExceeded));
     }
@@ -111,11 +173,7 @@ pub(super) fn allows(fault: u64) -> bool {
 
 /// Records that a random fault was injected.
 pub(super) fn on_fault(number: u64, description: String) {
-    TRIAL.with_borrow_mut(|trial| {
-        if let Some(trial) = trial {
-            trial.stats.faults.insert(number, description);
-        }
-    });
+    with_trial(|trial| trial.stats.faults.insert(number, description));
 }
 
 /// Returns the value of the test parameter `name`, and records it in the run's statistics. The

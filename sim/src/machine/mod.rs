@@ -3,7 +3,7 @@
 //! This module is the simulator's counterpart of `server/src/driver` and `server/src/bootstrap`,
 //! and calls the core in the same way. Each of the server's threads becomes a series of [`Task`]s.
 //!
-//! A machine has no event queue, network or clients. Its *host* (`world` or `embedded`) provides
+//! A machine has no event queue, network or clients. Its *host* (`world`) provides
 //! them: the host queues the tasks that [`Machine::next_scheduled`] returns, calls the method that
 //! each task names, and carries out the [`Effect`]s that leave the machine.
 

@@ -209,6 +209,9 @@ impl Model {
     }
 
     fn grant(&mut self, grant: &pb::LeaseGrantRequest) -> Applied {
+        if grant.id == 0 {
+            return Err(RequestError::LeaseNotFound);
+        }
         if grant.ttl > 9_000_000_000 {
             return Err(RequestError::LeaseTTLTooLarge);
         }

@@ -170,6 +170,8 @@ impl NetworkCounts {
 pub struct Network {
     seed: u64,
     options: NetworkOptions,
+    /// The bounds of a uniform latency, which replaces the long-tailed one.
+    latency_ns: Option<(u64, u64)>,
     links: BTreeMap<(MemberId, MemberId), Link>,
     counts: NetworkCounts,
 }
@@ -206,9 +208,14 @@ impl Network {
         Self {
             seed,
             options,
+            latency_ns: None,
             links: BTreeMap::new(),
             counts: NetworkCounts::default(),
         }
+    }
+
+    pub(crate) fn set_latency_range(&mut self, latency_ns: (u64, u64)) {
+        self.latency_ns = Some(latency_ns);
     }
 
     /// Returns the message counters.
@@ -238,7 +245,7 @@ impl Network {
     /// There is none if the message is dropped or held back by a partition, and there are two if it
     /// is duplicated.
     pub fn send(&mut self, now_ns: u64, from: MemberId, to: MemberId, message: &Message) -> Sent {
-        let options = self.options;
+        let (options, latency_ns) = (self.options, self.latency_ns);
         let (link, counts) = self.link(from, to);
         counts.sent += 1;
         link.sent += 1;
@@ -273,7 +280,11 @@ impl Network {
         let transmit_end_ns = link.transmit_end_ns(now_ns, bytes.len() as u64, counts);
         counts.slowed += u64::from(link.delay_factor > 1);
         let delay_ns = options.delay_ns * link.delay_factor;
-        let mut at_ns = transmit_end_ns + link.stream.with_tail(delay_ns);
+        let latency_ns = match latency_ns {
+            Some((min_ns, max_ns)) => link.stream.between(min_ns, max_ns),
+            None => link.stream.with_tail(delay_ns),
+        };
+        let mut at_ns = transmit_end_ns + latency_ns;
         let last_ns = &mut link.last_arrival_ns[usize::from(lane)];
         let overtakes = at_ns <= *last_ns && link.stream.chance(options.overtake_ppm);
         if !overtakes {

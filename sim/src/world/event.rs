@@ -26,6 +26,8 @@ pub(crate) enum Event {
     /// Starts the member's process. The event is dropped if the machine's incarnation (its count of
     /// process exits) no longer equals the given number.
     Boot(MemberId, u64),
+    /// A message travels between an application and a member, or the application's timer expires.
+    Application(Box<super::application::ApplicationEvent>),
     /// The client with this index starts its next operation.
     ClientStarts(usize),
     /// A request arrives at a member. The fields are the client's index and its operation number.

@@ -118,7 +118,7 @@ impl World {
     }
 
     /// Kills the process, like `kill -9`. Unsynced writes stay in the page cache.
-    pub(super) fn crash(&mut self, member: MemberId) {
+    pub(crate) fn crash(&mut self, member: MemberId) {
         self.recorder.member_event("crashes", member, 0);
         self.end_process(member, Exit::Crash);
     }
@@ -138,7 +138,7 @@ impl World {
     }
 
     /// Cuts the machine's power without scheduling a restart.
-    pub(super) fn power_off(&mut self, member: MemberId) {
+    pub(crate) fn power_off(&mut self, member: MemberId) {
         self.count("power lost");
         self.recorder.member_event("loses power", member, 0);
         self.end_process(member, Exit::PowerLoss);
@@ -199,6 +199,7 @@ impl World {
         let process = self.machines[&member].end_process(exit);
         self.checks.on_exit(member);
         self.recorder.exit(member);
+        self.reset_channels(member);
         let streams = process.map(|it| it.streams).unwrap_or_default();
         for watcher in streams.into_values() {
             self.on_watcher_disconnected(watcher);
@@ -221,13 +222,13 @@ impl World {
     }
 
     /// Pauses the member's process, like `SIGSTOP`.
-    pub(super) fn pause(&mut self, member: MemberId) {
+    pub(crate) fn pause(&mut self, member: MemberId) {
         self.recorder.member_event("is paused", member, 0);
         self.machines[&member].is_paused = true;
     }
 
     /// Resumes a paused process and schedules all events that became due during the pause.
-    pub(super) fn resume(&mut self, member: MemberId) {
+    pub(crate) fn resume(&mut self, member: MemberId) {
         for event in self.machines[&member].resume() {
             self.schedule_in_process(self.now_ns, member, event);
         }

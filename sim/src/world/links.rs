@@ -32,7 +32,7 @@ impl PeerLinks {
     pub(super) fn on_input(&mut self, input: &Input, now: Time) {
         if let Input::PeerActivity { member, is_active } = input {
             match is_active {
-                true => drop(self.up.insert(*member, now)),
+                true => _ = self.up.entry(*member).or_insert(now),
                 false => drop(self.up.remove(member)),
             }
         }

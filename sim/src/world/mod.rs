@@ -12,6 +12,7 @@
 //! or the queue; the event handlers (the `impl World` blocks) pass data between components and
 //! schedule the next events.
 
+pub(crate) mod application;
 mod auto_compaction;
 mod backup;
 mod batching;
@@ -84,6 +85,7 @@ pub struct World {
     machines: Machines,
     network: Network,
     workload: Workload,
+    application: Option<application::Application>,
     faults: Faults,
     operator: Operator,
     backups: Option<backup::BackupRun>,
@@ -133,6 +135,7 @@ impl World {
             machines,
             network: Network::new(seed, setup.options.network),
             workload,
+            application: None,
             faults: Faults::new(seed, &setup.options.plan),
             operator: Operator::new(seed),
             backups: None,
@@ -281,7 +284,7 @@ impl World {
         assert!(at_ns >= self.now_ns, "simulation time must not go backward");
         self.now_ns = at_ns;
         self.recorder.set_time(at_ns);
-        if self.events() > EVENTS_MAX {
+        if self.events() > EVENTS_MAX && self.application.is_none() {
             let detail = format!("the run did not finish within {EVENTS_MAX} events");
             return Err(Violation::new("converge.live", detail));
         }
@@ -301,6 +304,7 @@ impl World {
                 self.on_process(member, incarnation, event)?
             }
             Event::Boot(member, incarnation) => self.boot(member, incarnation)?,
+            Event::Application(event) => self.on_application_event(*event)?,
             Event::ClientStarts(client) => self.start_client_operation(client),
             Event::RequestArrives(client, operation) => {
                 self.on_request_arrival(client, operation)?
@@ -395,7 +399,7 @@ impl World {
     }
 
     /// Schedules a start of the member's process after `delay_ns`.
-    fn schedule_boot(&mut self, delay_ns: u64, member: MemberId) {
+    pub(crate) fn schedule_boot(&mut self, delay_ns: u64, member: MemberId) {
         let incarnation = self.machines[&member].incarnation;
         self.schedule_after(delay_ns, Event::Boot(member, incarnation));
     }

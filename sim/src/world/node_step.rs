@@ -185,6 +185,12 @@ impl World {
                 self.checks
                     .check_corruption_findings(member, &findings, &mut self.recorder)?
             }
+            Effect::Peers(peers) if self.application.is_some() => {
+                self.connect_peers(member, &peers)
+            }
+            Effect::Stop(_) if self.application.is_some() && self.checks.is_removed(member) => {
+                self.retire_machine(member)
+            }
             // The simulated network reaches every machine.
             Effect::Peers(_) => {}
             Effect::Stop(_) if self.checks.is_removed(member) && self.may_return(member) => {

@@ -73,7 +73,7 @@ impl World {
     /// Returns the leader, so that `member` can forward a request that only the leader can serve,
     /// as the real server does. Returns `None` if `member` is down, knows no leader or cannot reach
     /// the leader.
-    fn forward_to_leader(&self, member: MemberId) -> Option<MemberId> {
+    pub(crate) fn forward_to_leader(&self, member: MemberId) -> Option<MemberId> {
         let process = self.machines[&member].process.as_ref()?;
         let leader = process.node.status().leader?;
         self.network.is_linked(member, leader).then_some(leader)
@@ -145,11 +145,18 @@ impl World {
     /// Submits a request to a running member. A serializable read is served immediately. Any other
     /// request is queued as an input for the member's node, unless the quota check rejects it
     /// first.
-    fn submit(&mut self, member: MemberId, id: OperationId, call: Call) -> Result<(), Violation> {
+    pub(super) fn submit(
+        &mut self,
+        member: MemberId,
+        id: OperationId,
+        call: Call,
+    ) -> Result<(), Violation> {
         let (client, operation) = (id.client, id.number);
         let mut encoded = call.digest();
         self.recorder.request(id, member, &call, &encoded);
-        self.expect_valid(&call, validate(&call))?;
+        if self.application.is_none() {
+            self.expect_valid(&call, validate(&call))?;
+        }
         if call.is_serializable_read() {
             return self.local_read(member, client, &call);
         }
@@ -333,8 +340,9 @@ impl World {
         let pending = self
             .checks
             .match_response(member, ticket, pending, &result)?;
-        let is_fault_free =
-            self.healing.is_injecting_faults() && self.setup.options.is_fault_free();
+        let is_fault_free = self.healing.is_injecting_faults()
+            && self.setup.options.is_fault_free()
+            && self.application.is_none();
         let (checks, machine) = (&mut self.checks, &self.machines[&member]);
         checks.check_response(self.now_ns, machine, &pending, &result, is_fault_free)?;
         self.healing
@@ -375,6 +383,7 @@ impl World {
             (_, Ok(Response::Image(job))) => self.begin_backup(member, job.clone()),
             _ => {}
         }
+        self.reply_to_application(member, pending.operation, &pending.call, &result);
         let client = self.workload.clients.get(pending.client);
         if client.is_some_and(|client| client.awaited(pending.operation).is_some()) {
             return self.finish_client_operation(pending.client, &pending.call, &client_result);

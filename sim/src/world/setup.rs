@@ -34,6 +34,7 @@ pub(crate) struct Setup {
     /// Whether the members run with `--auto-rejoin`.
     pub(super) auto_rejoin: bool,
     pub(super) cluster: ClusterId,
+    pub(super) learners_max: usize,
     /// The initial cluster configuration, which every initial member starts with.
     pub(super) initial_members: Vec<MemberRecord>,
     /// Whether the leader periodically records the remaining TTLs of long-lived leases in the Raft
@@ -65,6 +66,7 @@ impl Setup {
             options,
             policies: Policies::default(),
             cluster: cluster_id(&ids),
+            learners_max: LEARNERS_MAX,
             initial_members,
             lease_checkpoints,
             strict_reconfig_check,
@@ -152,7 +154,7 @@ impl Setup {
             pre_vote: self.options.pre_vote != machine.has_other_flags,
             request_bytes_max: 1 << 20,
             quota_bytes: self.quota_bytes(),
-            learners_max: LEARNERS_MAX,
+            learners_max: self.learners_max,
             corrupt_check_interval: self.options.comparisons.everything,
             compact_hash_check_interval: self.options.comparisons.compactions,
             strict_reconfig_check: self.strict_reconfig_check,

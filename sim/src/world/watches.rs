@@ -50,6 +50,7 @@ impl World {
 
     /// Schedules a client read for each of the member's watch streams in `ready`.
     pub(super) fn serve_watches(&mut self, member: MemberId, ready: &[StreamId]) {
+        self.wake_channels(member, ready);
         let process = self.machines.process(member);
         let watchers = ready.iter().filter_map(|it| process.streams.get(it));
         for number in watchers.copied().collect::<Vec<_>>() {

@@ -14,7 +14,7 @@ use super::durability::{RecoveredLog, check_recovered};
 use super::ledger::Ledger;
 use super::members::MembershipHistory;
 use super::read_index::Confirmations;
-use super::rejected_changes::is_rejected;
+use super::rejected_changes::{LEARNERS_MAX, is_rejected};
 use super::shadow::Shadow;
 use super::{Facts, Violation, commitment, intersection, promotion, show};
 use crate::member_map::MemberMap;
@@ -30,6 +30,7 @@ pub struct Raft {
     /// The Raft log starts with entries that add the initial members. This is the index of the last
     /// such entry. Entries up to this index count as committed without a quorum.
     bootstrap_index: u64,
+    pub(crate) learners_max: usize,
     /// The cluster membership at each index.
     pub history: MembershipHistory,
     /// The heartbeat responses that each leader has received.
@@ -73,6 +74,7 @@ impl Raft {
         Self {
             members: members.collect(),
             bootstrap_index,
+            learners_max: LEARNERS_MAX,
             history: MembershipHistory::new(voters),
             confirmations: Confirmations::default(),
             addresses: Addresses::default(),
@@ -466,8 +468,9 @@ impl Raft {
                     )
                 })?;
                 let entry = entry.clone();
+                let urls = self.addresses.at(index);
                 let is_valid = index <= self.bootstrap_index
-                    || !is_rejected(&entry, self.history.last(), self.addresses.at(index));
+                    || !is_rejected(&entry, self.history.last(), urls, self.learners_max);
                 if is_valid {
                     self.addresses.push(&entry);
                 }

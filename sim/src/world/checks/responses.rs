@@ -348,6 +348,7 @@ fn request_kind(request: &pb::InternalRaftRequest) -> RequestCategory {
         puts: is_txn || request.put.is_some(),
         has_revision: is_txn || request.compaction.is_some(),
         grants: request.lease_grant.is_some(),
-        revokes: request.lease_revoke.is_some(),
+        // As in etcd, a grant of lease 0 fails like the revocation of an unknown lease.
+        revokes: request.lease_revoke.is_some() || request.lease_grant.is_some_and(|it| it.id == 0),
     }
 }

@@ -94,6 +94,11 @@ impl Timeliness {
         self.processes[&member].hash_checks.is_repairing()
     }
 
+    #[cfg(test)]
+    pub(crate) fn on_damaged_checkpoint(&mut self, member: MemberId) {
+        self.processes[&member].checkpoints.on_damage();
+    }
+
     pub(super) fn on_exit(&mut self) {
         self.exits += 1;
     }

@@ -10,6 +10,7 @@ mod events;
 mod links;
 pub(super) mod state;
 mod triggers;
+mod unplanned;
 
 use quorate_core::boundary::Input;
 use quorate_core::checkpoint::{self, DATABASE, Loaded};

@@ -414,7 +414,7 @@ impl World {
     pub(in crate::world) fn follow_membership(&mut self) -> Result<(), Violation> {
         let history = &self.checks.raft.history;
         let state = &mut self.operator.reconfiguration;
-        if state.followed == history.changes() {
+        if state.followed == history.changes() || self.application.is_some() {
             return Ok(());
         }
         let followed = std::mem::replace(&mut state.followed, history.changes());
@@ -447,13 +447,18 @@ impl World {
         Ok(())
     }
 
-    fn add_machine(&mut self, member: MemberId) {
+    /// Creates the machine of a member that joins later, without starting it.
+    pub(crate) fn create_machine(&mut self, member: MemberId) {
         let number = self.machines.next_number();
         let mut machine =
             Machine::with_options(member, self.setup.seed, number, &self.setup.options);
         machine.joins = true;
         self.machines.insert(member, machine);
         self.checks.raft.add(member);
+    }
+
+    fn add_machine(&mut self, member: MemberId) {
+        self.create_machine(member);
         let after_ns = self.operator.reconfiguration.stream.with_tail(STEP_NS);
         self.schedule_boot(after_ns, member);
     }

@@ -2,7 +2,7 @@
 
 pub(super) mod auth;
 mod bulk;
-pub(super) mod call;
+pub(crate) mod call;
 pub(super) mod client;
 mod sampling;
 mod sessions;
