@@ -78,7 +78,9 @@ fn run_suite(suite: Suite, seed: u64, is_verbose: bool) -> Report {
         recent_events.extend(recent.map(|index| record.describe(index)));
     }
     let finding = report.failure.map(|failure| Finding {
-        anomaly: failure.property().map_or("Panic", |it| it.anomaly()),
+        anomaly: failure
+            .property()
+            .map_or("Panic", |it| it.anomaly_of(&failure.message)),
         component: source_paths(&failure.checker).first().unwrap_or(&"unknown"),
         evidence: failure.message,
     });

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::process::Command;
 
 use quorate_sim::disaster::Simulation;
 
@@ -91,15 +90,6 @@ fn a_seed_always_gives_the_same_trace() {
     }
 }
 
-#[test]
-fn a_random_run_includes_both_simulations() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
-    let output = command.args(["run", "--seeds", "62..64"]).output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success(), "{text}");
-    assert!(text.contains("1 backup seed and 1 recover seed"), "{text}");
-}
-
 #[cfg(feature = "museum")]
 #[test]
 fn reverting_a_fix_makes_a_seed_fail() {
@@ -126,15 +116,16 @@ fn injected_rejoin_bugs_are_caught() {
         ("old-id", "Amnesia"),
         ("majority-bootstrap", "Second cluster"),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
         command.args(["repair", "--seeds", "0..300", "--fail-fast", "--bug", bug]);
+        command.args(["--no-shrink", "--out", env!("CARGO_TARGET_TMPDIR")]);
         let output = command.output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         assert_eq!(output.status.code(), Some(1), "{text}");
-        assert!(text.lines().next().unwrap().ends_with(anomaly), "{text}");
+        assert!(text.lines().next().unwrap().contains(anomaly), "{text}");
         let command = text.lines().last().unwrap();
         assert!(
-            command.contains(" -- repair --seed ") && command.ends_with(bug),
+            command.contains(&format!(" --suite=repair --bug {bug} ")),
             "{text}"
         );
     }

@@ -13,6 +13,7 @@ use quorate_sim::cause::Attribution;
 use quorate_sim::museum::{
     BugTarget, Detection, Diagnosis, Grouping, SEARCH_SEED_STRIDE, Verdict, parallel_for_each, site,
 };
+use quorate_sim::options::Suite;
 use quorate_sim::parallel::parallel_map;
 
 use super::case_source::CaseSource;
@@ -80,7 +81,7 @@ pub(super) fn check_causes(
 fn write_reports(out: &Path, target: &BugTarget, detection: &Detection, diagnosis: &Diagnosis) {
     let source = match &target.scenario {
         Some(scenario) => CaseSource::Scenario(Box::new(scenario.clone())),
-        None => CaseSource::Random,
+        None => CaseSource::Suite(Suite::Random),
     };
     let directory = out.join(target.exhibit.id);
     let (minimized, cause) = (&diagnosis.small, &diagnosis.cause);

@@ -3,13 +3,17 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use quorate_sim::options::Suite;
 use quorate_sim::scenario::{self, Scenario, ScenarioError};
 pub(crate) use quorate_sim_search::{parse_duration, parse_seeds};
 
 use super::case_source::CaseSource;
 
-/// The default seeds when no scenario is given.
+/// The default seeds of the random suite.
 const DEFAULT_SEEDS: Range<u64> = 0..1000;
+/// The default seeds of the other suites.
+const SUITE_SEEDS: Range<u64> = 0..200;
 /// The default seeds for each scenario.
 ///
 /// A scenario can list faults and situations that must occur in at least one of its runs. If fewer
@@ -21,22 +25,42 @@ pub(crate) const SCENARIO_SEEDS: Range<u64> = 0..20;
 pub(crate) struct SeedArguments {
     /// The seed to run.
     seed: u64,
+    #[command(flatten)]
+    source: SourceArguments,
+}
+
+/// The arguments that select the suite or scenario of a single run.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SourceArguments {
     /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
     scenario: Option<String>,
+    /// The suite that turns a seed into a cluster, a workload and faults [default: random].
+    #[arg(long, value_parser = suite_parser(), conflicts_with_all = ["scenario", "standard"])]
+    suite: Option<Suite>,
     /// Use the same configuration as `run --standard`.
     #[arg(long, conflicts_with = "scenario")]
     standard: bool,
 }
 
 impl SeedArguments {
-    /// Returns the seed and the source of the run's configuration: random options, the fixed
-    /// benchmark configuration (`--standard`), or a scenario.
     pub(crate) fn resolve(&self) -> Result<(CaseSource, u64), ScenarioError> {
-        match self.standard {
-            true => Ok((CaseSource::Standard, self.seed)),
-            false => Ok((find_one(self.scenario.as_deref())?, self.seed)),
+        Ok((self.source.resolve()?, self.seed))
+    }
+}
+
+impl SourceArguments {
+    pub(crate) fn resolve(&self) -> Result<CaseSource, ScenarioError> {
+        match self.suite {
+            Some(suite) => Ok(CaseSource::Suite(suite)),
+            None if self.standard => Ok(CaseSource::Standard),
+            None => find_one(self.scenario.as_deref()),
         }
     }
+}
+
+fn suite_parser() -> impl TypedValueParser<Value = Suite> {
+    let names = PossibleValuesParser::new(Suite::ALL.iter().map(|it| it.name()));
+    names.map(|name| Suite::named(&name).expect("clap has checked the name"))
 }
 
 /// The arguments that select a batch of runs.
@@ -47,10 +71,14 @@ pub(crate) struct RunArguments {
     /// Without a scenario, each seed generates a random cluster, workload and fault schedule.
     #[arg(value_name = "SCENARIO|DIR")]
     pub(crate) scenarios: Vec<String>,
+    /// The suite that turns a seed into a cluster, a workload and faults [default: random].
+    #[arg(long, value_parser = suite_parser(), conflicts_with_all = ["scenarios", "standard"])]
+    pub(crate) suite: Option<Suite>,
     /// Run only this seed.
     #[arg(long, value_name = "N", conflicts_with = "seeds")]
     pub(crate) seed: Option<u64>,
-    /// Run the seeds from A up to but not including B [default: 0..1000, or 0..20 per scenario].
+    /// Run the seeds from A up to but not including B [default: 0..1000 for the random suite,
+    /// 0..200 for another suite, 0..20 per scenario].
     #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
     pub(crate) seeds: Option<Range<u64>>,
     /// Print JSON Lines instead of text.
@@ -78,6 +106,7 @@ impl RunArguments {
     /// Returns the seeds to run. With several scenarios, each scenario runs all of these seeds.
     pub(crate) fn range(&self) -> Range<u64> {
         let default = match self.scenarios.is_empty() {
+            true if self.suite.is_some_and(|it| it != Suite::Random) => SUITE_SEEDS,
             true => DEFAULT_SEEDS,
             false => SCENARIO_SEEDS,
         };
@@ -86,12 +115,12 @@ impl RunArguments {
     }
 
     /// Returns the scenarios named on the command line. If there are none, returns the benchmark
-    /// configuration with `--standard`, and the random configuration otherwise.
+    /// configuration with `--standard`, and the suite otherwise.
     pub(crate) fn sources(&self) -> Result<Vec<CaseSource>, ScenarioError> {
         if self.scenarios.is_empty() {
             return Ok(vec![match self.standard {
                 true => CaseSource::Standard,
-                false => CaseSource::Random,
+                false => CaseSource::Suite(self.suite.unwrap_or(Suite::Random)),
             }]);
         }
         let scenarios = find_all(&self.scenarios)?.into_iter().map(Box::new);
@@ -110,10 +139,10 @@ pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Loads the single scenario at `path`. Without a path, returns [`CaseSource::Random`].
+/// Loads the single scenario at `path`. Without a path, returns the random suite.
 pub(crate) fn find_one(path: Option<&str>) -> Result<CaseSource, ScenarioError> {
     let Some(path) = path else {
-        return Ok(CaseSource::Random);
+        return Ok(CaseSource::Suite(Suite::Random));
     };
     let mut found = scenario::find(path)?;
     let only = found.pop().filter(|_| found.is_empty());

@@ -15,6 +15,7 @@ use quorate_sim::run::Failure;
 use quorate_sim::scenario::{Scenario, write};
 use quorate_sim::shrink::{Failing, Shrinker, run_case};
 use quorate_sim::version;
+use quorate_sim_search::Report;
 
 use super::case_source::CaseSource;
 use super::explain::explain;
@@ -102,12 +103,18 @@ fn preamble(attribution: Option<&Attribution>) -> String {
     format!("Simulator: {}\n{diagnosis}", version::current())
 }
 
-/// Prints the evidence for the "Where to look" line, if there is any, and the simulator's version.
-pub(super) fn print_provenance(attribution: Option<&Attribution>) {
+/// Returns the start of a failure's report for the terminal.
+pub(super) fn summary(
+    headline: &Headline,
+    source: &CaseSource,
+    rule: &str,
+    attribution: Option<&Attribution>,
+) -> Report {
+    let mut report = headline.report(&source.suite()).field("Property", rule);
     if let Some(attribution) = attribution {
-        emit_field("Diagnosis:", &attribution.reason);
+        report = report.field("Diagnosis", &attribution.reason);
     }
-    emit_field("Simulator:", version::current());
+    report.field("Simulator", version::current())
 }
 
 /// Returns the error message for when the reports cannot be written into `directory`.

@@ -8,7 +8,6 @@ use quorate_sim::run::SeedReport;
 use quorate_sim_search::{CpuTimer, Report, Search};
 
 use super::case_source::CaseSource;
-use super::disaster::Outcome;
 
 /// The CPU time after which a run is reported as hung. Even on a slow machine, a run that is not
 /// hung finishes sooner.
@@ -43,8 +42,6 @@ pub(crate) struct FinishedRun {
     pub(crate) wall: Duration,
     /// The CPU time of the run, or `None` if `/proc` is unavailable.
     pub(crate) cpu_time: Option<Duration>,
-    /// The seed of the backup or recovery simulation that accompanied this run, if any.
-    pub(crate) disaster: Option<Outcome>,
 }
 
 impl Batch<'_> {
@@ -81,8 +78,7 @@ impl Batch<'_> {
             self.run_one(source, seed)
         };
         let on_result = |finished: FinishedRun| {
-            let has_failed = finished.report.failure.is_some()
-                || finished.disaster.as_ref().is_some_and(Outcome::is_failure);
+            let has_failed = finished.report.failure.is_some();
             on_result(finished);
             has_failed
         };
@@ -105,7 +101,7 @@ impl Batch<'_> {
         }
         let (name, command) = (source.describe(seed), source.repro(seed));
         let evidence = format!("{name} is still running after {timeout:?} of CPU time");
-        let report = Report::new(source.name(), "Simulation hang", evidence, &command)
+        let report = Report::new(source.suite(), "Simulation hang", evidence, &command)
             .hint("the end of the trace that the command below prints");
         eprintln!("{report}\n\nTo reproduce:\n{command}");
         std::process::exit(1);
@@ -125,13 +121,11 @@ impl Batch<'_> {
     fn run_one(&self, source: usize, seed: u64) -> FinishedRun {
         let timer = CpuTimer::start();
         let report = self.sources[source].run(seed, false);
-        let is_random = matches!(self.sources[source], CaseSource::Random);
         FinishedRun {
             source,
             report,
             wall: timer.wall_time(),
             cpu_time: timer.cpu_time(),
-            disaster: is_random.then(|| Outcome::accompanying(seed)).flatten(),
         }
     }
 }

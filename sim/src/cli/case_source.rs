@@ -1,7 +1,7 @@
 //! Turns a seed into a test case, by using a random configuration, the fixed benchmark
 //! configuration or a scenario file. Also formats the commands that reproduce a run.
 
-use quorate_sim::options::{Case, Options};
+use quorate_sim::options::{Case, Options, Suite};
 use quorate_sim::run::{SeedReport, run_at_most};
 use quorate_sim::scenario::{ResolvedScenario, Scenario};
 use quorate_sim_search::output::shell_quote;
@@ -10,7 +10,7 @@ use quorate_sim_search::output::shell_quote;
 #[derive(Clone, Debug)]
 pub(crate) enum CaseSource {
     /// The seed determines the cluster, workload and faults.
-    Random,
+    Suite(Suite),
     /// The configuration for benchmarking the simulator: three members, etcd's default timeouts, 20
     /// operations per second, and random faults.
     Standard,
@@ -33,11 +33,10 @@ impl CaseSource {
         self.scenario()?.skipped_in_simulation.as_deref()
     }
 
-    /// Returns the scenario's name. If the source is not a scenario, returns `random` or
-    /// `standard`.
+    /// Returns the name of the suite or scenario, or `standard`.
     pub(crate) fn name(&self) -> &str {
         match self {
-            Self::Random => "random",
+            Self::Suite(suite) => suite.name(),
             Self::Standard => "standard",
             Self::Scenario(scenario) => &scenario.name,
         }
@@ -47,7 +46,8 @@ impl CaseSource {
     /// random runs.
     pub(crate) fn argument(&self) -> String {
         match self {
-            Self::Random => String::new(),
+            Self::Suite(Suite::Random) => String::new(),
+            Self::Suite(suite) => format!(" --suite={}", suite.name()),
             Self::Standard => " --standard".to_owned(),
             Self::Scenario(scenario) => format!(" {}", scenario.file),
         }
@@ -56,14 +56,12 @@ impl CaseSource {
     /// Returns the simulation options for `seed`. For a scenario file, the result also lists the
     /// file's faults that do not occur with this seed.
     pub(crate) fn resolve(&self, seed: u64) -> ResolvedScenario {
-        let with_options = |options| ResolvedScenario {
-            options,
-            absent: Vec::new(),
-        };
         match self {
-            Self::Random => with_options(Case::sample(seed).options),
-            Self::Standard => with_options(Options::sample_standard(seed)),
             Self::Scenario(scenario) => scenario.concrete(seed),
+            _ => ResolvedScenario {
+                options: self.case(seed).options,
+                absent: Vec::new(),
+            },
         }
     }
 
@@ -71,7 +69,7 @@ impl CaseSource {
     pub(crate) fn case(&self, seed: u64) -> Case {
         match self {
             Self::Scenario(scenario) => scenario.case(seed),
-            Self::Random => Case::sample(seed),
+            Self::Suite(suite) => suite.case(seed),
             Self::Standard => Case::new(seed, Options::sample_standard(seed)),
         }
     }
@@ -81,10 +79,18 @@ impl CaseSource {
         run_at_most(self.case(seed), verbose, u64::MAX)
     }
 
-    /// Returns a description such as "seed 3" or "seed 3 of scenario heavy-loss".
+    /// Returns the text of a report's "Suite" line.
+    pub(crate) fn suite(&self) -> String {
+        match self {
+            Self::Scenario(scenario) => format!("scenario {}", scenario.name),
+            _ => self.name().to_owned(),
+        }
+    }
+
+    /// Returns a description such as "seed 3 of scenario heavy-loss".
     pub(crate) fn describe(&self, seed: u64) -> String {
         match self {
-            Self::Random => format!("seed {seed}"),
+            Self::Suite(suite) => format!("seed {seed} of the {} suite", suite.name()),
             Self::Standard => format!("seed {seed} of the standard configuration"),
             Self::Scenario(scenario) => format!("seed {seed} of scenario {}", scenario.name),
         }
@@ -122,7 +128,7 @@ pub(crate) fn cargo_run(arguments: &str) -> String {
 /// if no bug is injected.
 pub(crate) fn bug_argument() -> String {
     #[cfg(feature = "museum")]
-    return quorate_sim::museum::argument();
+    return quorate_sim::museum::argument() + &quorate_sim::world::named_bugs::argument();
     #[cfg(not(feature = "museum"))]
     String::new()
 }

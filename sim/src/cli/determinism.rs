@@ -41,6 +41,9 @@ fn compare(arguments: &RunArguments, runs: u64) -> io::Result<Vec<Difference>> {
     let jobs = arguments.jobs.to_string();
     let mut args = vec!["run", "--hashes", "--seeds", &seeds, "--jobs", &jobs];
     args.extend(arguments.scenarios.iter().map(String::as_str));
+    if let Some(suite) = arguments.suite {
+        args.extend(["--suite", suite.name()]);
+    }
     if arguments.standard {
         args.push("--standard");
     }

@@ -7,17 +7,17 @@ use std::time::Duration;
 use quorate_sim::cause::{fault_label, seconds};
 use quorate_sim::load::{self, Group, WatchStart, Work};
 use quorate_sim::options::Options;
-use quorate_sim::plan::{Alteration, Direction, Fault, Kind, RotTarget, Shape, Target, Trigger};
+use quorate_sim::plan::{Fault, Target, Trigger};
 
-use super::arguments::find_one;
+use super::arguments::SourceArguments;
 use super::case_source::CaseSource;
 use super::output::count;
 use super::{CommandResult, emit};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Explain {
-    /// Scenario file, or the name of one in scenarios/ [default: a random configuration].
-    scenario: Option<String>,
+    #[command(flatten)]
+    source: SourceArguments,
     /// The seed whose configuration is printed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -25,7 +25,7 @@ pub(super) struct Explain {
 
 impl Explain {
     pub(super) fn run(&self) -> CommandResult {
-        emit(explain(&find_one(self.scenario.as_deref())?, self.seed));
+        emit(explain(&self.source.resolve()?, self.seed));
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -197,8 +197,8 @@ fn work_details(work: &Work) -> String {
 
 fn fault_line(fault: &Fault, plan: &[Fault]) -> String {
     let target = match fault.target {
-        Target::SameAs(other) => format!("same as {}", plan[other].name),
-        Target::NotSameAs(other) => format!("not that of {}", plan[other].name),
+        Target::SameAs(other) => format!("same as {}", plan[other].id()),
+        Target::NotSameAs(other) => format!("not that of {}", plan[other].id()),
         Target::Member(number) => format!("m{number}"),
         Target::Any => "any member".to_owned(),
         Target::Leader => "the leader".to_owned(),
@@ -206,60 +206,17 @@ fn fault_line(fault: &Fault, plan: &[Fault]) -> String {
     };
     let from = describe_trigger(&fault.from, "at");
     let label = fault_label(fault.kind_name());
-    let mut line = format!("{:<22} {from}: {label}", fault.name);
-    line.extend(fault_details(&fault.kind).map(|details| format!(" ({details})")));
-    line.extend(
-        fault
-            .resizes_to()
-            .map(|it| format!(" to {}", count(it, "voter"))),
-    );
-    if !fault.kind.is_momentary() {
+    let details = fault
+        .details()
+        .map_or_else(String::new, |it| format!(" ({it})"));
+    if fault.is_setting() {
+        return format!("{:<22} for the whole run: {label}{details}", fault.id());
+    }
+    let mut line = format!("{:<22} {from}: {label}{details}", fault.id());
+    if !fault.is_momentary() {
         line += &format!(" {}", describe_trigger(&fault.until, "for"));
     }
     format!("{line}, target: {target}")
-}
-
-fn fault_details(kind: &Kind) -> Option<String> {
-    Some(match kind {
-        Kind::Fuse(operations) => format!("after {}", count(*operations, "disk operation")),
-        Kind::FullDisk(bytes) => format!("{bytes} B free"),
-        Kind::SlowDisk(factor) | Kind::SlowLinks(factor) => format!("{factor} times slower"),
-        Kind::Rot(RotTarget::Anywhere) => "in any file".to_owned(),
-        Kind::Rot(RotTarget::Log) => "in the WAL".to_owned(),
-        Kind::Rot(RotTarget::Image) => "in the checkpoint".to_owned(),
-        Kind::Alter(Alteration::Value) => "wrong value".to_owned(),
-        Kind::Alter(Alteration::Revision) => "wrong revision".to_owned(),
-        Kind::Alter(Alteration::Missing) => "missing key".to_owned(),
-        Kind::Alter(Alteration::Extra) => "extra key".to_owned(),
-        Kind::Partition(shape, direction) => describe_partition(*shape, *direction),
-        Kind::Flap(shape, direction, period_ns) => {
-            let (shape, period) = (
-                describe_partition(*shape, *direction),
-                Duration::from_nanos(*period_ns),
-            );
-            format!("{shape}, toggles every {period:?}")
-        }
-        Kind::LossyLinks(rate) => percent(*rate),
-        Kind::NarrowLinks(bytes) => format!("{bytes} B/s"),
-        Kind::ClockRate(rate_ppm) => format!("{} times real time", *rate_ppm as f64 / 1e6),
-        Kind::WallJump(by_ms) => format!("{by_ms:+} ms"),
-        _ => return None,
-    })
-}
-
-fn describe_partition(shape: Shape, direction: Direction) -> String {
-    let shape = match shape {
-        Shape::Isolate => "target isolated".to_owned(),
-        Shape::Split(size) => format!("group of {size} isolated"),
-        Shape::Halves => "two halves".to_owned(),
-        Shape::Bridge => "two halves bridged by the target".to_owned(),
-        Shape::Shatter => "all members isolated".to_owned(),
-    };
-    match direction {
-        Direction::Both => shape,
-        Direction::Out => shape + ", outbound only",
-        Direction::In => shape + ", inbound only",
-    }
 }
 
 fn describe_trigger(trigger: &Trigger, preposition: &str) -> String {

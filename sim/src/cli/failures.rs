@@ -116,9 +116,13 @@ impl<'a> Finding<'a> {
     }
 
     fn print(&self, is_verbose: bool) {
-        emit(format_args!("{}\n", self.headline));
-        emit_field("Property:", self.rule);
-        artifacts::print_provenance(self.attribution.as_ref());
+        let (source, attribution) = (self.seeds[0].source, self.attribution.as_ref());
+        emit(artifacts::summary(
+            &self.headline,
+            source,
+            self.rule,
+            attribution,
+        ));
         emit_field("Failing seeds:", self.list_seeds(is_verbose));
         emit_field("Minimized:", &self.minimized);
         match &self.directory {

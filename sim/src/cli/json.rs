@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_sim::cause::Attribution;
+use quorate_sim::cause::{Attribution, Headline};
+use quorate_sim::options::Suite;
 use quorate_sim::plan::KINDS;
+use quorate_sim::record::Record;
 use quorate_sim::{points, version};
 use serde_json::{Value, json};
 
@@ -30,6 +32,7 @@ pub(crate) fn seed_line(
         "seed": report.seed,
         "verdict": if failure.is_none() { "pass" } else { "fail" },
         "checker": failure.map(|failure| &failure.checker),
+        "anomaly": failure.map(|failure| failure.anomaly()),
         "message": failure.map(|failure| &failure.message),
         "trace_hash": report.hash.map(|hash| hash.to_string()),
         "events": report.events,
@@ -42,6 +45,13 @@ pub(crate) fn seed_line(
     });
     if failure.is_some() {
         line["simulator"] = version::current().into();
+    }
+    if add_suite(&mut line, source, &report.counts) {
+        let headline =
+            failure.map(|it| Headline::new(it, &Record::default(), source.repro(report.seed)));
+        let headline = initial.map(|it| &it.headline).or(headline.as_ref());
+        line["headline"] = json!(headline.map(Headline::to_string));
+        line["component"] = json!(headline.map(|it| &it.hint));
     }
     if let Some(initial) = initial {
         line["headline"] = initial.headline.to_string().into();
@@ -68,7 +78,7 @@ pub(super) fn diagnosis(attribution: &Attribution) -> Value {
 /// the generator of random runs, or the fixed benchmark configuration.
 pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
     let faults = summary.faults().filter(|(_, count)| *count > 0);
-    let line = json!({
+    let mut line = json!({
         "scenario": source.scenario().map(|scenario| &scenario.name),
         "summary": true,
         "simulator": version::current(),
@@ -84,12 +94,26 @@ pub(crate) fn summary_line(source: &CaseSource, summary: &Summary) -> String {
         "facts": summary.facts.iter().collect::<BTreeMap<_, _>>(),
         "points": reached_points(&summary.counts),
     });
+    add_suite(&mut line, source, &summary.counts);
     line.to_string()
 }
 
 /// Returns the JSON line for a skipped scenario.
 pub(crate) fn skipped_line(name: &str, reason: &str) -> String {
     json!({"scenario": name, "verdict": "skipped", "message": reason}).to_string()
+}
+
+/// Names the suite. Returns whether it has a command of its own, whose lines have more fields.
+fn add_suite(line: &mut Value, source: &CaseSource, counts: &BTreeMap<&str, u64>) -> bool {
+    let CaseSource::Suite(suite) = *source else {
+        return false;
+    };
+    line["suite"] = suite.name().into();
+    if suite != Suite::Random {
+        line["simulation"] = suite.name().into();
+        line["counts"] = json!(counts);
+    }
+    suite != Suite::Random
 }
 
 fn reached_points(counts: &BTreeMap<&'static str, u64>) -> BTreeMap<&'static str, u64> {

@@ -18,7 +18,6 @@ mod counters;
 mod crash_points;
 mod debug;
 mod determinism;
-mod disaster;
 mod explain;
 mod failures;
 mod history;
@@ -43,7 +42,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use quorate_sim::disaster::Simulation;
+use quorate_sim::options::Suite;
 use quorate_sim::run::catch_panics;
 use quorate_sim_search::output::{self, emit};
 
@@ -77,6 +76,10 @@ struct Arguments {
     #[cfg(feature = "museum")]
     #[arg(long = "museum", visible_alias = "inject-bug", global = true, value_name = "BUG", value_parser = quorate_sim::museum::parse)]
     injected_bug: Option<quorate_core::museum::Bug>,
+    /// Inject a known backup or rejoin bug.
+    #[cfg(feature = "museum")]
+    #[arg(long = "bug", global = true, value_name = "NAME", value_parser = quorate_sim::world::named_bugs::names())]
+    named_bug: Option<String>,
     /// Enable a mutant (only in a build made by quorate-mutants).
     #[cfg(feature = "museum")]
     #[arg(long, global = true, hide = true, value_name = "N")]
@@ -120,11 +123,11 @@ enum Command {
     /// set of runs corrupts a disk sector on two of three members.
     CrashPoints(crash_points::CrashPoints),
     /// Simulate automatic backups, retention and restore against a faulty object store.
-    Backup(disaster::Disaster),
+    Backup(run::Run),
     /// Simulate `quorateutl recover` against members that return errors, and the offline tools.
-    Recover(disaster::Disaster),
+    Recover(run::Run),
     /// Simulate members that repair damaged files, and rejoin after losing their data.
-    Repair(disaster::Disaster),
+    Repair(run::Run),
     /// Inject known bugs one at a time and measure how quickly each is found.
     #[cfg(feature = "museum")]
     #[command(visible_alias = "bugs")]
@@ -146,6 +149,10 @@ pub(crate) fn main() -> ExitCode {
     #[cfg(feature = "museum")]
     if let Some(bug) = arguments.injected_bug {
         quorate_core::museum::inject_globally(bug);
+    }
+    #[cfg(feature = "museum")]
+    if let Some(name) = &arguments.named_bug {
+        quorate_sim::world::named_bugs::inject_globally(name);
     }
     #[cfg(feature = "museum")]
     if let Some(number) = arguments.mutant {
@@ -176,9 +183,9 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::List(list)) => list.run(),
         Some(Command::CheckDeterminism(run)) => determinism::check(&run),
         Some(Command::CrashPoints(points)) => Ok(points.run()),
-        Some(Command::Backup(seeds)) => Ok(seeds.run(Simulation::Backup)),
-        Some(Command::Recover(seeds)) => Ok(seeds.run(Simulation::Recover)),
-        Some(Command::Repair(seeds)) => Ok(seeds.run(Simulation::Repair)),
+        Some(Command::Backup(run)) => run.run_suite(Suite::Backup),
+        Some(Command::Recover(run)) => run.run_suite(Suite::Recover),
+        Some(Command::Repair(run)) => run.run_suite(Suite::Repair),
         #[cfg(feature = "museum")]
         Some(Command::Museum(museum)) => museum.run(),
         #[cfg(feature = "museum")]

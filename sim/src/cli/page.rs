@@ -40,7 +40,8 @@ impl Page {
             None => "passed".to_owned(),
         };
         emit(format_args!(
-            "seed {seed} {verdict}; wrote the HTML report to {path}"
+            "{} {verdict}; wrote the HTML report to {path}",
+            html.title
         ));
         Ok(ExitCode::SUCCESS)
     }

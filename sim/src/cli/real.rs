@@ -17,7 +17,7 @@ const SERVER: &str = "quorate";
 pub(super) struct Real {
     /// Run one seed of each scenario, or random seeds [default: 0..5], against real server
     /// processes in network namespaces.
-    #[arg(long, conflicts_with_all = ["standard", "time_limit", "fail_fast"])]
+    #[arg(long, conflicts_with_all = ["suite", "trace", "standard", "time_limit", "fail_fast"])]
     real: bool,
     /// With --real: a server binary that accepts etcd's flags; repeat to compare several [default:
     /// quorate in the same directory as this binary].

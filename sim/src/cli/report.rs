@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_sim::cause::fault_label;
 use quorate_sim::check::{Facts, PROPERTIES};
+use quorate_sim::options::Suite;
 use quorate_sim::plan::{ALTERED, KINDS, LOST_QUORUM, is_recovery_test};
 use quorate_sim::run::SeedReport;
 use quorate_sim::scenario::ObservedCoverage;
@@ -152,7 +153,7 @@ impl<'a> Report<'a> {
         // A required fault or situation counts as covered if it occurs with at least one seed.
         // Missing coverage can therefore be determined only now, after the last seed has run.
         summary.unmet = match &self.batch.sources[finished.source] {
-            CaseSource::Random => summary.random_coverage_gaps(),
+            CaseSource::Suite(Suite::Random) => summary.random_coverage_gaps(),
             CaseSource::Scenario(scenario) if summary.failures.is_empty() => {
                 let seeds_min = SCENARIO_SEEDS.end - SCENARIO_SEEDS.start;
                 summary.has_few_seeds = seeds < seeds_min;
@@ -312,7 +313,10 @@ impl<'a> Report<'a> {
             Range { start, end } => format!("seeds {start}..{end}"),
         };
         match self.batch.sources {
-            [CaseSource::Random] => format!("random clusters, workloads and faults, {}", seeds(0)),
+            [CaseSource::Suite(Suite::Random)] => {
+                format!("random clusters, workloads and faults, {}", seeds(0))
+            }
+            [CaseSource::Suite(suite)] => format!("the {} suite, {}", suite.name(), seeds(0)),
             [CaseSource::Standard] => format!("the standard configuration, {}", seeds(0)),
             [one] => format!("scenario {}, {}", one.name(), seeds(0)),
             all => count(all.len() as u64, "scenario"),
@@ -351,7 +355,6 @@ mod tests {
                 failure: None,
             };
             report.add(FinishedRun {
-                disaster: None,
                 source: 0,
                 report: finished,
                 wall: Duration::ZERO,

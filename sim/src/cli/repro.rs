@@ -27,20 +27,20 @@ impl Repro {
     }
 }
 
-fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode {
+pub(super) fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode {
     if !quiet {
         emit(explain(source, seed));
         emit(quorate_sim::trace::LEGEND);
     }
     let report = source.run(seed, !quiet);
-    let events = report.events;
+    let (name, events) = (source.describe(seed), report.events);
     let Some(failure) = &report.failure else {
         if quiet {
             emit(explain(source, seed));
         }
         let hash = report.hash.map(|hash| hash.to_string()).unwrap_or_default();
         emit(format_args!(
-            "PASSED: seed {seed}, {events} events, trace hash {hash}"
+            "PASSED: {name}, {events} events, trace hash {hash}"
         ));
         return ExitCode::SUCCESS;
     };
@@ -53,9 +53,9 @@ fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode {
         .iter()
         .fold(headline, Headline::with_attribution);
     let gap = if quiet { "" } else { "\n" };
-    emit(format_args!("{gap}{headline}\n"));
-    emit_field("Property:", text::rule(failure));
-    super::artifacts::print_provenance(attribution.as_ref());
+    let report =
+        super::artifacts::summary(&headline, source, text::rule(failure), attribution.as_ref());
+    emit(format_args!("{gap}{report}"));
     let evidence = record.simplify(&failure.message);
     if evidence != headline.evidence {
         emit_field("Full evidence:", evidence);
@@ -64,7 +64,7 @@ fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode {
     if quiet {
         emit(explain(source, seed));
     }
-    emit(format_args!("FAILED: seed {seed}, after {events} events"));
+    emit(format_args!("FAILED: {name}, after {events} events"));
     emit(format_args!("To reproduce:\n{}", headline.command));
     ExitCode::from(1)
 }

@@ -7,12 +7,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use quorate_sim::budget::Budget;
+use quorate_sim::options::Suite;
 
 use super::arguments::parse_duration;
 use super::artifacts::InitialReport;
 use super::batch::{Batch, FinishedRun};
 use super::case_source::CaseSource;
-use super::disaster::Totals;
 use super::failures::{self, Failed};
 use super::real::Real;
 use super::report::Report;
@@ -29,6 +29,9 @@ pub(super) struct Run {
     /// Also print the counts per fault, event, property and scenario, and every failing seed.
     #[arg(short, long)]
     verbose: bool,
+    /// Print every event of the seed, as `repro` does.
+    #[arg(long, requires = "seed", conflicts_with_all = ["json", "scenarios"])]
+    trace: bool,
     /// Directory for failure reports [default: target/quorate-sim, or ./quorate-sim if there is no
     /// target directory].
     #[arg(long, value_name = "DIR")]
@@ -47,6 +50,23 @@ pub(super) struct Run {
 }
 
 impl Run {
+    /// Runs a command that is short for `run --suite`.
+    pub(super) fn run_suite(mut self, suite: Suite) -> CommandResult {
+        let runs = &mut self.runs;
+        if runs.suite.replace(suite).is_some()
+            || runs.standard
+            || !runs.scenarios.is_empty()
+            || self.real.is_enabled()
+        {
+            return Err(format!(
+                "`{}` simulates only its own suite; use `run` instead",
+                suite.name()
+            )
+            .into());
+        }
+        self.run()
+    }
+
     pub(super) fn run(&self) -> CommandResult {
         let out = artifacts::root(&self.out);
         if self.real.is_enabled() {
@@ -54,6 +74,13 @@ impl Run {
         }
         let arguments = &self.runs;
         let mut sources = arguments.sources()?;
+        if self.trace {
+            return Ok(super::repro::reproduce(
+                arguments.range().start,
+                &sources[0],
+                false,
+            ));
+        }
         let reason = |source: &CaseSource| {
             let reason = source.skipped()?;
             Some((source.name().to_owned(), reason.to_owned()))
@@ -73,8 +100,7 @@ impl Run {
             return Ok(ExitCode::SUCCESS);
         }
         let start = Instant::now();
-        let mut disasters = Totals::default();
-        let (report, failed) = self.simulate(&batch, &out, &mut disasters);
+        let (report, failed) = self.simulate(&batch, &out);
         let elapsed = start.elapsed();
         if arguments.json {
             for (source, summary) in report.summaries() {
@@ -86,11 +112,8 @@ impl Run {
             if let Some(time) = self.shrink_budget() {
                 causes::print_json(&failed, &out, time);
             }
-        } else if failed.is_empty() && !disasters.passed() {
-            disasters.print_failures();
         } else if failed.is_empty() {
             report.print_summary(elapsed, &skipped);
-            disasters.print_row();
             match self.verbose {
                 true => print_details(&report, &skipped),
                 false => emit("Add --verbose for the counts per fault and property."),
@@ -111,7 +134,7 @@ impl Run {
             }
             print_last_line(findings.first().map(|it| it.headline.command.clone()));
         }
-        Ok(exit_code(report.passed() && disasters.passed()))
+        Ok(exit_code(report.passed()))
     }
 
     /// Returns the time limit for analyzing failures, or `None` if `--no-shrink` is set.
@@ -120,19 +143,11 @@ impl Run {
     }
 
     /// Runs the batch. Returns its totals and its failures, ordered by scenario and then by seed.
-    fn simulate<'a>(
-        &self,
-        batch: &'a Batch<'a>,
-        out: &Path,
-        disasters: &mut Totals,
-    ) -> (Report<'a>, Vec<Failed<'a>>) {
+    fn simulate<'a>(&self, batch: &'a Batch<'a>, out: &Path) -> (Report<'a>, Vec<Failed<'a>>) {
         let mut report = Report::new(batch);
         let mut failed = BTreeMap::new();
         let mut violated = BTreeSet::new();
-        batch.run(|mut finished| {
-            if let Some(outcome) = finished.disaster.take() {
-                disasters.add_accompanying(outcome, self.runs.json);
-            }
+        batch.run(|finished| {
             let (source, seed) = (&batch.sources[finished.source], finished.report.seed);
             let mut initial = None;
             if let Some(failure) = finished.report.failure.clone() {

@@ -82,9 +82,11 @@ impl Shrink {
             written.map_err(|error| format!("cannot write {path}: {error}"))?;
         let minimized = artifacts::describe_minimized(&name, before, &smallest);
         limit::report_timeout("--time-limit");
-        emit(format_args!("{headline}\n"));
-        emit_field("Property:", text::rule(&smallest.failure));
-        artifacts::print_provenance(cause.as_ref().map(|(_, attribution)| attribution));
+        let (rule, attribution) = (
+            text::rule(&smallest.failure),
+            cause.as_ref().map(|it| &it.1),
+        );
+        emit(artifacts::summary(&headline, &source, rule, attribution));
         emit_field("Minimized:", minimized);
         emit_field("Scenario:", file.display());
         if let Some((cause, _)) = cause {

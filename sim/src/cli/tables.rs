@@ -10,6 +10,8 @@ use super::report::{Report, Summary};
 
 /// The width at which lists wrap.
 const WIDTH: usize = 118;
+/// The prefix of the counters of suspended checks.
+const EXEMPT: &str = "exempt: ";
 
 /// Prints the numbers of injected faults and of property checks. Each scenario gets its own totals,
 /// and the runs without a scenario share one set of totals. The output ends with a table that has
@@ -40,17 +42,31 @@ fn print_random(summary: &Summary) {
     }
     emit("\nEvents counted:");
     let is_fault = |name: &str| summary.faults().any(|(kind, _)| kind == name);
-    let others = summary.counts.iter().filter(|(name, _)| !is_fault(name));
+    let others = summary
+        .counts
+        .iter()
+        .filter(|(name, _)| !is_fault(name) && !name.starts_with(EXEMPT));
     let mut rows: Vec<_> = others.map(|(name, count)| (label(name), count)).collect();
     rows.sort_by_key(|(label, _)| label.to_lowercase());
     for (label, count) in rows {
         emit(format_args!("  {count:>12}  {label}"));
+    }
+    emit("\nChecks suspended, by reason:");
+    for (reason, count) in exemptions(summary) {
+        emit(format_args!("  {count:>12}  {reason}"));
     }
     emit("\nChecks per property:");
     for (id, count) in summary.facts.iter() {
         let description = Property::find(id).map_or("", |it| it.description());
         emit(format_args!("  {count:>12}  {id}: {description}"));
     }
+}
+
+fn exemptions(summary: &Summary) -> impl Iterator<Item = (&str, u64)> {
+    summary
+        .counts
+        .iter()
+        .filter_map(|(name, count)| Some((name.strip_prefix(EXEMPT)?, *count)))
 }
 
 fn print_scenario(scenario: &Scenario, summary: &Summary) {
@@ -61,6 +77,7 @@ fn print_scenario(scenario: &Scenario, summary: &Summary) {
     print_list("faults", faults);
     let checks = summary.facts.iter().filter(|(_, count)| *count > 0);
     print_list("checks", checks);
+    print_list("suspended", exemptions(summary));
     let expected = &scenario.expectations.sometimes;
     let reached = points::reached(&summary.counts).filter(|(name, _)| expected.contains(name));
     print_list("coverage", reached);

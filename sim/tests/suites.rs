@@ -1,0 +1,51 @@
+//! Every command of the simulator works for every suite.
+
+use std::process::Command;
+
+use quorate_sim::options::Suite;
+
+/// Runs the simulator, and returns its stdout and stderr.
+fn simulate(arguments: &str) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
+    command.current_dir(env!("CARGO_TARGET_TMPDIR"));
+    let output = command.args(arguments.split(' ')).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+#[test]
+fn every_command_names_the_suite_that_it_ran() {
+    for suite in ["random", "repair"] {
+        for command in [
+            "repro --quiet",
+            "debug",
+            "shrink --time-limit 1s",
+            "explain --seed",
+            "report",
+        ] {
+            let text = simulate(&format!("{command} 1 --suite {suite}"));
+            assert!(
+                text.contains(&format!("seed 1 of the {suite} suite")),
+                "{command}: {text}"
+            );
+        }
+    }
+}
+
+#[test]
+fn repro_replays_the_run_of_a_suite_command() {
+    for suite in Suite::ALL.iter().filter(|it| **it != Suite::Random) {
+        let name = suite.name();
+        let text = simulate(&format!("{name} --seed 1 --json"));
+        let line: serde_json::Value = text.lines().next().unwrap().parse().expect(&text);
+        assert!(
+            line["simulation"] == name && line["counts"].is_object(),
+            "{line}"
+        );
+        let hash = line["trace_hash"].as_str().unwrap();
+        assert!(simulate(&format!("repro 1 --quiet --suite {name}")).contains(hash));
+    }
+    assert_eq!(
+        simulate("repair --seed 1 --trace"),
+        simulate("repro 1 --suite repair")
+    );
+}
