@@ -49,7 +49,7 @@ fn dependencies_point_down() {
         ("release", ""),
         ("scheduler", "client"),
         ("sim-search", ""),
-        ("sim", "sim-search backup core proto"),
+        ("sim", "client sim-search backup core proto"),
         ("mutants", ""),
         ("sim-threads", "sim-search core proto"),
         ("sim-chaos", "sim testkit net core proto"),

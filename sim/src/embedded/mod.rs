@@ -14,6 +14,9 @@
 //! ordinary `async` functions that use a [`Client`], and pass them to [`Cluster::spawn`]. The seed
 //! determines every delay and every random fault, so a failing seed always fails again.
 //!
+//! With the feature `client`, `Cluster::run_tokio` runs unchanged application code that uses tokio
+//! and `quorate-client`.
+//!
 //! # Example: finding a lost update
 //! Two workers increment a counter. The first version uses a plain read-modify-write, and the
 //! second uses compare-and-swap:
@@ -88,6 +91,10 @@ mod membership;
 #[cfg(test)]
 mod migration;
 mod report;
+#[cfg(feature = "client")]
+mod runtime;
+#[cfg(feature = "client")]
+mod services;
 mod shrink;
 mod tasks;
 mod trial;
@@ -109,6 +116,8 @@ use crate::world::World;
 
 pub use self::check::{check, check_case, check_seeds};
 pub use self::client::{Client, Error, Watch};
+#[cfg(feature = "client")]
+pub use self::runtime::Simulation;
 pub use self::tasks::TaskId;
 
 /// Configuration of a simulated cluster.

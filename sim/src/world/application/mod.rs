@@ -62,6 +62,11 @@ impl World {
         self.now_ns
     }
 
+    #[cfg(feature = "client")]
+    pub(crate) fn cluster_id(&self) -> quorate_core::types::ClusterId {
+        self.setup.cluster
+    }
+
     pub(crate) fn hash_so_far(&self) -> TraceHash {
         self.recorder.hash()
     }
