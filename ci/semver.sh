@@ -22,7 +22,7 @@ document() (
     cd "$work/$1"
     tar --extract --touch
     # The tool ignores hidden items, but aliases and internal modules must keep working too.
-    find . -name '*.rs' -exec sed -i 's/#\[doc(hidden)\]//' {} +
+    find . -name '*.rs' -exec sed -i -e 's/#\[doc(hidden)\]//' -e 's/#\[cfg_attr(doc, doc(hidden))\]//' {} +
     rm -f "$CARGO_TARGET_DIR"/doc/quorate_*.json
     # The items that are no longer hidden have no documentation.
     sed -i '/^missing_docs/d' Cargo.toml

@@ -2,15 +2,18 @@
 //!
 //! Each module here is glob-imported by the public module of the same name. Code in this workspace
 //! uses only the current names. `ci/semver.sh` checks that no released name is missing.
+//!
+//! Rust ignores `#[deprecated]` on a `pub use`. The aliases that remain in that form need it: a
+//! type alias cannot name a trait or a module, call a tuple constructor, or import enum variants.
 
 #[rustfmt::skip]
 pub(crate) mod apply {
-    #[doc(hidden)] pub use crate::apply::ReceivedSnapshot as ReceivedImage;
+    #[doc(hidden)] #[deprecated = "use `ReceivedSnapshot`"] pub type ReceivedImage = crate::apply::ReceivedSnapshot;
 }
 
 #[rustfmt::skip]
 pub(crate) mod apply_entry {
-    #[doc(hidden)] pub use crate::apply::entry::unsupported_reason as obstacle;
+    #[doc(hidden)] #[deprecated = "use `unsupported_reason`"] pub fn obstacle(entry: &bytes::Bytes) -> Option<String> { crate::apply::entry::unsupported_reason(entry) }
 }
 
 #[rustfmt::skip]
@@ -20,190 +23,190 @@ pub(crate) mod apply_kv {
 
 #[rustfmt::skip]
 pub(crate) mod boundary {
-    #[doc(hidden)] pub use crate::boundary::GatheredHashes as Gathered;
+    #[doc(hidden)] #[deprecated = "use `GatheredHashes`"] pub type Gathered = crate::boundary::GatheredHashes;
 }
 
 #[rustfmt::skip]
 pub(crate) mod checkpoint {
     #[doc(hidden)] pub use crate::checkpoint::DatabaseError as ImageError;
-    #[doc(hidden)] pub use crate::checkpoint::SnapshotFileWriter as Arrival;
+    #[doc(hidden)] #[deprecated = "use `SnapshotFileWriter`"] pub type Arrival<D> = crate::checkpoint::SnapshotFileWriter<D>;
     #[doc(hidden)] pub use crate::checkpoint::SnapshotRecoveryError as SettleError;
-    #[doc(hidden)] pub use crate::checkpoint::has_no_pending_snapshot as is_settled;
-    #[doc(hidden)] pub use crate::checkpoint::remove_received as remove_arrived;
-    #[doc(hidden)] pub use crate::checkpoint::recover_snapshots as settle;
-    #[doc(hidden)] pub use crate::checkpoint::open_snapshot as to_send;
-    #[doc(hidden)] pub use crate::checkpoint::StreamHeader as Outline;
-    #[doc(hidden)] pub use crate::checkpoint::write_database as write_image;
+    #[doc(hidden)] #[deprecated = "use `has_no_pending_snapshot`"] pub fn is_settled<D: crate::disk::Disk>(disk: &D) -> Result<bool, crate::disk::DiskError> { crate::checkpoint::has_no_pending_snapshot(disk) }
+    #[doc(hidden)] #[deprecated = "use `remove_received`"] pub fn remove_arrived<D: crate::disk::Disk>(disk: &mut D, path: &str) -> Result<(), crate::disk::DiskError> { crate::checkpoint::remove_received(disk, path) }
+    #[doc(hidden)] #[deprecated = "use `recover_snapshots`"] pub fn settle<D: crate::disk::Disk>(disk: &mut D, wal_start: crate::types::Index) -> Result<(), crate::checkpoint::SnapshotRecoveryError> { crate::checkpoint::recover_snapshots(disk, wal_start) }
+    #[doc(hidden)] #[deprecated = "use `open_snapshot`"] pub fn to_send<D: crate::disk::Disk>(disk: &mut D, index: crate::types::Index, term: crate::types::Term) -> Result<(bytes::Bytes, bytes::Bytes), crate::disk::DiskError> { crate::checkpoint::open_snapshot(disk, index, term) }
+    #[doc(hidden)] #[deprecated = "use `StreamHeader`"] pub type Outline = crate::checkpoint::StreamHeader;
+    #[doc(hidden)] #[deprecated = "use `write_database`"] pub fn write_image<F: crate::disk::DiskFile>(file: F, contents: &crate::checkpoint::Contents, rows: impl Iterator<Item = crate::mvcc::Row>) -> Result<(F, crate::checkpoint::bolt::Written), crate::disk::DiskError> { crate::checkpoint::write_database(file, contents, rows) }
 }
 
 #[rustfmt::skip]
 pub(crate) mod checkpoint_bolt {
-    #[doc(hidden)] pub use crate::checkpoint::bolt::Database as Image;
+    #[doc(hidden)] #[deprecated = "use `Database`"] pub type Image = crate::checkpoint::bolt::Database;
 }
 
 #[rustfmt::skip]
 pub(crate) mod corruption {
-    #[doc(hidden)] pub use crate::corruption::MemberHash as Hashed;
+    #[doc(hidden)] #[deprecated = "use `MemberHash`"] pub type Hashed = crate::corruption::MemberHash;
     #[doc(hidden)] pub use crate::corruption::PeerHashError as HashRefusal;
     #[doc(hidden)] pub use crate::corruption::CorruptionCheck as Look;
-    #[doc(hidden)] pub use crate::corruption::InitialHash as FirstLook;
+    #[doc(hidden)] #[deprecated = "use `InitialHash`"] pub type FirstLook = crate::corruption::InitialHash;
     #[doc(hidden)] pub use crate::corruption::CompactionAgreement as Agreement;
 }
 
 #[rustfmt::skip]
 pub(crate) mod member_version {
-    #[doc(hidden)] pub use crate::member::version::is_one_minor_lower as is_one_down;
+    #[doc(hidden)] #[deprecated = "use `is_one_minor_lower`"] pub fn is_one_down(from: crate::member::version::MajorMinor, to: crate::member::version::MajorMinor) -> bool { crate::member::version::is_one_minor_lower(from, to) }
 }
 
 #[rustfmt::skip]
 pub(crate) mod museum {
-    #[cfg(feature = "museum")] #[doc(hidden)] pub use crate::museum::CATALOG as CATALOGUE;
-    #[cfg(feature = "museum")] #[doc(hidden)] pub use crate::museum::BugInfo as Exhibit;
-    #[cfg(feature = "museum")] #[doc(hidden)] pub use crate::museum::inject as plant;
-    #[cfg(feature = "museum")] #[doc(hidden)] pub use crate::museum::inject_globally as plant_everywhere;
-    #[cfg(feature = "museum")] #[doc(hidden)] pub use crate::museum::active_bug as present;
-    #[cfg(feature = "museum")] #[doc(hidden)] pub use crate::museum::with_trigger_limit as with_strikes;
+    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `CATALOG`"] pub const CATALOGUE: [crate::museum::BugInfo; crate::museum::CATALOG.len()] = crate::museum::CATALOG;
+    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `BugInfo`"] pub type Exhibit = crate::museum::BugInfo;
+    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `inject`"] pub fn plant(bug: Option<crate::museum::Bug>) { crate::museum::inject(bug) }
+    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `inject_globally`"] pub fn plant_everywhere(bug: impl Into<Option<crate::museum::Bug>>) { crate::museum::inject_globally(bug) }
+    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `active_bug`"] pub fn present() -> Option<&'static crate::museum::BugInfo> { crate::museum::active_bug() }
+    #[cfg(feature = "museum")] #[doc(hidden)] #[deprecated = "use `with_trigger_limit`"] pub fn with_strikes<T>(triggers_max: usize, run: impl FnOnce() -> T) -> (T, Vec<u64>) { crate::museum::with_trigger_limit(triggers_max, run) }
 }
 
 #[rustfmt::skip]
 pub(crate) mod mvcc {
     /// Hooks that used to raise a reader's thread priority. They are never called.
     #[doc(hidden)] #[derive(Clone, Copy, Debug)] pub struct Hurry { pub begin: fn(), pub end: fn() }
-    #[doc(hidden)] pub use crate::mvcc::Compressor as Packer;
-    #[doc(hidden)] pub use crate::mvcc::COMPRESSION_BACKLOG_BYTES_MAX as UNPACKED_BYTES_MAX;
+    #[doc(hidden)] #[deprecated = "use `Compressor`"] pub type Packer = crate::mvcc::Compressor;
+    #[doc(hidden)] #[deprecated = "use `COMPRESSION_BACKLOG_BYTES_MAX`"] pub const UNPACKED_BYTES_MAX: usize = crate::mvcc::COMPRESSION_BACKLOG_BYTES_MAX;
 }
 
 #[rustfmt::skip]
 pub(crate) mod node {
-    #[doc(hidden)] pub use crate::node::ForcedNewCluster as Forced;
-    #[doc(hidden)] pub use crate::node::ReceivedSnapshot as ReceivedImage;
+    #[doc(hidden)] #[deprecated = "use `ForcedNewCluster`"] pub type Forced = crate::node::ForcedNewCluster;
+    #[doc(hidden)] #[expect(deprecated, reason = "both paths must name one item")] pub use super::apply::ReceivedImage;
 }
 
 #[rustfmt::skip]
 pub(crate) mod offline {
-    #[doc(hidden)] pub use crate::offline::DiskSummary as Holding;
-    #[doc(hidden)] pub use crate::offline::RestorePlan as Plan;
+    #[doc(hidden)] #[deprecated = "use `DiskSummary`"] pub type Holding = crate::offline::DiskSummary;
+    #[doc(hidden)] #[deprecated = "use `RestorePlan`"] pub type Plan = crate::offline::RestorePlan;
     #[doc(hidden)] pub use crate::offline::RestoreObserver as Overseer;
-    #[doc(hidden)] pub use crate::offline::StorageFormat as Form;
-    #[doc(hidden)] pub use crate::offline::storage_format as form;
+    #[doc(hidden)] #[deprecated = "use `StorageFormat`"] pub type Form = crate::offline::StorageFormat;
+    #[doc(hidden)] #[deprecated = "use `storage_format`"] pub fn form<D: crate::disk::Disk>(disk: &mut D) -> Result<crate::offline::StorageFormat, crate::offline::OfflineError> { crate::offline::storage_format(disk) }
 }
 
 #[rustfmt::skip]
 pub(crate) mod replica {
-    #[doc(hidden)] pub use crate::replica::snapshot_to_send as image_to_send;
-    #[doc(hidden)] pub use crate::replica::load_received_snapshot as read_arrived;
-    #[doc(hidden)] pub use crate::replica::Offloader as Lender;
-    #[doc(hidden)] pub use crate::replica::ExistingData as Found;
-    #[doc(hidden)] pub use crate::replica::PreloadedCheckpoint as ReadAhead;
-    #[doc(hidden)] pub use crate::replica::EmptyDisk as Vacant;
-    #[doc(hidden)] pub use crate::replica::preload_checkpoint as read_ahead;
+    #[doc(hidden)] #[deprecated = "use `snapshot_to_send`"] pub fn image_to_send<D: crate::disk::Disk>(disk: &mut D, message: &mut quorate_proto::raftpb::Message) -> Result<bytes::Bytes, crate::disk::DiskError> { crate::replica::snapshot_to_send(disk, message) }
+    #[doc(hidden)] #[deprecated = "use `load_received_snapshot`"] pub fn read_arrived<D: crate::disk::Disk>(disk: &mut D, file: (String, crate::disk::Content), lease: crate::lease::Config) -> Result<Box<crate::apply::ReceivedSnapshot>, crate::node::RecoverError> { crate::replica::load_received_snapshot(disk, file, lease) }
+    #[doc(hidden)] #[deprecated = "use `Offloader`"] pub type Lender<D> = crate::replica::Offloader<D>;
+    #[doc(hidden)] #[deprecated = "use `ExistingData`"] pub type Found<D> = crate::replica::ExistingData<D>;
+    #[doc(hidden)] #[deprecated = "use `PreloadedCheckpoint`"] pub type ReadAhead = crate::replica::PreloadedCheckpoint;
+    #[doc(hidden)] #[deprecated = "use `EmptyDisk`"] pub type Vacant<D> = crate::replica::EmptyDisk<D>;
+    #[doc(hidden)] #[deprecated = "use `preload_checkpoint`"] pub fn read_ahead<D: crate::disk::Disk>(disk: &mut D, lease: crate::lease::Config, join: impl FnOnce(&mut (dyn FnMut() + Send), &mut dyn FnMut())) -> Option<crate::replica::PreloadedCheckpoint> { crate::replica::preload_checkpoint(disk, lease, join) }
 }
 
 #[rustfmt::skip]
 pub(crate) mod wal {
-    #[doc(hidden)] pub use crate::wal::SegmentRequest as SegmentOrder;
+    #[doc(hidden)] #[deprecated = "use `SegmentRequest`"] pub type SegmentOrder = crate::wal::SegmentRequest;
 }
 
 #[rustfmt::skip]
 pub(crate) mod watch {
-    #[doc(hidden)] pub use crate::watch::QUEUED_RESPONSES_MAX as ANSWERS_WAITING_MAX;
+    #[doc(hidden)] #[deprecated = "use `QUEUED_RESPONSES_MAX`"] pub const ANSWERS_WAITING_MAX: usize = crate::watch::QUEUED_RESPONSES_MAX;
 }
 
 #[rustfmt::skip]
 impl crate::auth::Rules {
-    #[doc(hidden)] pub fn outlasts(&self, role: &str, granted: &quorate_proto::authpb::Permission) -> bool { self.grant_leaves_stale_permission(role, granted) }
+    #[doc(hidden)] #[deprecated = "use `grant_leaves_stale_permission`"] pub fn outlasts(&self, role: &str, granted: &quorate_proto::authpb::Permission) -> bool { self.grant_leaves_stale_permission(role, granted) }
 }
 
 #[rustfmt::skip]
 impl crate::checkpoint::bolt::Database {
-    #[doc(hidden)] pub fn check_seal(&self) -> Result<(), crate::checkpoint::DatabaseError> { self.verify_checksum() }
-    #[doc(hidden)] pub fn check_seal_noting(&self, on_read: impl FnMut(usize)) -> Result<(), crate::checkpoint::DatabaseError> { self.verify_checksum_with_progress(on_read) }
+    #[doc(hidden)] #[deprecated = "use `verify_checksum`"] pub fn check_seal(&self) -> Result<(), crate::checkpoint::DatabaseError> { self.verify_checksum() }
+    #[doc(hidden)] #[deprecated = "use `verify_checksum_with_progress`"] pub fn check_seal_noting(&self, on_read: impl FnMut(usize)) -> Result<(), crate::checkpoint::DatabaseError> { self.verify_checksum_with_progress(on_read) }
 }
 
 #[rustfmt::skip]
 impl crate::checkpoint::Install {
-    #[doc(hidden)] pub fn carry_out<D: crate::disk::Disk>(&self, disk: &mut D) -> Result<(), crate::disk::DiskError> { self.commit(disk) }
+    #[doc(hidden)] #[deprecated = "use `commit`"] pub fn carry_out<D: crate::disk::Disk>(&self, disk: &mut D) -> Result<(), crate::disk::DiskError> { self.commit(disk) }
 }
 
 #[rustfmt::skip]
 impl crate::checkpoint::Job {
-    #[doc(hidden)] pub fn outline(&self) -> Result<crate::checkpoint::StreamHeader, crate::checkpoint::CheckpointError> { self.stream_header() }
+    #[doc(hidden)] #[deprecated = "use `stream_header`"] pub fn outline(&self) -> Result<crate::checkpoint::StreamHeader, crate::checkpoint::CheckpointError> { self.stream_header() }
 }
 
 #[rustfmt::skip]
 impl crate::corruption::FindingKind {
-    #[doc(hidden)] pub fn is_damage(&self) -> bool { self.is_corruption() }
+    #[doc(hidden)] #[deprecated = "use `is_corruption`"] pub fn is_damage(&self) -> bool { self.is_corruption() }
 }
 
 #[rustfmt::skip]
 impl crate::disk::Content {
-    #[doc(hidden)] pub fn fetch(&self, part: &[u8]) { self.prefetch(part) }
-    #[doc(hidden)] pub fn with_fetch(self, prefetch: impl Fn(&[u8]) + Send + Sync + 'static) -> Self { self.with_prefetch(prefetch) }
+    #[doc(hidden)] #[deprecated = "use `prefetch`"] pub fn fetch(&self, part: &[u8]) { self.prefetch(part) }
+    #[doc(hidden)] #[deprecated = "use `with_prefetch`"] pub fn with_fetch(self, prefetch: impl Fn(&[u8]) + Send + Sync + 'static) -> Self { self.with_prefetch(prefetch) }
 }
 
 #[rustfmt::skip]
 impl crate::mvcc::Store {
-    #[doc(hidden)] pub fn is_compaction_held(&self) -> bool { self.is_compaction_blocked() }
+    #[doc(hidden)] #[deprecated = "use `is_compaction_blocked`"] pub fn is_compaction_held(&self) -> bool { self.is_compaction_blocked() }
 }
 
 #[rustfmt::skip]
 impl crate::mvcc::Compressor {
-    #[doc(hidden)] pub fn picky(self) -> Self { self.eager_skipping_half() }
+    #[doc(hidden)] #[deprecated = "use `eager_skipping_half`"] pub fn picky(self) -> Self { self.eager_skipping_half() }
 }
 
 #[rustfmt::skip]
 impl crate::mvcc::View {
-    #[doc(hidden)] pub fn has_packed(&self) -> bool { self.has_out_of_line_values() }
-    #[doc(hidden)] pub fn is_telling_at(&self, revision: crate::types::Revision) -> bool { self.is_hash_comparable_at(revision) }
-    #[doc(hidden)] pub fn packer(&self) -> crate::mvcc::Compressor { self.compressor() }
-    #[doc(hidden)] pub fn rot_borrowed(&self, path: &str, random_below: impl FnMut(usize) -> usize) -> bool { self.corrupt_file_backed_value(path, random_below) }
+    #[doc(hidden)] #[deprecated = "use `has_out_of_line_values`"] pub fn has_packed(&self) -> bool { self.has_out_of_line_values() }
+    #[doc(hidden)] #[deprecated = "use `is_hash_comparable_at`"] pub fn is_telling_at(&self, revision: crate::types::Revision) -> bool { self.is_hash_comparable_at(revision) }
+    #[doc(hidden)] #[deprecated = "use `compressor`"] pub fn packer(&self) -> crate::mvcc::Compressor { self.compressor() }
+    #[doc(hidden)] #[deprecated = "use `corrupt_file_backed_value`"] pub fn rot_borrowed(&self, path: &str, random_below: impl FnMut(usize) -> usize) -> bool { self.corrupt_file_backed_value(path, random_below) }
     /// Does nothing: the store no longer changes thread priorities.
-    #[doc(hidden)] pub fn set_hurry(&self, _: crate::mvcc::Hurry) {}
+    #[doc(hidden)] #[deprecated = "has no effect"] pub fn set_hurry(&self, _: crate::mvcc::Hurry) {}
 }
 
 #[rustfmt::skip]
 impl crate::node::Node {
-    #[doc(hidden)] pub fn patient(config: crate::boundary::Config, recovered: crate::node::Recovered, now: crate::types::Time) -> Self { Self::without_tick_advance(config, recovered, now) }
-    #[doc(hidden)] pub fn stand_again(&mut self) { self.campaign_on_restart() }
+    #[doc(hidden)] #[deprecated = "use `without_tick_advance`"] pub fn patient(config: crate::boundary::Config, recovered: crate::node::Recovered, now: crate::types::Time) -> Self { Self::without_tick_advance(config, recovered, now) }
+    #[doc(hidden)] #[deprecated = "use `campaign_on_restart`"] pub fn stand_again(&mut self) { self.campaign_on_restart() }
 }
 
 #[rustfmt::skip]
 impl crate::node::LogContents {
-    #[doc(hidden)] pub fn is_unfinished_founding(&self) -> bool { self.is_incomplete_bootstrap() }
+    #[doc(hidden)] #[deprecated = "use `is_incomplete_bootstrap`"] pub fn is_unfinished_founding(&self) -> bool { self.is_incomplete_bootstrap() }
 }
 
 #[rustfmt::skip]
 impl crate::offline::Survivor {
-    #[doc(hidden)] pub fn holding(&self) -> &crate::offline::DiskSummary { self.summary() }
-    #[doc(hidden)] pub fn image(&self) -> crate::checkpoint::Job { self.checkpoint() }
+    #[doc(hidden)] #[deprecated = "use `summary`"] pub fn holding(&self) -> &crate::offline::DiskSummary { self.summary() }
+    #[doc(hidden)] #[deprecated = "use `checkpoint`"] pub fn image(&self) -> crate::checkpoint::Job { self.checkpoint() }
 }
 
 #[rustfmt::skip]
 impl<D: crate::disk::Disk> crate::replica::Replica<D> {
-    #[doc(hidden)] pub fn purge_aside(&mut self) { self.defer_purges() }
+    #[doc(hidden)] #[deprecated = "use `defer_purges`"] pub fn purge_aside(&mut self) { self.defer_purges() }
 }
 
 #[rustfmt::skip]
 impl<D: crate::disk::Disk> crate::replica::Offloader<D> {
-    #[doc(hidden)] pub fn look(&mut self) { self.poll() }
+    #[doc(hidden)] #[deprecated = "use `poll`"] pub fn look(&mut self) { self.poll() }
 }
 
 #[rustfmt::skip]
 impl crate::replica::OpenError {
-    #[doc(hidden)] pub fn is_refusal(&self) -> bool { self.is_disk_error() }
+    #[doc(hidden)] #[deprecated = "use `is_disk_error`"] pub fn is_refusal(&self) -> bool { self.is_disk_error() }
 }
 
 #[rustfmt::skip]
 impl<D: crate::disk::Disk> crate::replica::ExistingData<D> {
-    #[doc(hidden)] pub fn recover_after(self, preloaded: crate::replica::PreloadedCheckpoint) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.recover_preloaded(preloaded) }
+    #[doc(hidden)] #[deprecated = "use `recover_preloaded`"] pub fn recover_after(self, preloaded: crate::replica::PreloadedCheckpoint) -> Result<(crate::node::Recovered, crate::replica::Replica<D>), crate::replica::OpenError> { self.recover_preloaded(preloaded) }
 }
 
 #[rustfmt::skip]
 impl<F> crate::wal::Purge<F> {
-    #[doc(hidden)] pub fn left(&self) -> usize { self.remaining() }
+    #[doc(hidden)] #[deprecated = "use `remaining`"] pub fn left(&self) -> usize { self.remaining() }
 }
 
 #[rustfmt::skip]
 impl<D: crate::disk::Disk> crate::wal::Wal<D> {
-    #[doc(hidden)] pub fn leave_before(&mut self, index: crate::types::Index, keep: usize) -> Result<crate::wal::Purge<D::File>, crate::wal::WalError> { self.detach_before(index, keep) }
+    #[doc(hidden)] #[deprecated = "use `detach_before`"] pub fn leave_before(&mut self, index: crate::types::Index, keep: usize) -> Result<crate::wal::Purge<D::File>, crate::wal::WalError> { self.detach_before(index, keep) }
 }

@@ -5,6 +5,9 @@
 //! or socket, spawns a thread or reads entropy: time and seeds are passed in. The server drives it
 //! with real disks and sockets, and the simulator with faulty, simulated ones.
 //!
+//! This crate is internal to Quorate, and most items are hidden from rustdoc. Applications use
+//! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
+//!
 //! # Example
 //!
 //! A minimal driver, which runs a single-member cluster until it has elected itself and applied its
@@ -59,33 +62,50 @@
 //! ```
 #![forbid(unsafe_code)]
 
+#[cfg_attr(doc, doc(hidden))]
 pub mod apply;
+#[cfg_attr(doc, doc(hidden))]
 pub mod auth;
+#[cfg_attr(doc, doc(hidden))]
 pub mod boundary;
+#[cfg_attr(doc, doc(hidden))]
 pub mod checkpoint;
 mod compat;
 mod config;
 #[doc(hidden)]
 pub mod consensus;
+#[cfg_attr(doc, doc(hidden))]
 pub mod corruption;
+#[cfg_attr(doc, doc(hidden))]
 pub mod disk;
 pub mod error;
+#[cfg_attr(doc, doc(hidden))]
 pub mod lease;
 #[doc(hidden)]
 pub mod lifecycle;
+#[cfg_attr(doc, doc(hidden))]
 pub mod member;
 #[doc(hidden)]
 pub mod museum;
+#[cfg_attr(doc, doc(hidden))]
 pub mod mvcc;
+#[cfg_attr(doc, doc(hidden))]
 pub mod node;
+#[cfg_attr(doc, doc(hidden))]
 pub mod offline;
+#[cfg_attr(doc, doc(hidden))]
 pub mod policy;
+#[cfg_attr(doc, doc(hidden))]
 pub mod rejoin;
+#[cfg_attr(doc, doc(hidden))]
 pub mod repair;
+#[cfg_attr(doc, doc(hidden))]
 pub mod replica;
+#[cfg_attr(doc, doc(hidden))]
 pub mod request;
 mod request_ids;
 mod response;
+#[cfg_attr(doc, doc(hidden))]
 pub mod scrub;
 #[doc(hidden)]
 pub mod sizes;
@@ -94,7 +114,9 @@ pub mod sync;
 #[doc(hidden)]
 pub mod testing;
 pub mod types;
+#[cfg_attr(doc, doc(hidden))]
 pub mod wal;
+#[cfg_attr(doc, doc(hidden))]
 pub mod watch;
 
 pub use error::RequestError;

@@ -38,11 +38,13 @@ pub mod clock;
 #[doc(hidden)]
 pub mod compactor;
 mod compat;
+#[cfg_attr(doc, doc(hidden))]
 pub mod config;
 mod corruption_check;
 #[cfg(madsim)]
 mod director;
 #[cfg(not(madsim))]
+#[cfg_attr(doc, doc(hidden))]
 pub mod disk;
 #[doc(hidden)]
 pub mod driver;
@@ -79,10 +81,12 @@ pub mod program;
 pub mod queue;
 mod retention;
 mod rpc;
+#[cfg_attr(doc, doc(hidden))]
 pub mod run;
 mod services;
 mod shutdown;
 #[cfg(madsim)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod simulated;
 #[doc(hidden)]
 pub mod spans;
@@ -99,4 +103,5 @@ mod value_fetch;
 pub mod vitals;
 
 #[cfg(not(madsim))]
+#[cfg_attr(doc, doc(hidden))]
 pub use quorate_proxy as proxy;

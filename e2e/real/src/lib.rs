@@ -20,17 +20,26 @@
 //! assert!(results.iter().flatten().any(|it| !it.options.plan.is_empty()));
 //! assert!(results.iter().any(Result::is_err));
 //! ```
+//!
+//! This crate is internal to Quorate, and its items are hidden from rustdoc. Applications use
+//! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
 #![forbid(unsafe_code)]
 
+#[cfg_attr(doc, doc(hidden))]
 pub mod cluster;
 mod compat;
+#[cfg_attr(doc, doc(hidden))]
 pub mod logs;
+#[cfg_attr(doc, doc(hidden))]
 pub mod network;
+#[cfg_attr(doc, doc(hidden))]
 pub mod operator;
 #[doc(hidden)]
 pub mod process;
 #[doc(hidden)]
 pub mod retry;
+#[cfg_attr(doc, doc(hidden))]
 pub mod server;
+#[cfg_attr(doc, doc(hidden))]
 pub mod world;
 pub use self::compat::root::*;

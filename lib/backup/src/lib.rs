@@ -19,6 +19,9 @@
 //! what a restore reads, and [`Restore`] replays it. All four are sans-IO. An [`ObjectStore`]
 //! performs the IO: `BackupTarget`, from the default feature `storage`, or the simulator's.
 //!
+//! This crate is internal to Quorate, and its items are hidden from rustdoc. Applications use
+//! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
+//!
 //! # Example
 //!
 //! Object names carry enough information to plan a restore from a listing alone:
@@ -56,19 +59,32 @@ mod segment;
 mod storage;
 mod store;
 mod timestamps;
+#[cfg_attr(doc, doc(hidden))]
 pub mod writer;
 
 pub use self::compat::root::*;
+#[cfg_attr(doc, doc(hidden))]
 pub use catalog::{Catalog, Cluster, Timeline};
+#[cfg_attr(doc, doc(hidden))]
 pub use head::Heads;
+#[cfg_attr(doc, doc(hidden))]
 pub use inventory::{Inventory, Summary};
+#[cfg_attr(doc, doc(hidden))]
 pub use moment::Moment;
+#[cfg_attr(doc, doc(hidden))]
 pub use object::{Kind, Object, segment_path, snapshot_path};
+#[cfg_attr(doc, doc(hidden))]
 pub use plan::{Plan, RestoreError};
+#[cfg_attr(doc, doc(hidden))]
 pub use recipe::{NoRecipe, Recipe, RestorePoint};
+#[cfg_attr(doc, doc(hidden))]
 pub use restore::{Restore, RestoredState, SnapshotVerifier};
+#[cfg_attr(doc, doc(hidden))]
 pub use segment::{Builder, Damaged, Mark, Segment, check_digest};
 #[cfg(feature = "storage")]
+#[cfg_attr(doc, doc(hidden))]
 pub use storage::{BackupTarget, Upload};
+#[cfg_attr(doc, doc(hidden))]
 pub use store::{BackupTargetError, ObjectStore};
+#[cfg_attr(doc, doc(hidden))]
 pub use timestamps::{ClockReading, Observation};

@@ -3,6 +3,9 @@
 //!
 //! This crate does not depend on the role of the process.
 //!
+//! This crate is internal to Quorate, and its items are hidden from rustdoc. Applications use
+//! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
+//!
 //! # Example
 //!
 //! Events from the `tracing` macros become JSON lines with etcd's field names:
@@ -24,12 +27,17 @@
 #![forbid(unsafe_code)]
 
 mod compat;
+#[cfg_attr(doc, doc(hidden))]
 pub mod http_endpoints;
+#[cfg_attr(doc, doc(hidden))]
 pub mod log;
 #[cfg(not(madsim))]
+#[cfg_attr(doc, doc(hidden))]
 pub mod notify;
 #[cfg(not(madsim))]
+#[cfg_attr(doc, doc(hidden))]
 pub mod open_files;
 #[cfg(not(madsim))]
+#[cfg_attr(doc, doc(hidden))]
 pub mod profile;
 pub use self::compat::root::*;

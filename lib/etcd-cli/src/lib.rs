@@ -9,6 +9,9 @@
 //!
 //! This crate is pure: it never reads files or environment variables, prints, or exits the process.
 //!
+//! This crate is internal to Quorate, and its items are hidden from rustdoc. Applications use
+//! `quorate-client`, `quorate_server::embed` and `quorate-sim`.
+//!
 //! # Example
 //!
 //! ```
@@ -28,9 +31,12 @@
 //! ```
 #![forbid(unsafe_code)]
 
+#[cfg_attr(doc, doc(hidden))]
 pub mod cobra;
 mod compat;
 #[doc(hidden)]
 pub mod config_file;
+#[cfg_attr(doc, doc(hidden))]
 pub mod go;
+#[cfg_attr(doc, doc(hidden))]
 pub mod table;
