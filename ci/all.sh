@@ -54,6 +54,8 @@ check full release     in-place-migration  with_test_build ci/migration.sh
 check full release     data-exchange       with_test_build OPERATIONS=3000 ci/hand-over.sh
 check full release     kubernetes-objects  with_test_build ci/kubernetes.sh objects
 check full release     coverage            ci/coverage.sh
+check full release     macos               ci/macos.sh
+check full release     portable            ci/portable.sh
 check full release     semver              ci/semver.sh
 
 allow_skip "the advisory database is unreachable" "some CI machines reach only package registries"

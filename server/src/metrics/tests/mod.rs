@@ -184,6 +184,10 @@ fn every_family_has_the_type_labels_and_buckets_of_etcds() {
 }
 
 #[test]
+#[cfg_attr(
+    any(not(target_os = "linux"), feature = "portable"),
+    ignore = "needs /proc"
+)]
 fn the_documentation_names_exactly_the_metrics_that_are_absent() {
     let documentation = include_str!("../../../../docs/reference/compatibility.md");
     let (_, section) = documentation.split_once("## Metrics").unwrap();

@@ -103,6 +103,10 @@ fn grouping_labels(expression: &str) -> Vec<String> {
 }
 
 #[test]
+#[cfg_attr(
+    any(not(target_os = "linux"), feature = "portable"),
+    ignore = "needs /proc"
+)]
 fn dashboard_and_alerts_query_only_exported_metrics() {
     let (metrics, gauges) = populated_metrics();
     let families = parse_families(&metrics.render(&gauges));

@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Type-checks the workspace for macOS, on Linux. Nothing is linked or run.
+# Usage: ci/macos.sh [CARGO_ARGUMENT...]. The default is every target of every crate.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+source ci/tools.sh
+
+triple=aarch64-apple-darwin
+[ -d "$(rustc --print target-libdir --target $triple)" ] || rustup target add $triple ||
+    skip "cannot install Rust's standard library for $triple"
+
+# Compiling the C dependencies would need Apple's SDK. A type check never reads their object files,
+# so this compiler writes empty ones.
+sdk=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/tools/empty-sdk")
+mkdir -p "$sdk"
+cat >"$sdk/cc" <<'END'
+#!/bin/sh
+while [ $# -gt 1 ]; do
+    [ "$1" != -o ] || : >"$2"
+    shift
+done
+END
+chmod +x "$sdk/cc"
+export SDKROOT=$sdk CC_aarch64_apple_darwin=$sdk/cc CXX_aarch64_apple_darwin=$sdk/cc AR_aarch64_apple_darwin=ar
+
+check=(cargo check --quiet --locked --keep-going --target "$triple")
+[ $# = 0 ] || exec "${check[@]}" "$@"
+"${check[@]}" --workspace --all-targets
+# --all-targets leaves out the slow suites.
+"${check[@]}" --workspace --test '*'
