@@ -1,7 +1,8 @@
 //! Aliases that keep the public names of earlier releases working.
 //!
 //! Each module here is glob-imported by the public module of the same name. Code in this workspace
-//! uses only the current names. `ci/semver.sh` checks that no released name is missing.
+//! uses only the current names. `ci/semver.sh` checks that no released name is missing. Rust
+//! cannot deprecate a re-export, so those aliases are only hidden.
 
 #[rustfmt::skip]
 pub(crate) mod root {
@@ -10,13 +11,13 @@ pub(crate) mod root {
 
 #[rustfmt::skip]
 pub(crate) mod grpc_compression {
-    #[doc(hidden)] pub use crate::grpc::compression::ACCEPT_ENCODING as ACCEPTED;
+    #[doc(hidden)] #[deprecated = "use `ACCEPT_ENCODING`"] pub const ACCEPTED: &str = crate::grpc::compression::ACCEPT_ENCODING;
     #[doc(hidden)] pub use crate::grpc::compression::negotiate as settle;
 }
 
 #[rustfmt::skip]
 pub(crate) mod http2 {
-    #[doc(hidden)] pub use crate::http2::STREAM_ERRORS_MAX as WRONG_FRAMES_MAX;
+    #[doc(hidden)] #[deprecated = "use `STREAM_ERRORS_MAX`"] pub const WRONG_FRAMES_MAX: usize = crate::http2::STREAM_ERRORS_MAX;
     #[doc(hidden)] pub use crate::http2::HeaderBudget as HeaderRoom;
 }
 
@@ -34,11 +35,11 @@ pub(crate) mod peer {
 
 #[rustfmt::skip]
 pub(crate) mod peer_limits {
-    #[doc(hidden)] pub use crate::peer::limits::SEND_QUEUE_MESSAGES_MAX as LANE_MESSAGES_MAX;
-    #[doc(hidden)] pub use crate::peer::limits::SEND_QUEUE_BYTES_MAX as LANE_BYTES_MAX;
-    #[doc(hidden)] pub use crate::peer::limits::SNAPSHOT_STALL_TIMEOUT as SNAPSHOT_PATIENCE;
-    #[doc(hidden)] pub use crate::peer::limits::RESPONSE_BYTES_MAX as ANSWER_BYTES_MAX;
-    #[doc(hidden)] pub use crate::peer::limits::LEASE_RESPONSE_BYTES_MAX as LEASE_ANSWER_BYTES_MAX;
+    #[doc(hidden)] #[deprecated = "use `SEND_QUEUE_MESSAGES_MAX`"] pub const LANE_MESSAGES_MAX: usize = crate::peer::limits::SEND_QUEUE_MESSAGES_MAX;
+    #[doc(hidden)] #[deprecated = "use `SEND_QUEUE_BYTES_MAX`"] pub const LANE_BYTES_MAX: usize = crate::peer::limits::SEND_QUEUE_BYTES_MAX;
+    #[doc(hidden)] #[deprecated = "use `SNAPSHOT_STALL_TIMEOUT`"] pub const SNAPSHOT_PATIENCE: std::time::Duration = crate::peer::limits::SNAPSHOT_STALL_TIMEOUT;
+    #[doc(hidden)] #[deprecated = "use `RESPONSE_BYTES_MAX`"] pub const ANSWER_BYTES_MAX: usize = crate::peer::limits::RESPONSE_BYTES_MAX;
+    #[doc(hidden)] #[deprecated = "use `LEASE_RESPONSE_BYTES_MAX`"] pub const LEASE_ANSWER_BYTES_MAX: usize = crate::peer::limits::LEASE_RESPONSE_BYTES_MAX;
 }
 
 #[rustfmt::skip]
@@ -60,28 +61,28 @@ pub(crate) mod text {
 
 #[rustfmt::skip]
 impl crate::client::Client {
-    #[doc(hidden)] pub async fn give_up(&self, index: usize) { self.discard_connection(index).await }
-    #[doc(hidden)] pub fn go_on(&self) { self.rotate_endpoint() }
-    #[cfg(not(madsim))] #[doc(hidden)] pub async fn page(&self, path: &str) -> Result<String, crate::client::ClientError> { self.http_get(path).await }
+    #[doc(hidden)] #[deprecated = "use `discard_connection`"] pub async fn give_up(&self, index: usize) { self.discard_connection(index).await }
+    #[doc(hidden)] #[deprecated = "use `rotate_endpoint`"] pub fn go_on(&self) { self.rotate_endpoint() }
+    #[cfg(not(madsim))] #[doc(hidden)] #[deprecated = "use `http_get`"] pub async fn page(&self, path: &str) -> Result<String, crate::client::ClientError> { self.http_get(path).await }
 }
 
 #[rustfmt::skip]
 impl<N: crate::peer::LocalNode> crate::peer::Service<N> {
-    #[doc(hidden)] pub async fn serve_securely(self: std::sync::Arc<Self>, listener: impl Into<crate::rt::Listener>, tls: crate::peer::PeerTls, stop: impl Future<Output = ()>) { self.serve_tls(listener, tls, stop).await }
+    #[doc(hidden)] #[deprecated = "use `serve_tls`"] pub async fn serve_securely(self: std::sync::Arc<Self>, listener: impl Into<crate::rt::Listener>, tls: crate::peer::PeerTls, stop: impl Future<Output = ()>) { self.serve_tls(listener, tls, stop).await }
 }
 
 #[rustfmt::skip]
 #[cfg(not(madsim))] impl crate::srv::SrvResolver {
-    #[doc(hidden)] pub async fn places(&self, service: &str, domain: &str) -> Result<Vec<crate::srv::SrvTarget>, crate::srv::LookupError> { self.lookup(service, domain).await }
+    #[doc(hidden)] #[deprecated = "use `lookup`"] pub async fn places(&self, service: &str, domain: &str) -> Result<Vec<crate::srv::SrvTarget>, crate::srv::LookupError> { self.lookup(service, domain).await }
 }
 
 #[rustfmt::skip]
 #[cfg(not(madsim))] impl crate::tls::ClientTls {
-    #[doc(hidden)] pub fn offering(self, protocols: &[&str]) -> Self { self.with_alpn_protocols(protocols) }
+    #[doc(hidden)] #[deprecated = "use `with_alpn_protocols`"] pub fn offering(self, protocols: &[&str]) -> Self { self.with_alpn_protocols(protocols) }
 }
 
 #[rustfmt::skip]
 #[cfg(not(madsim))] impl crate::tls::ServerTls {
-    #[doc(hidden)] pub fn comparing_addresses(self, info: &crate::tls::TlsInfo) -> Self { self.with_client_address_check(info) }
-    #[doc(hidden)] pub fn offering(self, protocols: &[&str]) -> Self { self.with_alpn_protocols(protocols) }
+    #[doc(hidden)] #[deprecated = "use `with_client_address_check`"] pub fn comparing_addresses(self, info: &crate::tls::TlsInfo) -> Self { self.with_client_address_check(info) }
+    #[doc(hidden)] #[deprecated = "use `with_alpn_protocols`"] pub fn offering(self, protocols: &[&str]) -> Self { self.with_alpn_protocols(protocols) }
 }

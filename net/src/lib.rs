@@ -4,9 +4,9 @@
 //! Both the client and the peer protocol are wire-compatible with etcd. This crate only encodes,
 //! decodes and transfers messages; it contains no storage or consensus logic.
 //!
-//! - [`client`] adapts `quorate-client` to protobuf messages and etcdctl's TLS rules.
-//! - [`grpc`] holds the generated client and server stubs.
-//! - [`peer`] carries Raft messages and snapshots between members (etcd's rafthttp protocol).
+//! - `client` adapts `quorate-client` to protobuf messages and etcdctl's TLS rules.
+//! - `grpc` holds the generated client and server stubs.
+//! - `peer` carries Raft messages and snapshots between members (etcd's rafthttp protocol).
 //! - `tls` applies etcd's certificate rules on top of rustls.
 //!
 //! # Example
@@ -37,20 +37,29 @@
 //! ```
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
 pub mod client;
 mod compat;
+#[doc(hidden)]
 pub mod grpc;
 #[doc(hidden)]
 pub mod half_close;
+#[doc(hidden)]
 pub mod http2;
 #[cfg(not(madsim))]
+#[doc(hidden)]
 pub mod http_get;
+#[doc(hidden)]
 pub mod peer;
+#[doc(hidden)]
 pub mod rt;
 #[cfg(not(madsim))]
+#[doc(hidden)]
 pub mod srv;
+#[doc(hidden)]
 pub mod text;
 #[cfg(not(madsim))]
+#[doc(hidden)]
 pub mod tls;
 #[doc(hidden)]
 pub mod upload;

@@ -2,7 +2,7 @@
 //! (`quorate grpc-proxy start`).
 //!
 //! Each runs as its own process, with its own flags. A proxy is not a cluster member: it stores no
-//! keys and takes no part in consensus.
+//! keys and takes no part in consensus. This crate is internal to Quorate.
 //!
 //! ```text
 //!   clients ─► gateway    (forwards TCP connections to any reachable member) ─► members
