@@ -4,15 +4,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::{StreamExt as _, poll_fn};
+use http::{Request, Response};
 use prost::Message;
 use quorate_client::proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_client::proto::{etcdserverpb as pb, mvccpb};
-use quorate_client::transport::{Call, Endpoint, not_sent};
+use quorate_client::transport::{Call, Connection, Endpoint, not_sent};
 use quorate_client::{Client, Code, ConnectOptions, Error, Loss, Session, Status, Update};
 use tokio::join;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, timeout};
+use tonic::body::Body;
 
 /// The calls that have reached the member.
 struct Member(UnboundedReceiver<OpenCall>);
@@ -240,4 +243,77 @@ async fn session_reports_a_revoked_lease() {
     let gone = pb::LeaseKeepAliveResponse::default();
     member.accept("LeaseKeepAlive").await.reply(gone);
     assert!(matches!(session.unwrap().lost().await, Loss::LeaseGone));
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_time_out_report_why_the_member_is_unreachable() {
+    let refuse = |_| futures_util::stream::iter([Err(not_sent("refused"))]).boxed();
+    let client = Client::from_endpoints(vec![Endpoint::from_handler("m", refuse)], None).unwrap();
+    for error in [
+        client.put("k", "v", None).await.unwrap_err(),
+        client.watch("k", None).await.unwrap_err(),
+        Session::new(&client, 9).await.unwrap_err(),
+    ] {
+        assert_eq!(error.to_string(), "failed to connect to m: refused");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn debug_output_has_no_credentials() {
+    let (client, mut member) = connect(Some(ConnectOptions::new().with_user("app", "secret")));
+    let (header, token) = (None, "secret".to_owned());
+    let response = pb::AuthenticateResponse { header, token };
+    let reply = async { member.accept("Authenticate").await.reply(response) };
+    join!(client.refresh_token(), reply).0.unwrap();
+    assert!(!format!("{client:?}").contains("secret"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_share_one_login_and_never_reuse_a_rejected_token() {
+    let (client, mut member) = connect(Some(ConnectOptions::new().with_user("app", "secret")));
+    let put = |delay_ms| {
+        let client = &client;
+        async move {
+            sleep(Duration::from_millis(delay_ms)).await;
+            client.put("k", "v", None).await.unwrap();
+        }
+    };
+    let serve = async {
+        let expired = || Status::unauthenticated("etcdserver: invalid auth token");
+        let slow = member.accept("Put").await;
+        member.accept("Put").await.fail(expired());
+        let login = member.accept("Authenticate").await;
+        sleep(Duration::from_secs(1)).await;
+        let (header, token) = (None, "new".to_owned());
+        login.reply(pb::AuthenticateResponse { header, token });
+        drop(login);
+        sleep(Duration::from_secs(1)).await;
+        slow.fail(expired());
+        for _ in 0..3 {
+            let call = member.accept("Put").await;
+            assert_eq!(call.0.token.as_deref(), Some("new"));
+            call.reply(pb::PutResponse::default());
+        }
+    };
+    join!(join_all([0, 0, 500].map(put)), serve);
+}
+
+/// Rejects each call, with its timeout header as the message.
+struct EchoTimeout;
+
+impl Connection for EchoTimeout {
+    fn call(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Status>> {
+        let status = Status::aborted(request.headers()["grpc-timeout"].to_str().unwrap());
+        Box::pin(async { Err(status) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_finishes_the_dial_of_an_unread_stream_and_sends_its_remaining_time() {
+    let dial = || sleep(Duration::from_secs(1)).map(|()| Ok(EchoTimeout));
+    let client = Client::from_endpoints(vec![Endpoint::new("m", dial)], None).unwrap();
+    let mut unread = client.list_and_watch("p");
+    assert!(unread.message().now_or_never().is_none());
+    let error = client.get("k", None).await.unwrap_err();
+    assert_eq!(error.to_string(), "4001m");
 }

@@ -39,7 +39,8 @@ impl Client {
         };
         driver.create(options.unwrap_or_default().into_request(key));
         let created = with_deadline(self.raw.deadline(), Box::pin(driver.next())).await;
-        let created = created.ok_or(Error::Timeout)??;
+        let timed_out = driver.watches.open_error.take().unwrap_or(Error::Timeout);
+        let created = created.ok_or(timed_out)??;
         if created.canceled {
             return Err(Error::WatchError(created.cancel_reason));
         }

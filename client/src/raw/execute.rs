@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -59,12 +60,18 @@ impl Client {
         F: Future<Output = Result<T, Status>>,
     {
         let mut policy = self.policy(kind, deadline);
+        let generation = AtomicU64::new(0);
+        let send = |channel| {
+            generation.store(self.pool.token_generation(), Relaxed);
+            send(channel)
+        };
         loop {
+            self.log_in_if_needed(deadline).await?;
             match self.execute(&mut policy, deadline, &send).await {
                 Err((_, Step::LogInAndRetry)) if self.pool.config.user.is_some() => {}
                 result => return result.map_err(|(error, _)| error),
             }
-            Box::pin(self.log_in_until(deadline)).await?;
+            self.pool.reject_token(generation.load(Relaxed));
         }
     }
 
@@ -91,10 +98,13 @@ impl Client {
         loop {
             let (index, mut stage) = (self.pool.current(), Stage::Connecting);
             let attempt = Box::pin(self.attempt(index, policy, &mut stage, &mut send));
-            let error = match with_deadline(deadline, attempt).await {
+            let is_late = || deadline.is_some_and(|deadline| deadline <= Instant::now());
+            let result = with_deadline(deadline, attempt).await;
+            let error = match result {
                 Some(Ok(response)) => return Ok(response),
-                Some(Err(error)) => error,
-                None => {
+                // A member that enforces the same deadline may report it in its own words.
+                Some(Err(error)) if stage != Stage::Sent || !is_late() => error,
+                _ => {
                     self.pool.avoid(index);
                     if stage == Stage::Sent && policy.is_write() {
                         return Err((Error::Timeout.after_write(), Step::Fail));

@@ -12,8 +12,8 @@ use tonic::Request;
 use tonic::metadata::AsciiMetadataValue;
 
 use super::policy::CallKind;
-use super::rpc::{Rpc as _, decode, encode};
-use super::{Client, MemberChannel};
+use super::rpc::{Rpc as _, decode, encode, with_timeout_header};
+use super::{Client, MemberChannel, with_deadline};
 use crate::error::{Error, Result};
 
 /// etcd's error message when authentication is disabled.
@@ -53,13 +53,33 @@ impl Client {
         self.log_in_until(Some(deadline)).await
     }
 
+    /// Replaces a rejected token. Concurrent calls share one login, because each costs the member a
+    /// password hash.
+    pub(super) async fn log_in_if_needed(&self, deadline: Option<Instant>) -> Result<()> {
+        while self.pool.needs_login() {
+            let client = self.clone();
+            let login = Box::pin(async move { client.log_in_until(deadline).await });
+            let (login, is_own) = self.pool.login.join(login);
+            if is_own {
+                return login.await;
+            }
+            match with_deadline(deadline, login).await.ok_or(Error::Timeout)? {
+                // The other call may have had an earlier deadline.
+                Err(error) if error.is_transient() => {}
+                result => return result,
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) async fn log_in_until(&self, deadline: Option<Instant>) -> Result<()> {
         let Some(User { name, password }) = self.pool.config.user.clone() else {
             return Ok(());
         };
         let request = encode(&pb::AuthenticateRequest { name, password });
         let authenticate = |channel: MemberChannel| {
-            channel.unary(pb::AuthenticateRequest::PATH, Request::new(request.clone()))
+            let request = with_timeout_header(Request::new(request.clone()), deadline);
+            channel.unary(pb::AuthenticateRequest::PATH, request)
         };
         let mut policy = self.policy(CallKind::Idempotent, deadline);
         let token = match self.execute(&mut policy, deadline, authenticate).await {

@@ -18,6 +18,7 @@ mod monitor;
 mod policy;
 mod pool;
 mod rpc;
+mod single_flight;
 mod watch;
 
 use std::sync::Arc;

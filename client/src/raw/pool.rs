@@ -1,32 +1,34 @@
 //! The state that a client shares with its streams and its health monitor: one connection per
 //! endpoint, the current endpoint and the auth token.
 
+use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError};
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
+use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
-use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, timeout};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Status};
 
 use super::fault::normalize_status;
 use super::rpc::{Rpc as _, encode};
+use super::single_flight::SingleFlight;
 use super::{Config, MemberChannel, policy, require_leader};
 use crate::error::{Error, Result};
 use crate::transport::{Connection, Endpoint};
 
-#[derive(Debug)]
 pub(super) struct Pool {
     pub(super) config: Config,
     pub(super) endpoints: Vec<Endpoint>,
     /// Starts the health monitor on the first call, because `new` may run outside a runtime.
     pub(super) monitor: Once,
     pub(super) slots: Vec<Slot>,
-    token: Mutex<Option<MetadataValue<Ascii>>>,
+    token: Mutex<Token>,
+    pub(super) login: SingleFlight<Result<()>>,
     /// The index of the endpoint that new calls go to.
     current: AtomicUsize,
 }
@@ -35,13 +37,27 @@ pub(super) struct Pool {
 #[derive(Debug, Default)]
 pub(super) struct Slot {
     /// Discarding replaces the cell, so it never waits for a dial in progress.
-    connection: Mutex<Arc<OnceCell<Arc<dyn Connection>>>>,
+    connection: Mutex<Arc<ConnectionCell>>,
     healthy_at: Mutex<Option<Instant>>,
     /// Every open call and stream holds a reference.
     abandoned: Arc<Notify>,
     was_used: AtomicBool,
     /// The size of all response bodies so far, except those of probes.
     pub(super) received_bytes: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct ConnectionCell {
+    established: OnceLock<Arc<dyn Connection>>,
+    dial: SingleFlight<Result<Arc<dyn Connection>, String>>,
+}
+
+#[derive(Default)]
+struct Token {
+    value: Option<MetadataValue<Ascii>>,
+    /// Counts replacements, so that a late rejection of an old token causes no login.
+    generation: u64,
+    is_rejected: bool,
 }
 
 impl Pool {
@@ -52,6 +68,7 @@ impl Pool {
             endpoints,
             monitor: Once::new(),
             token: Mutex::default(),
+            login: SingleFlight::default(),
             current: AtomicUsize::new(0),
         }
     }
@@ -93,14 +110,20 @@ impl Pool {
     /// Returns the cached connection to an endpoint, connecting if there is none.
     pub(super) async fn connection(&self, index: usize) -> Result<Arc<dyn Connection>> {
         let cell = Arc::clone(&lock(&self.slots[index].connection));
-        let connect = || async {
-            match timeout(self.config.dial_timeout, self.endpoints[index].connect()).await {
+        if let Some(connection) = cell.established.get() {
+            return Ok(Arc::clone(connection));
+        }
+        let (endpoint, limit) = (self.endpoints[index].clone(), self.config.dial_timeout);
+        let (dial, _) = cell.dial.join(Box::pin(async move {
+            match timeout(limit, endpoint.connect()).await {
                 Ok(connected) => connected.map_err(|error| error.to_string()),
                 Err(_) => Err("timed out".to_owned()),
             }
-        };
-        let connection = cell.get_or_try_init(connect).await.cloned();
-        connection.map_err(|reason| self.unreachable(index, reason))
+        }));
+        match dial.await {
+            Ok(connection) => Ok(Arc::clone(cell.established.get_or_init(|| connection))),
+            Err(reason) => Err(self.unreachable(index, reason)),
+        }
     }
 
     fn unreachable(&self, index: usize, reason: String) -> Error {
@@ -154,11 +177,40 @@ impl Pool {
     }
 
     pub(super) fn token(&self) -> Option<MetadataValue<Ascii>> {
-        lock(&self.token).clone()
+        lock(&self.token).value.clone()
     }
 
-    pub(super) fn set_token(&self, token: Option<MetadataValue<Ascii>>) {
-        *lock(&self.token) = token;
+    pub(super) fn set_token(&self, value: Option<MetadataValue<Ascii>>) {
+        let mut token = lock(&self.token);
+        *token = Token {
+            value,
+            generation: token.generation + 1,
+            is_rejected: false,
+        };
+    }
+
+    pub(super) fn token_generation(&self) -> u64 {
+        lock(&self.token).generation
+    }
+
+    /// Makes calls wait for a login, unless the token has been replaced since `generation`.
+    pub(super) fn reject_token(&self, generation: u64) {
+        let mut token = lock(&self.token);
+        token.is_rejected |= token.generation == generation;
+    }
+
+    pub(super) fn needs_login(&self) -> bool {
+        self.config.user.is_some() && lock(&self.token).is_rejected
+    }
+}
+
+/// Omits the auth token.
+impl fmt::Debug for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pool")
+            .field("config", &self.config)
+            .field("endpoints", &self.endpoints)
+            .finish_non_exhaustive()
     }
 }
 

@@ -12,7 +12,8 @@ use quorate_proto::etcdserverpb::*;
 use quorate_proto::read::Fields;
 use quorate_proto::v3electionpb::*;
 use quorate_proto::v3lockpb::*;
-use tonic::Status;
+use tokio::time::Instant;
+use tonic::{Request, Status};
 
 use super::policy::CallKind::{self, AtMostOnce, Idempotent, Local};
 use super::{Client, MemberChannel, normalize_status};
@@ -65,8 +66,12 @@ impl Client {
                 let text = format!("trying to send message larger than max ({size} vs. {limit})");
                 return Err(Status::resource_exhausted(text).into());
             }
-            let send = |channel: MemberChannel| channel.unary(path, self.request(message.clone()));
-            self.call_until(kind, self.deadline(), send).await
+            let deadline = self.deadline();
+            let send = |channel: MemberChannel| {
+                let request = self.request(message.clone());
+                channel.unary(path, with_timeout_header(request, deadline))
+            };
+            self.call_until(kind, deadline, send).await
         })
     }
 
@@ -103,6 +108,27 @@ impl<T: Fields> Stream for Streaming<T> {
         let next = self.0.poll_next_unpin(context).map_err(normalize_status);
         next.map(|next| next.map(|message| Ok(decode(message?)?)))
     }
+}
+
+/// Propagates the deadline, so that the member can drop a call whose client has given up. Rounding
+/// up keeps the member's deadline after the client's, and lets HTTP/2 compress the repeated value.
+pub(super) fn with_timeout_header<T>(
+    mut request: Request<T>,
+    deadline: Option<Instant>,
+) -> Request<T> {
+    /// gRPC allows eight digits.
+    const TIMEOUT_MS_MAX: u128 = 99_999_999;
+    if let Some(deadline) = deadline {
+        let left_ms = deadline
+            .saturating_duration_since(Instant::now())
+            .as_millis()
+            + 1;
+        if left_ms <= TIMEOUT_MS_MAX {
+            let value = format!("{left_ms}m").parse().expect("the value is ASCII");
+            request.metadata_mut().insert("grpc-timeout", value);
+        }
+    }
+    request
 }
 
 pub(super) fn encode(message: &impl Message) -> Bytes {

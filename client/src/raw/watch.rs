@@ -41,12 +41,12 @@ pub struct Watches {
     watchers: BTreeMap<usize, Watcher>,
     next_index: usize,
     stream: Option<Stream>,
-    /// Whether the server rejected the auth token on the last stream.
-    needs_login: bool,
     waits_for_leader: bool,
     merges_fragments: bool,
     /// The earliest time for the next attempt to open a stream.
     reopen_at: Option<Instant>,
+    /// The reason why the last attempt to open a stream failed.
+    pub(crate) open_error: Option<Error>,
 }
 
 #[derive(Debug)]
@@ -66,6 +66,7 @@ struct Stream {
     /// request stems from one method call on `Watches`.
     requests: mpsc::UnboundedSender<Bytes>,
     responses: Streaming<Bytes>,
+    token_generation: u64,
     /// The index of the watcher for each of the server's watch IDs.
     indexes: BTreeMap<i64, usize>,
     /// The events of incomplete responses, by watch ID.
@@ -83,10 +84,10 @@ impl Client {
             watchers: BTreeMap::new(),
             next_index: 0,
             stream: None,
-            needs_login: false,
             waits_for_leader: false,
             merges_fragments: false,
             reopen_at: None,
+            open_error: None,
         }
     }
 }
@@ -153,7 +154,7 @@ impl Watches {
             let Some(stream) = &mut self.stream else {
                 match self.open().await {
                     Ok(stream) => self.stream = Some(stream),
-                    Err(error) if self.retries_open_after(&error) => {}
+                    Err(error) if self.retries_open_after(&error) => self.open_error = Some(error),
                     Err(error) => return Err(error),
                 }
                 continue;
@@ -178,7 +179,7 @@ impl Watches {
             }
             let has_user = self.client.pool.config.user.is_some();
             if response.canceled && has_user && is_token_error(&response.cancel_reason) {
-                self.needs_login = true;
+                self.client.pool.reject_token(stream.token_generation);
                 self.reset_stream();
                 continue;
             }
@@ -195,15 +196,13 @@ impl Watches {
             tokio::time::sleep_until(reopen_at).await;
         }
         self.reopen_at = Some(Instant::now() + RECONNECT_DELAY);
-        if self.needs_login {
-            self.client.log_in_until(self.client.deadline()).await?;
-            self.needs_login = false;
-        }
+        self.client.log_in_if_needed(self.client.deadline()).await?;
         let open = |channel| self.open_on(channel);
         self.client.forward_idempotent(open).await
     }
 
     async fn open_on(&self, channel: MemberChannel) -> Result<Stream, Status> {
+        let token_generation = self.client.pool.token_generation();
         let (requests, mut receiver) = mpsc::unbounded_channel();
         for watcher in self.watchers.values() {
             send(
@@ -217,6 +216,7 @@ impl Watches {
         Ok(Stream {
             requests,
             responses: channel.streaming(PATH, require_leader(request)).await?,
+            token_generation,
             indexes: BTreeMap::new(),
             fragments: BTreeMap::new(),
             creating: self.watchers.keys().copied().collect(),

@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
-use super::outlast_outage;
+use super::{RETRY_DELAY, outlast_outage};
 use crate::api::Client;
 use crate::error::{Error, Loss, Result};
 use crate::raw::{LeaseKeeper, with_deadline};
@@ -37,12 +37,19 @@ pub(super) struct Lease {
 impl Session {
     /// Grants a lease of `ttl` seconds, within the client's call timeout.
     pub async fn new(client: &Client, ttl: i64) -> Result<Self> {
-        let deadline = client.raw.deadline();
-        // Each attempt requests a new lease. One whose response is lost has no keys, and expires.
-        let grant = Box::pin(outlast_outage(|| Lease::grant(client, ttl)));
-        let (lease, keeper) = with_deadline(deadline, grant)
-            .await
-            .ok_or(Error::Timeout)??;
+        let mut last_error = Error::Timeout;
+        let grant = Box::pin(async {
+            loop {
+                // Each attempt requests a new lease. An abandoned one has no keys, and expires.
+                match Lease::grant(client, ttl).await {
+                    Err(error) if error.is_transient() => last_error = error,
+                    result => return result,
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        });
+        let granted = with_deadline(client.raw.deadline(), grant).await;
+        let (lease, keeper) = granted.ok_or(last_error)??;
         let (stop, stopped) = oneshot::channel();
         tokio::spawn(Arc::clone(&lease).run(keeper, stopped));
         Ok(Self { lease, stop })

@@ -97,7 +97,12 @@ pub(super) struct Connection {
 }
 
 impl transport::Connection for Connection {
-    fn call(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Status>> {
+    fn call(
+        &self,
+        mut request: Request<Body>,
+    ) -> BoxFuture<'static, Result<Response<Body>, Status>> {
+        // tonic's channel would enforce the header with a timer that madsim does not simulate.
+        request.headers_mut().remove("grpc-timeout");
         let response = self.channel.clone().oneshot(request);
         Box::pin(async {
             response
