@@ -41,6 +41,8 @@ pub(crate) struct Timeliness {
     /// The commit time of the entry with the index `i + 1` is at position `i`.
     committed_ns: Vec<u64>,
     exits: u64,
+    /// The last committed index at which CORRUPT was raised.
+    corrupt_index: Option<u64>,
     /// The number of mishandled messages, membership changes and exits at the last step.
     incidents: u64,
     /// The latest time for which a read is scheduled, by watcher.
@@ -78,6 +80,7 @@ impl Timeliness {
             processes: MemberMap::default(),
             committed_ns: Vec::new(),
             exits: 0,
+            corrupt_index: None,
             incidents: 0,
             watch_reads_ns: BTreeMap::new(),
         }
@@ -191,9 +194,14 @@ impl Checkers {
             machine.process().awaits_values(),
             "exempt: deadlines in one step, while a value is fetched",
         );
+        if is_corrupt {
+            self.timeliness.corrupt_index = Some(self.ledger.last());
+        }
+        // A member that catches up can apply an alarm and its end in one step.
+        let may_replay_alarm = Some(step.before.applied) <= self.timeliness.corrupt_index;
         if self.setup.auto_rejoin
             && self.corruption.any_altered()
-            && !machine.process().node.status().alarms.is_empty()
+            && (may_replay_alarm || !machine.process().node.status().alarms.is_empty())
         {
             self.timeliness.processes[&member].hash_checks.on_repair();
         }
