@@ -115,7 +115,13 @@ pub(crate) enum Serve {
     ///
     /// Prints the environment variables that a command would get. Faults come only from the HTTP
     /// API, unless you pass --seed, --faults or --scenario. Exits with 1 if a verdict is an error.
-    Serve(Options),
+    Serve {
+        /// Also start the web console, and show how to kill a member. Implies --allow no-failover.
+        #[arg(long)]
+        console: bool,
+        #[command(flatten)]
+        options: Options,
+    },
 }
 
 /// The options that apply with and without a command.

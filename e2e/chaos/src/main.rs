@@ -61,9 +61,9 @@ fn main() -> ExitCode {
     });
     let result = match arguments {
         cli::Arguments {
-            serve: Some(cli::Serve::Serve(options)),
+            serve: Some(cli::Serve::Serve { console, options }),
             ..
-        } => search::serve(&options),
+        } => search::serve(&options, console),
         arguments => search::search(&arguments),
     };
     result.unwrap_or_else(|error| {

@@ -11,7 +11,7 @@ use quorate_testkit::CertificateAuthority;
 
 use crate::api::Api;
 use crate::cluster::{self, Cluster};
-use crate::command::Exit;
+use crate::command::{Exit, Output, Process};
 use crate::injector::Injector;
 use crate::outcome::{Outcome, Policy};
 use crate::plan::Plan;
@@ -43,8 +43,12 @@ pub(crate) struct Setup {
 /// The client of a run.
 pub(crate) enum Client<'a> {
     Program(&'a Program),
-    /// Clients outside this process, which this function informs. The run lasts until Ctrl-C.
-    External(&'a dyn Fn(&Variables)),
+    /// Clients outside this process. The run lasts until Ctrl-C.
+    External {
+        announce: &'a dyn Fn(&Variables),
+        /// The path of `quoratectl`, if it should serve the web console.
+        console: Option<PathBuf>,
+    },
 }
 
 impl Setup {
@@ -73,6 +77,16 @@ impl Setup {
         }
     }
 
+    /// Runs the web console until Ctrl-C. The console prints its own URL.
+    async fn serve_console(&self, quoratectl: &Path, cluster: &Environment) -> Result<(), String> {
+        let (words, output) = ([quoratectl.into(), "ui".into()], Output::new(true));
+        let mut console = Process::spawn(&self.reaper, &words, &cluster.direct_variables, &output)?;
+        tokio::select! {
+            () = self.interrupted() => Ok(()),
+            _ = console.wait() => Err("the console exited unexpectedly".to_owned()),
+        }
+    }
+
     async fn execute(
         &self,
         plan: &Plan,
@@ -87,9 +101,12 @@ impl Setup {
         let (injector, startup) = (&environment.injector, state.now());
         let ended = match client {
             Client::Program(program) => program.run(&environment).await?,
-            Client::External(announce) => {
+            Client::External { announce, console } => {
                 announce(&environment.variables);
-                self.interrupted().await;
+                match console {
+                    Some(quoratectl) => self.serve_console(quoratectl, &environment).await?,
+                    None => self.interrupted().await,
+                }
                 Ended {
                     exit: Exit::Stopped,
                     output: String::new(),

@@ -130,7 +130,10 @@ pub(crate) fn search(arguments: &Arguments) -> Result<ExitCode, String> {
 }
 
 /// Runs a cluster for external clients until Ctrl-C.
-pub(crate) fn serve(options: &Options) -> Result<ExitCode, String> {
+pub(crate) fn serve(options: &Options, has_console: bool) -> Result<ExitCode, String> {
+    let current = std::env::current_exe().map_err(|error| error.to_string())?;
+    let console = has_console.then(|| current.with_file_name("quoratectl"));
+    console.as_deref().map_or(Ok(()), require_binary)?;
     let mut planner = Planner::new(options)?;
     if options.scenario.is_none() && options.seed.is_none() && options.faults.is_empty() {
         planner = Planner::Generated(Vec::new());
@@ -146,9 +149,24 @@ pub(crate) fn serve(options: &Options) -> Result<ExitCode, String> {
         } else {
             print(&variables.iter().map(export).collect::<Vec<_>>().join("\n"));
             eprintln!("The cluster is ready. Press Ctrl-C to stop it and see the verdicts.");
+            let api = variables.iter().find(|it| it.0 == "QUORATE_CHAOS_API");
+            if has_console && let Some((_, api)) = api {
+                let fault = r#"{"do": "crash", "node": "leader", "for": "15s"}"#;
+                eprintln!("\nTo kill the leader for 15 seconds, run this in another terminal:");
+                eprintln!("  curl {api}/faults -d '{fault}'\n\nWatch the recovery in the console:");
+            }
         }
     };
-    let outcome = setup(options, &planner)?.run(&plan, &Client::External(&announce))?;
+    let client = Client::External {
+        announce: &announce,
+        console,
+    };
+    let mut setup = setup(options, &planner)?;
+    if has_console {
+        // The console polls each member's advertised URL, even while that member is down.
+        setup.policy.allow.push(Verdict::NoFailover);
+    }
+    let outcome = setup.run(&plan, &client)?;
     let report = Report::new(plan, outcome, String::new());
     print(&match options.json {
         true => report.json().to_string(),

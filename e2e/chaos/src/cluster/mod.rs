@@ -378,7 +378,7 @@ impl Cluster {
     }
 }
 
-/// Returns an error that explains how to get the server or `quorateutl`, if `path` does not exist.
+/// Returns an error that explains how to get a binary, if `path` does not exist.
 pub(crate) fn require_binary(path: &Path) -> Result<(), String> {
     match path.is_file() {
         true => Ok(()),
@@ -387,8 +387,7 @@ pub(crate) fn require_binary(path: &Path) -> Result<(), String> {
             path.display()
         )),
         false => Err(format!(
-            "cannot find {}: install quorate and quorateutl next to quorate-sim, or build them \
-             with `cargo build --release`",
+            "cannot find {}: install it next to quorate-sim, or build it with `cargo build --release`",
             path.display()
         )),
     }

@@ -405,3 +405,26 @@ async fn a_trigger_counts_messages_only_after_its_start_time() {
     }
     assert_eq!(served.status()["faults"][0]["kind"], "delay");
 }
+
+#[tokio::test]
+async fn the_console_runs_with_the_cluster_and_the_suggested_fault_works() {
+    let directory = tempfile::tempdir().unwrap();
+    let process = Process::spawn(&mut crate::chaos(&directory, &["serve", "--console"]));
+    let between = |start: &str, end: char| {
+        let text = process.log().text();
+        Some(text.split_once(start)?.1.split_once(end)?.0.to_owned())
+    };
+    let printed = async || between("console:\nhttp://", '/');
+    let console = wait_for("the console prints its URL", printed).await;
+    TcpStream::connect(&console).unwrap();
+
+    let kill = http::request("POST /faults", &[], &between("-d '", '\'').unwrap());
+    let response = http::send(&between("curl http://", '/').unwrap(), &kill).unwrap();
+    assert_eq!(response.status, 200, "{}", response.text);
+
+    process.terminate();
+    wait_until("the console stops", async || {
+        TcpStream::connect(&console).is_err()
+    })
+    .await;
+}
