@@ -209,7 +209,7 @@ impl Server {
     }
 }
 
-fn revision(address: &str, serializable: bool) -> Result<i64, String> {
+pub(crate) fn revision(address: &str, serializable: bool) -> Result<i64, String> {
     let get = pb::RangeRequest {
         serializable,
         ..requests::get("probe")

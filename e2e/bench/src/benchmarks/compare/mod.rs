@@ -13,6 +13,7 @@ mod handshakes;
 pub(crate) mod load;
 
 mod report;
+mod sustained;
 mod tonic_client;
 pub(crate) mod upkeep;
 mod workload;
@@ -47,8 +48,12 @@ pub(crate) struct Options {
     /// Number of keys to load before measuring reads, memory and restart time.
     #[arg(long, default_value_t = 1_000_000, value_parser = positive::<u64>())]
     keys: u64,
+    /// Measure only gets and puts, in rounds of 30 seconds, and compact three times per round of
+    /// puts.
+    #[arg(long)]
+    sustained: bool,
     /// Duration of one round.
-    #[arg(long, default_value_t = 4)]
+    #[arg(long, default_value_t = 4, default_value_if("sustained", "true", "30"))]
     seconds: u64,
     /// Number of rounds per measurement and server. The median is reported.
     #[arg(long, default_value_t = 3, value_parser = positive::<usize>())]
@@ -93,6 +98,11 @@ pub(crate) async fn run(options: &Options) -> Result<bool, String> {
     let label = format!("time to load {} keys", options.keys);
     run.rows.push(Row::cost(&label, "s", seconds));
     run.measure_memory("resident memory after loading");
+    if options.sustained {
+        sustained::measure(&mut run).await?;
+        let name = format!("sustained-{}", options.members);
+        return report::write_report(&options.output, &name, &run.rows).map(|()| true);
+    }
     run.measure_load(Workload::LinearizableGet, 256)?;
     run.measure_load(Workload::SerializableGet, 256)?;
     run.measure_tonic(Workload::LinearizableGet).await?;
