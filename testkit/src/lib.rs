@@ -39,6 +39,7 @@ pub mod http;
 mod member;
 mod ports;
 mod process;
+pub mod reference;
 pub mod requests;
 pub mod retry;
 mod tls;

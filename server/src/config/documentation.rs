@@ -59,10 +59,9 @@ fn with_table(page: &str, name: &str, table: &str) -> String {
     format!("{before}{start}{table}<!-- end -->{after}")
 }
 
-/// Checks the flag and gate tables in `compatibility.md`. To regenerate them, run this test with
-/// the `REWRITE` environment variable set, then review the diff.
+/// Checks the flag and gate tables in `compatibility.md`. To regenerate them, run `ci/reference.sh`.
 #[test]
-fn compatibility_tables_match_the_code() {
+fn reference_page_of_differences_is_current() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let flags = FLAGS
@@ -73,10 +72,10 @@ fn compatibility_tables_match_the_code() {
         .map(|it| (format!("`{}`", it.name), it.support));
     let expected = with_table(&page, "flags", &table("flag", flags));
     let expected = with_table(&expected, "gates", &table("gate", gates));
-    if std::env::var_os("REWRITE").is_some() {
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
         std::fs::write(&path, &expected).unwrap();
     } else {
-        assert!(page == expected, "{}: run with REWRITE=1", path.display());
+        assert!(page == expected, "{}: run ci/reference.sh", path.display());
     }
 }
 

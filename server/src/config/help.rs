@@ -32,7 +32,7 @@ Flags can also be set with environment variables: --data-dir is ETCD_DATA_DIR or
     .to_owned()
 }
 
-const SECTIONS: [(Section, &str); 12] = [
+pub(super) const SECTIONS: [(Section, &str); 12] = [
     (Section::Member, "Member"),
     (Section::Clustering, "Clustering"),
     (Section::Security, "Security"),

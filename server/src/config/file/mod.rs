@@ -295,4 +295,6 @@ fn parse_yaml_1_1_bool(text: &str) -> Option<bool> {
 }
 
 #[cfg(test)]
+mod reference;
+#[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
 //! Compares the `/metrics` output with that of real etcd, as recorded in `etcd-3.7.4.txt`.
 
 mod monitoring;
+mod reference;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -193,7 +194,6 @@ fn the_documentation_names_exactly_the_metrics_that_are_absent() {
     let (_, section) = documentation.split_once("## Metrics").unwrap();
     let (etcd, exported) = (etcd_families(), exported_families());
     let mut absent = BTreeSet::new();
-    let mut quorate_only = BTreeSet::new();
     for row in section.lines().take_while(|line| !line.starts_with("## ")) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let &[_, names, difference, _] = &cells[..] else {
@@ -202,9 +202,8 @@ fn the_documentation_names_exactly_the_metrics_that_are_absent() {
         for name in names.split('`').skip(1).step_by(2) {
             let is_absent = difference.starts_with("absent");
             assert_eq!(is_absent, !exported.contains(name), "{name}: {difference}");
-            if !etcd.contains_key(name) {
-                quorate_only.insert(name.to_owned());
-            } else if is_absent {
+            assert!(etcd.contains_key(name), "etcd has no {name}");
+            if is_absent {
                 absent.insert(name.to_owned());
             }
         }
@@ -213,12 +212,6 @@ fn the_documentation_names_exactly_the_metrics_that_are_absent() {
         let is_covered = exported.contains(name) || absent.contains(name);
         assert!(is_covered, "{name} is absent, but not documented as such");
     }
-    let ours = exported.into_iter().filter(|name| !etcd.contains_key(name));
-    assert_eq!(
-        quorate_only,
-        ours.collect(),
-        "documented Quorate-only metrics"
-    );
 }
 
 #[test]
