@@ -1,13 +1,11 @@
 #!/usr/bin/env bash
-# Backups that make themselves: on a real S3 server, and on a disk that is full. The tests on S3 are those that `cargo test`
-# runs on a folder. The server, versitygw, checks signatures and keeps objects as files; it is built once, which takes minutes.
-# Needs Go, and the right to mount a disk in a name space; without them the output says what is skipped. QUORATE_BIN names a
-# directory of built binaries.
+# Tests automatic backups on a full disk, and runs their slow tests against a real S3 server (versitygw).
+# Needs Go and mount namespaces. QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source ci/tools.sh
 
-target=${CARGO_TARGET_DIR:-$PWD/target}
+target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
 binaries=${QUORATE_BIN:-$target/debug}
 
 full_disk() { # in a name space of its own, where disks can be mounted
@@ -53,7 +51,7 @@ fi
 
 [ -n "${QUORATE_BIN:-}" ] || cargo build --quiet --bin quorate --bin quorateutl --bin quoratectl
 directory=$(mktemp -d)
-trap 'kill $(jobs -p) 2>/dev/null; wait; rm -rf "$directory"' EXIT
+trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$directory"' EXIT
 port=$((20000 + RANDOM % 10000))
 
 echo "a full disk"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The console's page: lints, types, whether the scripts in the repository are what its sources compile to, and every view
-# in a headless Chromium. ETCD names the binary of an etcd to test with, beside Quorate.
+# Lints the web console, checks that its compiled JavaScript is current, and tests it in headless Chromium.
+# If ETCD names etcd's binary, the console is also tested against etcd.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

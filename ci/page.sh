@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# The page of a run: lints, types, whether the script in the repository is what its sources compile to, and the page of a
-# real run in a headless Chromium.
+# Lints the simulator's HTML report, checks that its compiled JavaScript is current, and tests it in headless Chromium.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lets Porcupine judge a history: it must take it as it is, and refuse it once an answer is falsified. Needs Go.
+# Checks that Porcupine accepts a simulated history, and rejects it once a response is falsified. Needs Go.
 # QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."

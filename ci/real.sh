@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# A few scenarios on real processes in network namespaces: cuts, loss, kills, a replaced member, locks. ETCD names etcd's
-# binary, which then goes through the same. Where namespaces are not permitted, the output says so and nothing is run.
+# Runs a few scenarios on real processes in network namespaces. If ETCD names etcd's binary, it runs them too.
 # QUORATE_BIN names a directory of built binaries.
 set -euo pipefail
 cd "$(dirname "$0")/.."
