@@ -102,7 +102,10 @@ slow_tests() {
 ignored_tests() {
     require_network_namespaces
     require_etcd
-    slow_tests -- --ignored --skip ipv6
+    # Other tests run these, and expect them to fail.
+    local failing
+    mapfile -t failing < <(sed -n '/ignore = "fails on purpose"/{n;s/^fn \(\w*\).*/--skip=\1/p}' sim/tests/*.rs)
+    slow_tests -- --ignored --skip ipv6 "${failing[@]}"
 }
 
 ipv6_tests() {

@@ -138,14 +138,15 @@ fn packages() -> Vec<cargo_metadata::Package> {
 #[test]
 fn suites_that_cargo_test_skips_are_in_the_test_slow_alias() {
     let config = std::fs::read_to_string(root().join(".cargo/config.toml")).unwrap();
-    let in_alias = config.split("\"--test=").skip(1);
-    let in_alias = in_alias.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned()));
+    let is_target = |word: &&str| word.starts_with("--test=") || word.starts_with("--bin=");
+    let in_alias: BTreeSet<_> = config.split('"').filter(is_target).collect();
     let targets = packages().into_iter().flat_map(|package| package.targets);
-    let skipped = targets.filter(|target| target.is_test() && !target.test);
-    assert_eq!(
-        skipped.map(|target| target.name).collect::<BTreeSet<_>>(),
-        in_alias.collect()
-    );
+    let skipped = targets.filter(|it| !it.test && (it.is_test() || it.is_bin()));
+    // `ci/chart.sh` and `ci/threads.sh` test these two.
+    let skipped = skipped.filter(|it| !["chart", "quorate-sim-threads"].contains(&&*it.name));
+    let skipped = skipped.map(|it| format!("--{}={}", it.kind[0], it.name));
+    let skipped: BTreeSet<_> = skipped.collect();
+    assert_eq!(in_alias, skipped.iter().map(String::as_str).collect());
 }
 
 /// Tests in other packages run these binaries. `cargo test` builds a package's binaries only if it

@@ -1,5 +1,5 @@
-//! Tests of the `quorate-sim-chaos` binary with real members. They need the `quorate`, `quorateutl`
-//! and `quorate-sim` binaries, which `cargo test` builds for the whole workspace.
+//! Tests of the `quorate-sim-chaos` binary with real members. They need the workspace's other
+//! binaries, which `cargo test-slow` builds.
 
 mod command;
 mod faults;
