@@ -35,7 +35,7 @@ fn every_command_names_the_suite_that_it_ran() {
 fn repro_replays_the_run_of_a_suite_command() {
     for suite in Suite::ALL.iter().filter(|it| **it != Suite::Random) {
         let name = suite.name();
-        let text = simulate(&format!("{name} --seed 1 --json"));
+        let text = simulate(&format!("{name} --seed 1 --json --no-shrink"));
         let line: serde_json::Value = text.lines().next().unwrap().parse().expect(&text);
         assert!(
             line["simulation"] == name && line["counts"].is_object(),

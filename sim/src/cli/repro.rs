@@ -34,11 +34,13 @@ pub(super) fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode
     }
     let report = source.run(seed, !quiet);
     let (name, events) = (source.describe(seed), report.events);
+    let hash = report
+        .hash
+        .map_or("unknown".to_owned(), |hash| hash.to_string());
     let Some(failure) = &report.failure else {
         if quiet {
             emit(explain(source, seed));
         }
-        let hash = report.hash.map(|hash| hash.to_string()).unwrap_or_default();
         emit(format_args!(
             "PASSED: {name}, {events} events, trace hash {hash}"
         ));
@@ -64,7 +66,9 @@ pub(super) fn reproduce(seed: u64, source: &CaseSource, quiet: bool) -> ExitCode
     if quiet {
         emit(explain(source, seed));
     }
-    emit(format_args!("FAILED: {name}, after {events} events"));
+    emit(format_args!(
+        "FAILED: {name}, after {events} events, trace hash {hash}"
+    ));
     emit(format_args!("To reproduce:\n{}", headline.command));
     ExitCode::from(1)
 }
