@@ -41,6 +41,18 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         &["Listing::into_response"],
     ),
     (
+        "The simulator reaches it through `lifecycle::cause_of_error`.",
+        &["OpenError::is_damage"],
+    ),
+    (
+        "These decide when a member waits for an operator. Only the server's lifecycle has that state.",
+        &[
+            "lifecycle::is_freshly_restored",
+            "lifecycle::must_condemn",
+            "lifecycle::needs_operator",
+        ],
+    ),
+    (
         "These read a value for a metric.",
         &["Replica::log_bytes_written", "RunningPeer::verdict"],
     ),

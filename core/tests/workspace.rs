@@ -57,7 +57,7 @@ fn dependencies_point_down() {
         ("sim-real", "sim-clients sim testkit net core proto"),
         (
             "sim-shell",
-            "sim-search sim-clients sim server net core proto",
+            "sim-search sim-clients sim server backup net core proto",
         ),
         ("bench", "sim-real sim-clients sim testkit net core proto"),
     ]);

@@ -1,14 +1,19 @@
 //! Hooks that let the simulator control and observe members under madsim.
 
 use std::cell::RefCell;
+use std::pin::Pin;
 use std::time::Duration;
 
-use quorate_core::boundary::Write;
+use quorate_core::boundary::{Input, Output, Write};
+use quorate_core::node::{LogContents, Status};
 use quorate_core::types::MemberId;
 
 /// A simulated process exits by panicking. The panic message is this prefix followed by the exit
 /// code.
 pub const EXITED: &str = "the simulated process exits with code ";
+
+/// The code of a simulated thread.
+pub type ThreadBody = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The simulator's hooks, shared by all simulated members.
 pub trait Director {
@@ -18,6 +23,25 @@ pub trait Director {
 
     /// Called just before a member appends `write` to its WAL. No part of `write` is durable yet.
     fn on_write(&mut self, member: MemberId, write: &Write);
+
+    /// Returns the task that runs a thread which uses the disk, so that its operations can block.
+    fn thread(&mut self, body: ThreadBody) -> ThreadBody {
+        body
+    }
+
+    /// Called when a starting member has read its WAL.
+    fn on_recovery(&mut self, _member: MemberId, _log: &LogContents) {}
+
+    /// Called just before a member's node handles an input.
+    fn on_input(&mut self, _input: &Input) {}
+
+    /// Called after a node has handled a batch of inputs, before any output takes effect.
+    fn on_step(&mut self, _member: MemberId, _status: Status, _outputs: &[Output]) {}
+
+    /// Returns the latency of a request to the backup target, and whether the request fails.
+    fn backup_request(&mut self) -> (Duration, bool) {
+        (Duration::ZERO, false)
+    }
 }
 
 thread_local! {
@@ -33,21 +57,24 @@ pub fn direct(director: Box<dyn Director>) {
 /// Sleeps for the simulated time that the named worker thread takes to process one batch from its
 /// queue.
 pub(crate) async fn simulate_work_time(thread: &str) {
-    let time = DIRECTOR.with_borrow_mut(|director| {
-        let director = director.as_mut()?;
-        Some(director.work_time(thread))
-    });
-    match time {
+    match with(|director| director.work_time(thread)) {
         Some(time) if !time.is_zero() => tokio::time::sleep(time).await,
         _ => {}
     }
 }
 
-/// Reports a WAL append to the simulator.
-pub(crate) fn record_write(member: MemberId, write: &Write) {
-    DIRECTOR.with_borrow_mut(|director| {
-        if let Some(director) = director {
-            director.on_write(member, write);
-        }
-    });
+/// Calls one of the simulator's hooks, if they are installed.
+pub(crate) fn with<T>(call: impl FnOnce(&mut dyn Director) -> T) -> Option<T> {
+    DIRECTOR.with_borrow_mut(|director| Some(call(director.as_deref_mut()?)))
+}
+
+/// Starts a task that may block in disk operations.
+pub(crate) fn spawn_thread(
+    body: impl Future<Output = ()> + 'static,
+) -> tokio::task::JoinHandle<()> {
+    let body: ThreadBody = Box::pin(body);
+    tokio::task::spawn_local(DIRECTOR.with_borrow_mut(|director| match director {
+        Some(director) => director.thread(body),
+        None => body,
+    }))
 }

@@ -26,7 +26,6 @@ mod accounting;
 mod allocator;
 #[doc(hidden)]
 pub mod auth;
-#[cfg(not(madsim))]
 mod backup;
 mod bootstrap;
 #[cfg(not(madsim))]
@@ -88,6 +87,8 @@ mod shutdown;
 #[cfg(madsim)]
 #[cfg_attr(doc, doc(hidden))]
 pub mod simulated;
+#[cfg(madsim)]
+mod simulated_target;
 #[doc(hidden)]
 pub mod spans;
 mod start_error;

@@ -19,16 +19,16 @@ use std::time::Duration;
 use quorate_core::boundary::{self, RequestIds};
 use quorate_core::checkpoint;
 use quorate_core::lease;
-use quorate_core::node::{Node, Recovered};
+use quorate_core::lifecycle::start_node;
+use quorate_core::node::Node;
 use quorate_core::replica::{self, Copied, Replica};
 use quorate_core::scrub::Scrubber;
 use quorate_core::wal::{self, Metadata};
 use quorate_net::peer::{Identity, Transport, TransportConfig};
-use quorate_net::rt::Bound;
+use quorate_net::rt::{Bound, tunable};
 use tokio::sync::mpsc;
 
 use crate::auth::Authenticator;
-#[cfg(not(madsim))]
 use crate::backup::Backup;
 use crate::bootstrap::{self, BootstrapState};
 use crate::clock::Clock;
@@ -99,7 +99,6 @@ pub(crate) struct Member {
     pub(crate) io: Vec<IoThread>,
     peers: PeerThread,
     driver: Driver,
-    #[cfg(not(madsim))]
     backup: Option<Backup>,
 }
 
@@ -192,7 +191,11 @@ impl Member {
         let tickets = TicketSlots::new(metadata, ids_start_ms, io_count);
         let clock = Clock::start();
         let node_config = node_config(config, tuning, metadata, tickets.node_generator());
-        let mut node = create_node(config, node_config, recovered, clock);
+        let advances_ticks = config.initial_election_tick_advance;
+        if !advances_ticks {
+            lines::skipping_tick_advance(config.election_ticks);
+        }
+        let mut node = start_node(node_config, recovered, clock.now(), advances_ticks);
         node.set_policies(config.policies);
         if config.repair.auto_rejoin {
             node.stop_if_diverged();
@@ -238,9 +241,6 @@ impl Member {
             },
             stop_sender,
         )?;
-        #[cfg(madsim)]
-        drop(copied);
-        #[cfg(not(madsim))]
         let backup = config
             .backups
             .as_ref()
@@ -254,13 +254,11 @@ impl Member {
             driver,
             io,
             peers,
-            #[cfg(not(madsim))]
             backup,
         })
     }
 
     /// Uploads the writes that the automatic backup does not contain yet.
-    #[cfg(not(madsim))]
     pub(crate) async fn flush_backup(&mut self) {
         if let Some(backup) = &mut self.backup {
             backup.flush().await;
@@ -272,7 +270,6 @@ impl Member {
         for thread in self.io {
             thread.close().await;
         }
-        #[cfg(not(madsim))]
         if let Some(backup) = self.backup {
             backup.close().await;
         }
@@ -437,21 +434,6 @@ impl Driver {
     }
 }
 
-fn create_node(
-    config: &Config,
-    node_config: boundary::Config,
-    recovered: Recovered,
-    clock: Clock,
-) -> Node {
-    if !config.initial_election_tick_advance {
-        lines::skipping_tick_advance(config.election_ticks);
-        return Node::without_tick_advance(node_config, recovered, clock.now());
-    }
-    let mut node = Node::new(node_config, recovered, clock.now());
-    node.campaign_on_restart();
-    node
-}
-
 fn server_state(
     launch: &LaunchContext<'_>,
     metadata: Metadata,
@@ -556,7 +538,7 @@ pub(crate) fn node_config(
         lease_checkpoint: config.gates.enabled("LeaseCheckpoint"),
         checkpoint_bytes_min: tuning.checkpoint_bytes_min,
         log_bytes_in_memory_max: tuning.log_bytes_in_memory_max,
-        append_bytes_max: boundary::APPEND_BYTES_MAX,
+        append_bytes_max: tunable("append", boundary::APPEND_BYTES_MAX as usize, 200) as u64,
         request_timeout: config.request_timeout(),
         name: config.name.clone(),
         client_urls: texts(&config.advertise_client_urls),

@@ -3,13 +3,17 @@
 use tokio::time::{Instant, sleep};
 
 use crate::config::{Config, MemberConfig};
-pub use crate::director::{Director, EXITED, direct};
+pub use crate::director::{Director, EXITED, ThreadBody, direct};
 use crate::host;
 use crate::lifecycle::{self, Control, Stage};
 use crate::log::lines;
 pub use crate::member::Tuning;
 use crate::shutdown::SHUTDOWN_TIMEOUT;
+pub use crate::simulated_target::BackupTarget;
 pub use crate::start_error::StartError;
+
+/// The error of a member whose graceful shutdown took so long that a real process would exit.
+pub const SHUTDOWN_TIMED_OUT: &str = "shutdown timed out";
 
 /// Runs a member on a simulated machine until it receives a signal or stops itself.
 pub async fn run<D>(config: Config, tuning: Tuning, disk: D) -> Result<(), StartError>
@@ -34,7 +38,7 @@ where
         biased;
         never = signal => never,
         result = lifecycle::run(&config, &control, tuning, disk) => result,
-        () = hang => panic!("the shutdown of a simulated member takes too long"),
+        () = hang => Err(StartError::Stopped(SHUTDOWN_TIMED_OUT.to_owned())),
     };
     if let Some(delay) = lifecycle::restart_delay(&config, &result, started.elapsed()) {
         sleep(delay).await;

@@ -23,6 +23,7 @@ use super::send_queue::{OfferResult, SendQueue};
 use super::status::{PeerStatus, Status};
 use super::transport::Shared;
 use super::{probe, reader};
+use crate::rt::tunable;
 
 /// All transport state for one peer. Dropping a `Link` aborts its tasks and closes the streams to
 /// and from the peer.
@@ -95,7 +96,7 @@ impl Link {
             msgapp: Arc::new(SendQueue::new(Stream::MsgApp)),
             message: Arc::new(SendQueue::new(Stream::Message)),
             pipeline,
-            renewal_permits: Arc::new(Semaphore::new(RENEWALS_MAX)),
+            renewal_permits: Arc::new(Semaphore::new(tunable("renewals", RENEWALS_MAX, 1))),
             request_permits: Arc::new(Semaphore::new(FORWARDED_MAX)),
             duplicates: Mutex::default(),
             _tasks: AbortOnDrop(tasks),

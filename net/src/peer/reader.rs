@@ -24,6 +24,7 @@ use super::limits::{
 use super::picker::EndpointPicker;
 use super::status::Status;
 use super::transport::{PeerEvent, Shared};
+use crate::rt::tunable;
 
 /// A task that keeps one inbound stream from one peer open.
 #[derive(Debug)]
@@ -173,7 +174,7 @@ impl Reader {
                     .received_bytes
                     .fetch_add(bytes.len() as u64, Ordering::Relaxed);
             }
-            if buffer.len() - before >= READ_BATCH_BYTES {
+            if buffer.len() - before >= tunable("peer read", READ_BATCH_BYTES, 1) {
                 return Ok(());
             }
             match body.frame().now_or_never() {

@@ -32,6 +32,7 @@ use super::limits::{
     SEND_QUEUE_BYTES_MAX, SEND_QUEUE_MESSAGES_MAX, STREAM_HEARTBEAT, WRITE_BATCH_BYTES,
 };
 use super::status::Status;
+use crate::rt::tunable;
 
 /// A bounded queue of outgoing Raft messages for one peer. To receive the messages, the peer opens
 /// an HTTP stream to this member. Only the most recently opened stream drains the queue.
@@ -94,7 +95,7 @@ impl SendQueue {
         let bytes = message.encoded_len();
         // An empty queue accepts even a message above the byte limit, which could otherwise never
         // be sent.
-        let full = state.queue.len() >= SEND_QUEUE_MESSAGES_MAX
+        let full = state.queue.len() >= tunable("send queue", SEND_QUEUE_MESSAGES_MAX, 32)
             || state.bytes.saturating_add(bytes) > SEND_QUEUE_BYTES_MAX;
         if full && !state.queue.is_empty() {
             return OfferResult::Full;
@@ -201,7 +202,7 @@ impl SendQueueBody {
         let batch = self.pending.iter().scan(0, |total, queued| {
             let before = *total;
             *total += queued.bytes;
-            (before < WRITE_BATCH_BYTES).then_some(queued.bytes)
+            (before < tunable("peer write", WRITE_BATCH_BYTES, 100)).then_some(queued.bytes)
         });
         let (count, bytes) = batch.fold((0, 0), |(count, total), bytes| (count + 1, total + bytes));
         const FRAME_HEADER_BYTES: usize = 9;

@@ -27,6 +27,7 @@ use super::limits::{
     IO_TIMEOUT, RESPONSE_BYTES_MAX, SNAPSHOT_MESSAGE_BYTES_MAX, SNAPSHOT_SLICE_BYTES,
     SNAPSHOT_STALL_TIMEOUT,
 };
+use crate::rt::tunable;
 use crate::upload::Upload;
 
 /// HTTP client for sending snapshots.
@@ -60,7 +61,7 @@ pub(crate) async fn upload(
     parts: Vec<Bytes>,
     stall_timeout: Duration,
 ) -> Result<(), CallError> {
-    let body = Upload::new(parts, SNAPSHOT_SLICE_BYTES);
+    let body = Upload::new(parts, tunable("snapshot slice", SNAPSHOT_SLICE_BYTES, 1000));
     let progress = body.progress();
     let response = client.request(request(Method::POST, uri, headers, body));
     let response = progress.unless_stalled(stall_timeout, response).await;

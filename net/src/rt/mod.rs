@@ -49,3 +49,15 @@ pub use tokio::time::timeout_at;
 pub async fn dial(address: &str) -> std::io::Result<TcpStream> {
     dial_from(None, address).await
 }
+
+/// Returns `value`, a batch size or a limit. Under madsim, the seed can lower it as far as `min`.
+#[doc(hidden)]
+#[inline]
+pub fn tunable(name: &str, value: usize, min: usize) -> usize {
+    match cfg!(madsim) {
+        true => quorate_core::sizes::Size::new(name, value)
+            .at_least(min)
+            .get(),
+        false => value,
+    }
+}

@@ -169,6 +169,12 @@ impl Bound {
 
 #[cfg(madsim)]
 impl Listener {
+    /// Returns a listener for the same socket. Dropping it leaves the socket open.
+    pub fn share(&self) -> io::Result<Self> {
+        let Self::Tcp(listener) = self;
+        Ok(Self::Tcp(listener.clone()))
+    }
+
     /// Returns the listening address, for display.
     pub fn local_address(&self) -> io::Result<String> {
         let Self::Tcp(listener) = self;

@@ -5,13 +5,17 @@ use std::error::Error;
 use std::io::Read as _;
 
 use bytes::Bytes;
-use quorate_backup::{BackupTarget, BackupTargetError, Moment, Upload};
+#[cfg(not(madsim))]
+use quorate_backup::{BackupTarget, Upload};
+use quorate_backup::{BackupTargetError, Moment};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::event_loop::EventLoop;
 use crate::host;
 use crate::metrics::BackupMetrics;
 use crate::services::{SnapshotChunk, SnapshotReceiver, StreamedSnapshot, start_snapshot};
+#[cfg(madsim)]
+use crate::simulated_target::{BackupTarget, Upload};
 
 /// The size of each read from a spill file, the temporary file that buffers a snapshot when the
 /// upload is too slow.

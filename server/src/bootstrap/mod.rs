@@ -32,9 +32,10 @@ use quorate_core::boundary::Write;
 use quorate_core::checkpoint::MemberRecord;
 use quorate_core::disk::{Disk, DiskError};
 use quorate_core::lease;
+use quorate_core::lifecycle::{cause_of_error, needs_operator};
 use quorate_core::node::{RecoverError, Recovered};
 use quorate_core::rejoin::{JOURNAL, Journal, cause_of_opened};
-use quorate_core::repair::{Cause, REMEDY};
+use quorate_core::repair::REMEDY;
 use quorate_core::replica::{
     self, EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, Replica, Work,
 };
@@ -143,6 +144,7 @@ pub enum BootstrapError {
     Incompatible,
 }
 
+#[cfg(not(madsim))]
 impl BootstrapError {
     /// Returns whether the member's own data is damaged.
     pub(crate) fn is_damage(&self) -> bool {
@@ -169,7 +171,7 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
     // An operator who forces a new cluster wants this member's data, not that of its peers.
     let auto_rejoin = config.repair.auto_rejoin && !config.force_new_cluster;
     match Journal::load(&mut disk)? {
-        Some(journal) if matches!(journal.cause(), Cause::Conflict(_)) => {
+        Some(journal) if needs_operator(journal.cause()) => {
             return Err(ConfigError(journal.cause().with_remedy()).into());
         }
         Some(journal) if auto_rejoin => return Ok(Outcome::Rejoin(journal)),
@@ -183,12 +185,9 @@ pub(crate) async fn open_or_create<D: SharedDisk>(
         None => {}
     }
     match open(config, transport, disk, log, progress).await {
-        Err(error) if auto_rejoin && error.is_damage() => {
-            let error = error.to_string();
-            let damage = error.trim_end_matches(REMEDY).trim_end_matches(". ");
-            Ok(Outcome::Rejoin(Journal::new(Cause::Damaged(
-                damage.to_owned(),
-            ))))
+        Err(BootstrapError::Open(error)) if auto_rejoin => {
+            let cause = cause_of_error(&error).ok_or(BootstrapError::Open(error))?;
+            Ok(Outcome::Rejoin(Journal::new(cause)))
         }
         outcome => outcome,
     }
@@ -211,6 +210,10 @@ async fn open<D: SharedDisk>(
     });
     if let Some(cause) = cause_of_opened(&opened).filter(|_| config.repair.auto_rejoin) {
         return Ok(Outcome::Rejoin(Journal::new(cause)));
+    }
+    #[cfg(madsim)]
+    if let Opened::Begun(found) | Opened::Ready(found) = &opened {
+        crate::director::with(|it| it.on_recovery(found.replica.metadata().member, &found.log));
     }
     let state = match opened {
         Opened::Empty(empty) if config.joins_existing_cluster => {

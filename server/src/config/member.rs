@@ -10,12 +10,12 @@ use quorate_net::peer::limits;
 
 use super::checks::{self, Origin};
 use super::settings::Settings;
-#[cfg(not(madsim))]
-use super::{Backups, Security, Tracing};
 use super::{
-    ConfigError, Discovery, FeatureGates, LogConfig, LogLevel, LoggedFlags, Notice, SrvDiscovery,
-    Url, logging,
+    Backups, ConfigError, Discovery, FeatureGates, LogConfig, LogLevel, LoggedFlags, Notice,
+    SrvDiscovery, Url, logging,
 };
+#[cfg(not(madsim))]
+use super::{Security, Tracing};
 use crate::retention::Retention;
 
 /// The validated configuration of one member.
@@ -149,7 +149,6 @@ pub struct Config {
     pub tracing: Option<Tracing>,
 
     /// The continuous backup settings (`--backup-*`), if backups are enabled.
-    #[cfg(not(madsim))]
     pub backups: Option<Backups>,
 
     /// Flag values that are kept only so that the member can log them at startup.
@@ -247,7 +246,6 @@ impl Config {
             log,
             #[cfg(not(madsim))]
             tracing: Tracing::new(settings),
-            #[cfg(not(madsim))]
             backups: Backups::new(settings)?,
             announced: LoggedFlags::new(settings),
             notices,

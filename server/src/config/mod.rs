@@ -9,7 +9,6 @@
 //! open files. If a member listens on `0.0.0.0` and advertises the default URLs, the module also
 //! looks up the host's address.
 
-#[cfg(not(madsim))]
 mod backups;
 mod bootstrap;
 mod checks;
@@ -42,7 +41,6 @@ mod tracing;
 mod unenforced;
 mod url;
 
-#[cfg(not(madsim))]
 pub use self::backups::Backups;
 pub use self::bootstrap::{default_host, resolve};
 pub(crate) use self::complete::MemberConfig;

@@ -164,11 +164,15 @@ impl Consensus {
             self.node.handle(now, Input::Wake);
         }
         for input in inputs.drain(..) {
+            #[cfg(madsim)]
+            crate::director::with(|it| it.on_input(&input));
             self.node.handle(now, input);
         }
         repair::run_commands(&mut self.node, now, &self.state);
         let mut outputs = std::mem::take(&mut self.outputs);
         self.node.flush(&mut outputs);
+        #[cfg(madsim)]
+        crate::director::with(|it| it.on_step(self.state.member, self.node.status(), &outputs));
         self.state
             .repair
             .fetch_values(self.node.take_value_queries());

@@ -11,12 +11,17 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_core::disk::{Content, Disk, DiskError, DiskErrorKind, DiskFile};
+use quorate_net::rt::tunable;
 
 use crate::metrics::Metrics;
 
 /// The number of bytes to write between two syncs. A typical device needs at most a few
 /// milliseconds to flush this much.
 const STEP_BYTES: u64 = 1 << 20;
+
+fn step_bytes() -> u64 {
+    tunable("sync step", STEP_BYTES as usize, 10_000) as u64
+}
 
 /// Wraps a disk so that its files are synced after every [`STEP_BYTES`] written.
 #[derive(Clone, Debug)]
@@ -98,7 +103,7 @@ impl<F: DiskFile> IncrementalSyncFile<F> {
     /// [`STEP_BYTES`]. If the member is shutting down, returns an error instead of syncing.
     fn on_written(&mut self, bytes: u64) -> Result<(), DiskError> {
         self.unsynced_bytes += bytes;
-        if self.unsynced_bytes >= STEP_BYTES {
+        if self.unsynced_bytes >= step_bytes() {
             if self.cancel.is_set() {
                 return Err(DiskError {
                     operation: "write",
@@ -178,7 +183,7 @@ impl<F: DiskFile> DiskFile for IncrementalSyncFile<F> {
 
     fn truncate(&mut self, length: u64) -> Result<(), DiskError> {
         while self.file.length() < length {
-            let step = (length - self.file.length()).min(STEP_BYTES);
+            let step = (length - self.file.length()).min(step_bytes());
             self.file.truncate(self.file.length() + step)?;
             self.on_written(step)?;
         }

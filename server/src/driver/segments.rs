@@ -1,8 +1,7 @@
 //! Preallocates and purges WAL segments in the background.
 //!
 //! This keeps WAL writes from waiting while a new segment is zero-filled, or while gigabytes of old
-//! segments are deleted after a checkpoint. In production, the work runs on its own thread. In a
-//! madsim simulation, it runs synchronously, because disk operations take no time there.
+//! segments are deleted after a checkpoint. The work runs on its own thread.
 
 use quorate_core::disk::{Disk, DiskError};
 use quorate_core::wal::{Purge, SegmentRequest};
@@ -212,52 +211,66 @@ mod threaded {
 mod simulated {
     use quorate_core::disk::DiskError;
     use quorate_core::wal::{Purge, SegmentRequest};
+    use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
     use super::{IncrementalSyncDisk, prepare, remove_one, remove_spare};
+    use crate::director::spawn_thread;
     use crate::host::SharedDisk;
 
-    /// The implementation for the madsim simulator. It preallocates and purges WAL segments
-    /// synchronously, on the caller's thread.
+    /// The implementation for madsim, where a thread cannot block on a channel.
     #[derive(Debug)]
     pub(crate) struct SegmentWorker<D: SharedDisk> {
-        disk: IncrementalSyncDisk<D>,
-        preallocated: Option<Result<D::File, DiskError>>,
-        /// The path of the most recently preallocated segment. The file is removed at shutdown if
-        /// the WAL has not used it.
+        disk: D,
+        requests: UnboundedSender<SegmentRequest>,
+        purges: UnboundedSender<Purge<D::File>>,
+        preallocated: UnboundedReceiver<Result<D::File, DiskError>>,
         spare: Option<String>,
     }
 
     impl<D: SharedDisk> SegmentWorker<D> {
         pub(crate) fn start(disk: D) -> Self {
-            let disk = IncrementalSyncDisk::new(disk);
+            let (requests, mut queued_requests) = unbounded_channel();
+            let (results, preallocated) = unbounded_channel();
+            let mut incremental = IncrementalSyncDisk::new(disk.clone());
+            spawn_thread(async move {
+                while let Some(request) = queued_requests.recv().await {
+                    let _ = results.send(prepare(&mut incremental, &request));
+                }
+            });
+            let (purges, mut queued_purges) = unbounded_channel::<Purge<D::File>>();
+            let mut purge_disk = disk.clone();
+            spawn_thread(async move {
+                while let Some(mut purge) = queued_purges.recv().await {
+                    while purge.remaining() > 0 {
+                        remove_one(&mut purge_disk, &mut purge);
+                    }
+                }
+            });
             Self {
                 disk,
-                preallocated: None,
+                requests,
+                purges,
+                preallocated,
                 spare: None,
             }
         }
 
-        /// Deletes the preallocated WAL segment at shutdown, if the WAL has not used it.
+        /// Removes the unused preallocated segment. The process exit interrupts any other work.
         pub(crate) fn close(mut self) {
             remove_spare(&mut self.disk, self.spare.as_deref());
         }
 
-        /// Preallocates a segment.
         pub(crate) fn preallocate(&mut self, request: SegmentRequest) {
-            self.preallocated = Some(prepare(&mut self.disk, &request));
-            self.spare = Some(request.path);
+            self.spare = Some(request.path.clone());
+            let _ = self.requests.send(request);
         }
 
-        /// Deletes old segments.
-        pub(crate) fn remove(&mut self, mut purge: Purge<D::File>) {
-            while purge.remaining() > 0 {
-                remove_one(&mut self.disk, &mut purge);
-            }
+        pub(crate) fn remove(&mut self, purge: Purge<D::File>) {
+            let _ = self.purges.send(purge);
         }
 
-        /// Returns the result of the last preallocation, if it has not been taken yet.
         pub(crate) fn take_preallocated(&mut self) -> Option<Result<D::File, DiskError>> {
-            self.preallocated.take()
+            self.preallocated.try_recv().ok()
         }
     }
 }

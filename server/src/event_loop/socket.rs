@@ -17,6 +17,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use quorate_net::rt::tunable;
 use quorate_net::rt::{ConnectionPermit, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
@@ -40,6 +41,10 @@ const SLICE_BYTES_MAX: usize = 1024;
 
 /// A connection gives up its empty write buffer if the capacity exceeds this many bytes.
 const IDLE_BUFFER_BYTES_MAX: usize = 64 * 1024;
+
+fn write_buffer_limit() -> usize {
+    tunable("socket buffer", WRITE_BUFFER_BYTES_MAX, 100)
+}
 
 thread_local! {
     /// The large write buffer that a connection gave up last. A large response empties its buffer
@@ -82,7 +87,7 @@ impl Socket {
     pub(super) fn flush(self: &Arc<Self>) {
         let mut outgoing = self.lock();
         self.drain(&mut outgoing);
-        let blocked = if outgoing.buffer.len() < WRITE_BUFFER_BYTES_MAX {
+        let blocked = if outgoing.buffer.len() < write_buffer_limit() {
             outgoing.blocked.take()
         } else {
             None
@@ -187,7 +192,7 @@ async fn drain_in_background(socket: Arc<Socket>) {
             Ok(()) => socket.drain(&mut outgoing),
             Err(error) => outgoing.fail(error.kind()),
         }
-        let blocked = if outgoing.buffer.len() < WRITE_BUFFER_BYTES_MAX {
+        let blocked = if outgoing.buffer.len() < write_buffer_limit() {
             outgoing.blocked.take()
         } else {
             None
@@ -376,7 +381,7 @@ impl CoalescingStream {
             }
             return Poll::Ready(Err(kind.into()));
         }
-        if outgoing.buffer.len() >= WRITE_BUFFER_BYTES_MAX {
+        if outgoing.buffer.len() >= write_buffer_limit() {
             outgoing.blocked = Some(context.waker().clone());
             assert!(
                 outgoing.scheduled,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 
 use super::Worker;
+use crate::director::{simulate_work_time, spawn_thread};
 use crate::priority::ThreadPriority;
 use crate::queue::Queue;
 
@@ -34,12 +35,12 @@ pub(crate) fn start_worker<W: Worker>(
     mut worker: W,
 ) -> io::Result<Thread> {
     let name = name.to_owned();
-    let task = tokio::task::spawn_local(async move {
+    let task = spawn_thread(async move {
         worker.on_start();
         let mut batch = Vec::new();
         while queue.take_async(&mut batch, worker.deadline()).await {
             if !batch.is_empty() {
-                crate::director::simulate_work_time(&name).await;
+                simulate_work_time(&name).await;
             }
             worker.work(&mut batch);
         }
@@ -50,7 +51,7 @@ pub(crate) fn start_worker<W: Worker>(
 
 /// Runs `body` in a new task.
 pub(crate) fn start_background(_name: &str, body: impl FnOnce() + 'static) -> io::Result<Thread> {
-    Ok(Thread(tokio::task::spawn_local(async move { body() })))
+    Ok(Thread(spawn_thread(async move { body() })))
 }
 
 /// A placeholder for a per-thread runtime. Under madsim, all tasks of a simulated machine share

@@ -11,7 +11,6 @@ mod control;
 mod descriptors;
 mod disk;
 mod listeners;
-#[cfg(not(madsim))]
 mod rejoin;
 #[cfg(not(madsim))]
 mod startup_server;
@@ -21,10 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::checkpoint::MemberRecord;
+use quorate_core::lifecycle::{is_freshly_restored, must_condemn};
 use quorate_core::node::REMOVED;
 use quorate_core::rejoin::Journal;
 use quorate_core::repair::{Cause, PARTIAL_RESTORE, REMEDY, is_damage_report};
-use quorate_core::types::{MemberId, Term};
+use quorate_core::types::MemberId;
 use quorate_core::wal;
 use quorate_net::peer::TransportConfig;
 use quorate_net::rt::JoinSet;
@@ -193,7 +193,7 @@ async fn run_on<D: SharedDisk>(
 
     let (stop_sender, mut stop_receiver) = mpsc::unbounded_channel();
     start.enter(Phase::Cluster);
-    let member = Member::start(
+    let mut member = Member::start(
         &LaunchContext {
             config,
             ..launch.clone()
@@ -253,10 +253,7 @@ async fn run_on<D: SharedDisk>(
     };
     control.enter(Stage::Stopping);
     lines::closing(config);
-    #[cfg(not(madsim))]
-    let mut member = member;
     if is_requested {
-        #[cfg(not(madsim))]
         member.flush_backup().await;
         shutdown::prepare_to_stop(&member.event_loop).await;
     }
@@ -275,8 +272,7 @@ async fn run_on<D: SharedDisk>(
             .as_ref()
             .map(|cause| StartError::Stopped(cause.with_remedy()));
     }
-    // Without the journal, a member in conflict would accept more writes after each restart.
-    if let Some(cause) = lost_state.filter(|it| auto_rejoin || matches!(it, Cause::Conflict(_))) {
+    if let Some(cause) = lost_state.filter(|it| must_condemn(it, auto_rejoin)) {
         Journal::condemn(&mut disk, cause).map_err(BootstrapError::from)?;
     }
     match failure {
@@ -304,14 +300,13 @@ async fn cause_of_removal(
     let members: Vec<_> = members.collect();
     let cause = bootstrap::peer_checks::find_successor(transport, &members, own).await;
     // A restore with the original token brings back the original IDs.
-    if cause.is_some() && status.last.1 == Term(1) && status.revision.0 > 1 {
+    if cause.is_some() && is_freshly_restored(&status) {
         return Err(StartError::Stopped(PARTIAL_RESTORE.to_owned()));
     }
     Ok(cause)
 }
 
 /// Recovers the member, bootstraps it, or lets it rejoin its cluster.
-#[cfg_attr(madsim, expect(unused_variables, reason = "rejoins need real sockets"))]
 async fn initial_state<D: SharedDisk>(
     config: &MemberConfig,
     transport: &TransportConfig,
@@ -321,13 +316,10 @@ async fn initial_state<D: SharedDisk>(
 ) -> Result<BootstrapState<D>, StartError> {
     match bootstrap::open_or_create(config, transport, disk.clone(), log.clone(), progress).await? {
         Outcome::Ready(state) => Ok(*state),
-        #[cfg(not(madsim))]
         Outcome::Rejoin(journal) => {
             progress.enter(Phase::Others);
             rejoin::rejoin(config, transport, &listeners.peers, (disk, log), journal).await
         }
-        #[cfg(madsim)]
-        Outcome::Rejoin(journal) => Err(StartError::Stopped(journal.cause().to_string())),
     }
 }
 

@@ -1,11 +1,11 @@
 //! Drives a [`Joiner`] for `--auto-rejoin`: polls the peers, serves the peer port, and logs the
 //! progress.
 
-use std::fs::File;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_core::disk::Disk;
+use quorate_core::lifecycle::may_delete_old_files;
 use quorate_core::node::Recovered;
 use quorate_core::rejoin::{self, Joiner, Journal, Settings, Step};
 use quorate_core::repair::{Cause, PeerState, RejoinRequest};
@@ -19,7 +19,6 @@ use tracing::{info, warn};
 use crate::bootstrap::{BootstrapError, BootstrapState, create_cluster, lease_config};
 use crate::clock::Clock;
 use crate::config::{Config, resolve, texts};
-use crate::disk::space;
 use crate::host;
 use crate::start_error::StartError;
 
@@ -72,8 +71,7 @@ pub(super) async fn rejoin<D: Disk + Clone>(
             }
             Step::SetAside(reason) => {
                 warn!(reason, "preparing to join the cluster without data");
-                // The quorum that outvoted this member could consist of copies of one wrong member.
-                if !matches!(cause, Cause::Diverged(_)) {
+                if may_delete_old_files(&cause) {
                     keep_old_files_if_they_fit(config, &mut disk, &log)
                         .map_err(BootstrapError::from)?;
                 }
@@ -146,17 +144,10 @@ fn keep_old_files_if_they_fit(
     log: &wal::Options,
 ) -> Result<(), quorate_core::disk::DiskError> {
     let paths = rejoin::old_files(disk, log)?;
-    let sizes = paths
-        .iter()
-        .filter_map(|path| config.data_dir.join(path).metadata().ok());
-    let bytes: u64 = sizes.map(|file| file.len()).sum();
-    let fits = |directory| {
-        let directory = File::open(directory);
-        directory.is_ok_and(|it| space::check(&it, 2 * bytes, 2 * log.segment_bytes).is_ok())
-    };
+    let (bytes, fits) = measure(config, &paths, log);
     if paths.is_empty() {
         Ok(())
-    } else if [config.snap_dir(), config.wal_dir()].into_iter().all(fits) {
+    } else if fits {
         let pattern = format!("*{}", rejoin::OLD_SUFFIX);
         info!(
             pattern,
@@ -170,4 +161,29 @@ fn keep_old_files_if_they_fit(
         );
         rejoin::remove_old_files(disk, log)
     }
+}
+
+/// Returns the size of the old files at `paths`, and whether the disk has space for new ones too.
+#[cfg(not(madsim))]
+fn measure(config: &Config, paths: &[String], log: &wal::Options) -> (u64, bool) {
+    let sizes = paths
+        .iter()
+        .filter_map(|path| config.data_dir.join(path).metadata().ok());
+    let bytes: u64 = sizes.map(|file| file.len()).sum();
+    let fits = |directory| {
+        let directory = std::fs::File::open(directory);
+        directory.is_ok_and(|it| {
+            crate::disk::space::check(&it, 2 * bytes, 2 * log.segment_bytes).is_ok()
+        })
+    };
+    (
+        bytes,
+        [config.snap_dir(), config.wal_dir()].into_iter().all(fits),
+    )
+}
+
+/// Lets the simulation's seed decide whether the old files fit.
+#[cfg(madsim)]
+fn measure(_: &Config, _: &[String], _: &wal::Options) -> (u64, bool) {
+    (0, host::entropy().is_multiple_of(2))
 }

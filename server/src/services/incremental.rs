@@ -20,6 +20,7 @@ use http_body::Frame;
 use prost::Message as _;
 use quorate_core::error::RequestError;
 use quorate_core::mvcc::{Listing, StreamedListing};
+use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 use tonic::body::Body;
@@ -116,7 +117,8 @@ impl MessageEncoder {
             let remaining = self.head.len() + rows.encoded_len() + self.tail.len();
             let mut chunk = Vec::with_capacity(remaining.min(CHUNK_BYTES + LAST_ROW_BYTES));
             chunk.append(&mut self.head);
-            rows.try_write(&mut chunk, CHUNK_BYTES).or_status()?;
+            rows.try_write(&mut chunk, tunable("range chunk", CHUNK_BYTES, 1))
+                .or_status()?;
             if rows.is_empty() {
                 chunk.append(&mut self.tail);
             }

@@ -14,6 +14,7 @@ use http::Response;
 use http_body::{Body as _, Frame};
 use http_body_util::StreamBody;
 use prost::Message;
+use quorate_net::rt::tunable;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -62,7 +63,7 @@ pub(super) fn respond<M: Message>(
     };
     let mut response = tonic::Response::new(message);
     if bytes > COMPRESSED_INLINE_BYTES_MAX {
-        let is_large = bytes > INLINE_BYTES_MAX;
+        let is_large = bytes > tunable("inline response", INLINE_BYTES_MAX, 20);
         let encode_permit = encode_permit.map(Arc::new);
         response.extensions_mut().insert(SizeMarker {
             is_large,

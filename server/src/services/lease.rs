@@ -9,6 +9,7 @@ use quorate_core::boundary::{Request as NodeRequest, Response as NodeResponse};
 use quorate_core::request::LEASE_GRANT_BYTES;
 use quorate_core::types::LeaseId;
 use quorate_net::grpc::etcdserverpb::lease_server;
+use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
@@ -140,7 +141,7 @@ fn pipelined<T, A, F: Future<Output = Result<A, Status>>>(
         let handler = requests.map(&handler);
         async move { handler?.await }
     });
-    responses.buffered(PIPELINED_RENEWALS_MAX)
+    responses.buffered(tunable("pipelined renewals", PIPELINED_RENEWALS_MAX, 1))
 }
 
 /// Renews a lease with the permissions of `caller`.

@@ -62,9 +62,7 @@ pub(crate) use self::kv::compact_internal;
 #[cfg(not(madsim))]
 pub(crate) use self::quota::set_no_space_alarm;
 pub(crate) use self::required_auth::initialize_auth;
-#[cfg(not(madsim))]
 pub(crate) use self::snapshot::start_snapshot;
-#[cfg(not(madsim))]
 pub(crate) use self::snapshot_writer::{SnapshotChunk, SnapshotReceiver, StreamedSnapshot};
 use crate::event_loop::EventLoop;
 use crate::rpc::Rpc;

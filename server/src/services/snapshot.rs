@@ -18,6 +18,7 @@ use futures_util::{StreamExt as _, stream};
 use quorate_core::boundary::{Request, Response};
 use quorate_core::checkpoint::SharedJob;
 use quorate_core::error::RequestError;
+use quorate_net::rt::tunable;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
@@ -162,7 +163,11 @@ impl BlobStream {
         }
         loop {
             if !self.buffered.is_empty() {
-                let blob = self.buffered.split_to(self.buffered.len().min(BLOB_BYTES));
+                let blob = self.buffered.split_to(self.buffered.len().min(tunable(
+                    "snapshot blob",
+                    BLOB_BYTES,
+                    1000,
+                )));
                 self.remaining -= blob.len() as u64;
                 return Ok(Some(self.message(blob)));
             }

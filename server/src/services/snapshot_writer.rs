@@ -31,7 +31,8 @@ use crate::metrics::Metrics;
 pub(super) const SPILL_TIMEOUT: Duration = Duration::from_secs(if cfg!(madsim) { 0 } else { 10 });
 
 /// The maximum number of queued chunks, each about 1 MiB, before the writer waits for the client.
-const QUEUED_CHUNKS_MAX: usize = 4;
+/// A simulated member has no limit, because it must not spill to a real file.
+const QUEUED_CHUNKS_MAX: usize = if cfg!(madsim) { 1 << 20 } else { 4 };
 
 /// The free disk space that a write to a spill file must leave for the WAL. It equals the size of
 /// two WAL segments.
@@ -117,7 +118,6 @@ pub(super) struct SnapshotWriter {
 #[derive(Debug)]
 pub(crate) struct StreamedSnapshot {
     /// The index of the last Raft entry included in the snapshot.
-    #[cfg_attr(madsim, expect(dead_code, reason = "only continuous backup uses it"))]
     pub(crate) index: Index,
     /// The store revision of the snapshot.
     pub(crate) revision: Revision,

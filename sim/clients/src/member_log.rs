@@ -46,6 +46,20 @@ impl MemberLog {
         self.commit_index = self.commit_index.max(commit);
     }
 
+    /// Replaces the uncommitted entries with those that the member has recovered after a restart.
+    pub fn record_recovery(&mut self, recovered: &[Entry]) {
+        self.entries.split_off(&(self.commit_index + 1));
+        let uncommitted = recovered.iter().filter(|it| it.index > self.commit_index);
+        self.entries
+            .extend(uncommitted.map(|it| (it.index, it.clone())));
+    }
+
+    /// Keeps only the committed entries. No leader corrects the others on a removed member.
+    pub fn discard_uncommitted(&mut self) {
+        self.entries.split_off(&(self.commit_index + 1));
+        self.replaced.clear();
+    }
+
     /// Moves the entries past the commit index to `replaced`, because a snapshot supersedes them.
     fn install_snapshot(&mut self) {
         let uncommitted = self.entries.split_off(&(self.commit_index + 1));

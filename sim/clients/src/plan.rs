@@ -125,12 +125,25 @@ impl FaultSchedule {
         leader: Option<usize>,
         rng: &mut Stream,
     ) -> usize {
+        self.choose_target_among(number, &Vec::from_iter(0..members), leader, rng)
+    }
+
+    /// Like [`Self::choose_target`], for a cluster whose members have the indexes `members`.
+    pub fn choose_target_among(
+        &self,
+        number: usize,
+        members: &[usize],
+        leader: Option<usize>,
+        rng: &mut Stream,
+    ) -> usize {
         let mut other_than = |excluded: Option<usize>| {
-            let others: Vec<_> = (0..members)
+            let others: Vec<_> = members
+                .iter()
+                .copied()
                 .filter(|other| Some(*other) != excluded)
                 .collect();
             match others.is_empty() {
-                true => 0,
+                true => members.first().copied().unwrap_or(0),
                 false => *rng.pick(&others),
             }
         };
@@ -138,7 +151,7 @@ impl FaultSchedule {
         match self.faults[number].target {
             Target::Leader => leader.unwrap_or_else(|| other_than(None)),
             Target::Follower => other_than(leader),
-            Target::Member(number) => (number as usize - 1).min(members - 1),
+            Target::Member(number) => members[(number as usize).min(members.len()) - 1],
             Target::SameAs(fault) => target_of(fault).unwrap_or_else(|| other_than(None)),
             Target::NotSameAs(fault) => other_than(target_of(fault)),
             Target::Any => other_than(None),

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use quorate_net::client::{Client, ClientError, Config, Endpoint};
+use quorate_net::client::{Client, ClientError, Config, Endpoint, User};
 use quorate_sim::random::{Purpose, Stream};
 
 pub use crate::compat::recorder::*;
@@ -20,6 +20,7 @@ pub struct HistoryRecorder {
     /// The client endpoints of all members.
     endpoints: Vec<Endpoint>,
     call_timeout: Duration,
+    user: Option<User>,
     start: Instant,
     is_running: AtomicBool,
     history: Mutex<History>,
@@ -49,11 +50,26 @@ impl HistoryRecorder {
             seed,
             endpoints,
             call_timeout,
+            user: None,
             start: Instant::now(),
             is_running: AtomicBool::new(true),
             history: Mutex::default(),
             log: Box::new(log),
         }
+    }
+
+    /// Sets the credentials of all clients.
+    pub fn set_user(&mut self, name: &str, password: &str) {
+        self.user = Some(User {
+            name: name.to_owned(),
+            password: password.to_owned(),
+        });
+    }
+
+    /// Returns a client for `urls` that has the recorder's credentials.
+    pub fn client(&self, urls: &[String], call_timeout: Duration) -> Client {
+        let endpoints = urls.iter().map(|url| endpoint(url));
+        client(endpoints.collect(), call_timeout, self.user.clone())
     }
 
     /// Returns the nanoseconds elapsed since the recorder was created.
@@ -94,18 +110,17 @@ impl HistoryRecorder {
         for index in (1..endpoints.len()).rev() {
             endpoints.swap(index, rng.below(index as u64 + 1) as usize);
         }
-        client(endpoints, self.call_timeout)
+        client(endpoints, self.call_timeout, self.user.clone())
     }
 
     /// Returns a client that connects to `urls` instead of the endpoints that the recorder was
     /// created with.
     pub(crate) fn connect_to(&self, urls: &[String]) -> Client {
-        let endpoints = urls.iter().map(|url| endpoint(url));
-        client(endpoints.collect(), self.call_timeout)
+        self.client(urls, self.call_timeout)
     }
 
     /// Awaits `call` and appends the request and its outcome to the history.
-    pub(crate) async fn record(
+    pub async fn record(
         &self,
         client: u64,
         request: Request,
@@ -149,14 +164,15 @@ fn endpoint(url: &str) -> Endpoint {
 
 /// Returns a client that connects only to `url`.
 pub fn member_client(url: &str, call_timeout: Duration) -> Client {
-    client(vec![endpoint(url)], call_timeout)
+    client(vec![endpoint(url)], call_timeout, None)
 }
 
-fn client(endpoints: Vec<Endpoint>, call_timeout: Duration) -> Client {
+fn client(endpoints: Vec<Endpoint>, call_timeout: Duration, user: Option<User>) -> Client {
     let config = Config {
         endpoints,
         dial_timeout: Duration::from_millis(500),
         call_timeout: Some(call_timeout),
+        user,
         ..Config::default()
     };
     Client::new(config).expect("the endpoint list is not empty")

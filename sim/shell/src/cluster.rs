@@ -4,9 +4,8 @@
 //! Members have the IP addresses 10.0.0.1, 10.0.0.2 and so on, with client port 2379 and peer
 //! port 2380. Clients have the addresses 10.0.1.1, 10.0.1.2 and so on.
 //!
-//! A member's machine is a madsim node with a `SimDisk`. Each process start takes a new handle to
-//! the disk and invalidates the old handles, so that destructors of the previous process cannot
-//! write to the disk.
+//! A member's machine is a madsim node with a `SimDisk`. The end of a process invalidates its
+//! handles to the disk, so that its destructors cannot write.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -15,15 +14,13 @@ use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId;
 use quorate_net::rt::simulated as network;
-use quorate_server::config::{self, Config, Outcome};
-use quorate_server::simulated::{self, EXITED};
-use quorate_sim::check::Violation;
+use quorate_server::simulated::SHUTDOWN_TIMED_OUT;
 
 pub use crate::machines::{client_url, current_machine};
 
 use crate::machines::{self, member_ip};
-use crate::options::Options;
-use crate::world;
+use crate::member::Role;
+use crate::{process, world};
 
 /// The madsim nodes that run the members and the clients.
 pub struct Cluster {
@@ -48,95 +45,12 @@ enum State {
     /// The process was sent SIGINT and has not been restarted yet.
     Stopping,
     Down,
+    /// The machine has no member, or its member has exited after its removal.
+    Unused,
 }
 
 fn client_ip(client: usize) -> IpAddr {
     Ipv4Addr::new(10, 0, 1, client as u8 + 1).into()
-}
-
-/// Builds a member's configuration by parsing the flags that a user would pass.
-fn configuration(machine: usize, options: &Options) -> Config {
-    let peer = |machine: usize| format!("http://{}:2380", member_ip(machine));
-    let cluster: Vec<_> = (0..options.members)
-        .map(|machine| format!("m{machine}={}", peer(machine)))
-        .collect();
-    let millis = |duration: Duration| duration.as_millis().to_string();
-    let flags = [
-        ("name", format!("m{machine}")),
-        ("data-dir", format!("/m{machine}")),
-        ("listen-client-urls", client_url(machine)),
-        ("advertise-client-urls", client_url(machine)),
-        ("listen-peer-urls", peer(machine)),
-        ("initial-advertise-peer-urls", peer(machine)),
-        ("initial-cluster", cluster.join(",")),
-        ("heartbeat-interval", millis(options.heartbeat)),
-        ("election-timeout", millis(options.election())),
-        ("watch-progress-notify-interval", "2s".to_owned()),
-    ];
-    let arguments: Vec<_> = flags
-        .into_iter()
-        .flat_map(|(flag, value)| [format!("--{flag}"), value])
-        .collect();
-    match config::parse(&arguments, &[]) {
-        Outcome::Run(config) => *config,
-        Outcome::Print(text) | Outcome::Misused(text) => panic!("{text}"),
-        Outcome::Refused(refusal) => panic!("{refusal:?}"),
-    }
-}
-
-/// Runs a member's process, and retries while it fails to start because of a disk fault.
-async fn supervise(machine: usize) {
-    // An injected disk fault, such as a power loss, can make the startup fail. Retrying works
-    // because each call to `start` restores power to the disk.
-    while !start(machine).await {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-}
-
-/// Starts a member's process and waits for it to exit. Returns `false` if an injected disk fault
-/// prevented the start, in which case the caller should retry.
-async fn start(machine: usize) -> bool {
-    // If the previous process exited by itself instead of being killed, madsim still has its
-    // sockets open. Close them.
-    NetSim::current().reset_node(madsim::plugin::node());
-    let (config, tuning, disk) = world::with(|world| {
-        let disk = &world.disks[machine];
-        let disk = if disk.is_powered_off() {
-            disk.lose_power()
-        } else {
-            disk.crash()
-        };
-        world.disks[machine] = disk.clone();
-        world.starts[machine] += 1;
-        let config = configuration(machine, &world.options);
-        (config, world.options.tuning, disk)
-    });
-    world::note(|| format!("m{machine} starts"));
-    match simulated::run(config, tuning, disk).await {
-        Ok(()) => {
-            world::note(|| format!("m{machine} has stopped"));
-            true
-        }
-        // The member failed because of an injected power loss or I/O error. Return `false` so that
-        // the caller restarts the member, as an operator would.
-        Err(_) if world::with(|world| world.disks[machine].is_powered_off()) => false,
-        Err(error) if error.to_string().ends_with("input/output error") => false,
-        // The disk has a torn (partly written) sector, so the member's refusal to start is correct.
-        // Repair the disk as an operator would, then have the caller retry.
-        Err(error) if world::with(|world| world.disks[machine].is_corrupted()) => {
-            world::note(|| format!("m{machine} refuses to start from its damaged disk: {error}"));
-            world::with(|world| {
-                world.disks[machine].repair();
-                *world.faults.entry("damage-refused").or_default() += 1;
-            });
-            false
-        }
-        Err(error) => {
-            let detail = format!("m{machine} cannot start: {error}");
-            world::violated(Violation::new("converge.live", detail));
-            true
-        }
-    }
 }
 
 impl Cluster {
@@ -146,7 +60,7 @@ impl Cluster {
         // that machine an IP address too, because the task queries the members at the end of the
         // run.
         NetSim::current().set_ip(madsim::plugin::node(), Ipv4Addr::new(10, 0, 2, 1).into());
-        let (members, cores) = world::with(|world| (world.options.members, world.options.cores));
+        let (members, cores) = world::with(|world| (world.members.len(), world.options.cores));
         let members = (0..members)
             .map(|machine| {
                 let ip = member_ip(machine);
@@ -155,11 +69,15 @@ impl Cluster {
                     .name(format!("m{machine}"))
                     .ip(ip)
                     .cores(cores)
-                    .restart_on_panic_matching(EXITED)
-                    .init(move || supervise(machine))
+                    .init(move || process::run(machine))
                     .build();
                 machines::add(node.id());
-                let state = State::Up;
+                let is_installed = world::with(|world| world.members[machine].is_installed);
+                let state = if is_installed {
+                    State::Up
+                } else {
+                    State::Unused
+                };
                 Machine {
                     node,
                     ip,
@@ -189,7 +107,7 @@ impl Cluster {
         self.clients.push(node);
     }
 
-    /// Returns the number of members.
+    /// Returns the number of machines for members, including spare ones.
     pub fn members(&self) -> usize {
         self.members.len()
     }
@@ -198,6 +116,81 @@ impl Cluster {
     /// SIGINT.
     pub fn is_up(&self, machine: usize) -> bool {
         self.members[machine].state == State::Up
+    }
+
+    pub(crate) fn is_down(&self, machine: usize) -> bool {
+        self.members[machine].state == State::Down
+    }
+
+    pub(crate) fn is_any_stopping(&self) -> bool {
+        self.members.iter().any(|it| it.state == State::Stopping)
+    }
+
+    /// Returns `true` once after a member was installed, exited or reached its disk's crash point.
+    pub(crate) fn needs_start(&mut self, machine: usize) -> bool {
+        let (is_wanted, is_powered_off) = world::with(|world| {
+            let member = &world.members[machine];
+            (
+                member.is_installed && member.role != Role::Spare,
+                world.disks[machine].is_powered_off(),
+            )
+        });
+        match self.members[machine].state {
+            State::Unused if is_wanted => self.members[machine].state = State::Down,
+            State::Unused | State::Down => return false,
+            _ if is_powered_off => self.lose_power(machine),
+            _ if self.has_ended(machine) => self.on_exit(machine),
+            State::Stopping => world::with(|world| world.degrade(Duration::ZERO)),
+            State::Up | State::Paused => {}
+        }
+        self.is_down(machine)
+    }
+
+    /// Checks that a process which exited by itself had a reason.
+    fn on_exit(&mut self, machine: usize) {
+        let (error, is_explained, is_removed) = world::with(|world| {
+            let (member, disk) = (&mut world.members[machine], &world.disks[machine]);
+            let error = member.error.take();
+            // A new member exits if it cannot reach the cluster.
+            let is_joining = member.joins.is_some() && member.status.is_none();
+            let is_spare = member.role == Role::Spare;
+            let is_explained = match error.as_deref() {
+                Some(SHUTDOWN_TIMED_OUT) => member.was_slowed || member.stalls > 0,
+                _ => member.may_exit || is_joining || is_spare || disk.is_corrupted(),
+            };
+            let is_removed = is_spare && !member.may_exit && error.is_none();
+            if error.is_some() && disk.is_corrupted() && !world.features.auto_rejoin {
+                // The refusal is correct. The operator repairs the disk.
+                disk.repair();
+                world.count_fault("damage-refused");
+            }
+            (
+                error.unwrap_or_else(|| "no error was returned".to_owned()),
+                is_explained,
+                is_removed,
+            )
+        });
+        world::note(|| format!("m{machine} exits: {error}"));
+        let unexplained = || format!("m{machine} exited, although no fault explains that: {error}");
+        world::check(
+            "member.exit",
+            is_explained.then_some(()).ok_or_else(unexplained),
+        );
+        self.kill_node(machine);
+        if is_removed {
+            self.members[machine].state = State::Unused;
+        }
+    }
+
+    /// Destroys a machine's member and its data.
+    pub(crate) fn uninstall(&mut self, machine: usize) {
+        self.kill(machine);
+        self.members[machine].state = State::Unused;
+        world::with(|world| {
+            world.replace_disk(machine);
+            let member = &mut world.members[machine];
+            (member.is_installed, member.has_moved) = (false, false);
+        });
     }
 
     fn id(&self, machine: usize) -> NodeId {
@@ -216,17 +209,29 @@ impl Cluster {
         world::note(|| format!("m{machine} loses power"));
         let ip = self.members[machine].ip;
         network::silence(|one, other| one.ip() == ip || other.ip() == ip);
-        self.kill_node(machine);
         world::with(|world| world.disks[machine] = world.disks[machine].lose_power());
+        self.kill_node(machine);
     }
 
     fn kill_node(&mut self, machine: usize) {
+        world::with(|world| {
+            let disk = &mut world.disks[machine];
+            *disk = if disk.is_powered_off() {
+                disk.lose_power()
+            } else {
+                disk.crash()
+            };
+            let member = &mut world.members[machine];
+            (member.has_node, member.may_exit, member.was_slowed) = (false, false, false);
+            member.promises.on_restart();
+        });
         Handle::current().kill(self.id(machine));
         self.members[machine].state = State::Down;
     }
 
     /// Restarts a member's process.
     pub fn restart(&mut self, machine: usize) {
+        self.kill_node(machine);
         // Reset the connections of the machine's previous process. The remote ends notice when they
         // next send.
         let ip = self.members[machine].ip;
@@ -238,6 +243,7 @@ impl Cluster {
     /// Sends SIGINT to a member's process, which starts a graceful shutdown.
     pub fn stop(&mut self, machine: usize) {
         world::note(|| format!("m{machine} receives SIGINT"));
+        world::with(|world| world.members[machine].may_exit = true);
         Handle::current().send_ctrl_c(self.id(machine));
         self.members[machine].state = State::Stopping;
         self.members[machine].starts = world::with(|world| world.starts[machine]);
@@ -265,6 +271,9 @@ impl Cluster {
 
     /// Resumes a paused process.
     pub fn resume(&mut self, machine: usize) {
+        if self.members[machine].state != State::Paused {
+            return;
+        }
         world::note(|| format!("m{machine} resumes"));
         Handle::current().resume(self.id(machine));
         self.members[machine].state = State::Up;

@@ -1,143 +1,186 @@
-//! The fault injector for madsim runs. It starts the faults of the run's plan, which comes from
-//! `quorate-sim`, and undoes each fault when the fault's duration ends.
+//! The fault injector for madsim runs. It starts and ends the faults of the run's plan, and
+//! restarts the members that exit, as a process supervisor would.
 
 use std::time::Duration;
 
 use quorate_net::rt::simulated as network;
-use quorate_sim::plan::Target;
+use quorate_sim::plan::{Fault, Target};
 use quorate_sim::random::{Purpose, Stream};
-use quorate_sim_clients::plan::{EmptyView, FaultSchedule};
+use quorate_sim_clients::plan::{ClusterView as _, FaultSchedule};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
+use crate::member::{LinkQuality, Role};
 use crate::options::Options;
 use crate::partitions::Partitions;
-use crate::repairs::{ActiveFaults, Repair};
+use crate::repairs::{ActiveFaults, Due, Repair};
 pub use crate::scheduled::set_delay;
-use crate::{scheduled, support, world};
+use crate::{monitor, scheduled, support, world};
+
+const TICK: Duration = Duration::from_millis(10);
 
 /// The fault injector of one run.
 pub struct Faults {
     options: Options,
     active: ActiveFaults,
     plan: FaultSchedule,
+    /// The faults that wait for an event: the fault's number, the event and its occurrence.
+    event_triggers: Vec<(usize, &'static str, usize)>,
+    /// The faults that are due, but wait until the cluster can afford them.
+    postponed: Vec<usize>,
 }
 
 impl Faults {
     /// Creates the fault injector for `seed`.
     pub fn new(seed: u64, options: Options) -> Self {
+        let plan = options.complete_plan(seed);
+        let trigger = |(number, fault): (usize, &Fault)| {
+            support::event_of(&fault.from).map(|(event, occurrence)| (number, event, occurrence))
+        };
         Self {
-            plan: FaultSchedule::new(options.complete_plan(seed)),
+            event_triggers: plan.iter().enumerate().filter_map(trigger).collect(),
+            plan: FaultSchedule::new(plan),
             options,
             active: ActiveFaults {
                 rng: Stream::new(seed, Purpose::Faults, 0),
                 repairs: Vec::new(),
                 partitions: Partitions::default(),
             },
+            postponed: Vec::new(),
         }
     }
 
     /// Injects faults until the run's fault phase, whose duration is `Options::safety`, has ended
     /// or a property is violated.
     pub async fn inject(&mut self, cluster: &mut Cluster) {
-        let end = Instant::now() + self.options.safety;
         let start = Instant::now();
-        while Instant::now() < end && world::with(|world| world.violation().is_none()) {
-            self.power_off_crashed(cluster);
-            self.repair(cluster, false);
-            self.follow_plan(cluster, start).await;
+        while start.elapsed() < self.options.safety && world::with(|it| it.violation().is_none()) {
+            self.supervise(cluster);
+            self.follow_plan(cluster, start.elapsed());
+            scheduled::interrupt_transfers(&mut self.active, cluster);
             self.active.partitions.apply(cluster);
-            sleep(Duration::from_millis(10)).await;
+            if self.active.repairs.iter().any(|it| it.1.is_gray_failure()) {
+                world::with(|world| world.degrade(Duration::ZERO));
+            }
+            monitor::observe(cluster, self.active.partitions.blocked());
+            sleep(TICK).await;
         }
         if self.options.final_blackout {
-            world::with(|world| *world.faults.entry("power-loss-all").or_default() += 1);
+            world::with(|world| world.count_fault("power-loss-all"));
             scheduled::lose_all_power(&mut self.active, cluster);
         }
     }
 
-    /// Starts the scheduled faults that are due.
-    async fn follow_plan(&mut self, cluster: &mut Cluster, start: Instant) {
-        while let Some(number) = self.plan.next_to_start(start.elapsed(), &EmptyView) {
-            self.begin(number, cluster, start.elapsed()).await;
+    /// Ends and starts the planned faults that are due.
+    fn follow_plan(&mut self, cluster: &mut Cluster, now: Duration) {
+        while let Some(number) = world::with(|world| self.plan.next_to_end(now, world)) {
+            self.plan.end(number);
+        }
+        self.repair(cluster, false);
+        for number in std::mem::take(&mut self.postponed) {
+            self.begin(number, None, cluster, now);
+        }
+        for (number, event, occurrence) in self.event_triggers.clone() {
+            let origin = world::with(|it| it.events.get(event)?.get(occurrence - 1).copied());
+            if origin.is_some() && self.plan.target_of(number).is_none() {
+                self.begin(number, origin, cluster, now);
+            }
+        }
+        while let Some(number) = world::with(|world| self.plan.next_to_start(now, world)) {
+            self.begin(number, None, cluster, now);
         }
     }
 
-    async fn begin(&mut self, number: usize, cluster: &mut Cluster, now: Duration) {
+    /// Starts a fault. `origin` is the machine of the event that triggered it.
+    fn begin(
+        &mut self,
+        number: usize,
+        origin: Option<usize>,
+        cluster: &mut Cluster,
+        now: Duration,
+    ) {
         let fault = self.plan.fault(number).clone();
-        let leader = match fault.target {
-            Target::Leader | Target::Follower => scheduled::leader(cluster).await,
-            _ => None,
-        };
-        let rng = &mut self.active.rng;
-        let target = self
-            .plan
-            .choose_target(number, cluster.members(), leader, rng);
+        let (voters, leader) = world::with(|it| (it.machines_with(Role::Voter), it.leader()));
+        let target = origin
+            .filter(|_| fault.target == Target::Any)
+            .unwrap_or_else(|| {
+                self.plan
+                    .choose_target_among(number, &voters, leader, &mut self.active.rng)
+            });
         self.plan.begin(number, now, target);
-        let is_running = cluster.is_up(target) && !cluster.has_ended(target);
-        let lacks_process = !is_running && scheduled::needs_process(&fault.kind);
-        if lacks_process || support::obstacle(&fault).is_some() {
+        if support::obstacle(&fault).is_some()
+            || world::with(|world| world.features.omitted_faults.contains(&number))
+            || (!cluster.is_up(target) && scheduled::needs_process(&fault.kind))
+        {
             return;
         }
-        world::note(|| format!("{} at m{target}: {:?}", fault.name, fault.kind));
-        world::with(|world| *world.faults.entry(fault.kind.name()).or_default() += 1);
-        let length = Duration::from_nanos(fault.until.latest_ns());
-        scheduled::inject(&fault.kind, target, length, &mut self.active, cluster).await;
+        if !world::with(|world| scheduled::is_affordable(&fault, target, world)) {
+            return self.postponed.push(number);
+        }
+        let description = format!("{} on m{target} at {now:.2?}", fault.kind_name());
+        world::note(|| format!("fault {number}: {description}: {:?}", fault.kind));
+        world::with(|world| {
+            world.count_fault(fault.kind_name());
+            world.injected.push((number, description));
+        });
+        let repair = scheduled::inject(&fault, number, target, &mut self.active, cluster);
+        self.active
+            .repairs
+            .extend(repair.map(|it| (Due::EndOf(number), it)));
     }
 
     /// Undoes the active faults, and returns whether all of them are undone. A member that is still
     /// shutting down cannot be restarted yet, so call this until it returns `true`.
     pub fn heal(&mut self, cluster: &mut Cluster) -> bool {
-        self.power_off_crashed(cluster);
+        self.supervise(cluster);
         self.repair(cluster, true);
-        self.active.partitions.end_all();
         self.active.partitions.apply(cluster);
         network::give_up_silent();
         world::with(|world| {
-            for disk in world.disks.iter().filter(|disk| !disk.is_powered_off()) {
-                disk.heal();
-            }
-            self.active.repairs.is_empty() && world.disks.iter().all(|disk| !disk.is_powered_off())
-        })
+            world.degrade(Duration::ZERO);
+            world.disks.iter().for_each(|disk| disk.heal());
+            world.doomed_transfers.clear();
+            let features = &mut world.features;
+            (features.transfer_failure_ppm, features.sync_stall_ppm) = (0, 0);
+            features.link = LinkQuality::default();
+            features.backup_failure_ppm = features.backup_failure_ppm.and(Some(0));
+        });
+        !cluster.is_any_stopping()
     }
 
-    /// Powers off each running machine whose simulated disk has lost power during an operation
-    /// (`Kind::Fuse`). If that operation was a WAL write, the process has already exited. If it
-    /// was a snapshot write, the process is still running. It must be stopped here, because its
-    /// disk now fails every operation.
-    fn power_off_crashed(&mut self, cluster: &mut Cluster) {
+    fn supervise(&mut self, cluster: &mut Cluster) {
         for machine in 0..cluster.members() {
-            let is_powered_off = world::with(|world| world.disks[machine].is_powered_off());
-            if is_powered_off && cluster.is_up(machine) {
-                cluster.lose_power(machine);
-                self.active.repair_within(3_000, Repair::Restart(machine));
+            if cluster.needs_start(machine) {
+                self.active.repair_within(1_500, Repair::Restart(machine));
             }
         }
     }
 
     fn repair(&mut self, cluster: &mut Cluster, all: bool) {
-        let now = Instant::now();
-        let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut self.active.repairs)
-            .into_iter()
-            .partition(|(when, _)| all || *when <= now);
-        self.active.repairs = later;
-        for (when, repair) in due {
+        let (now, active) = (Instant::now(), self.plan.active());
+        let due = self.active.repairs.extract_if(.., |(due, _)| match due {
+            _ if all => true,
+            Due::At(time) => *time <= now,
+            Due::EndOf(number) => !active.contains(number),
+        });
+        for (_, repair) in due {
+            world::with(|world| world.degrade(Duration::ZERO));
             match repair {
-                Repair::Stop(_) if all => {}
-                Repair::Stop(machine) => {
-                    if cluster.is_up(machine) && !cluster.has_ended(machine) {
-                        cluster.stop(machine);
-                        self.active
-                            .repair_within(500, Repair::RestartStopped(machine));
-                    }
-                }
-                Repair::Restart(machine) => cluster.restart(machine),
-                Repair::RestartStopped(machine) if cluster.has_stopped(machine) => {
-                    cluster.restart(machine);
-                }
-                Repair::RestartStopped(_) => self.active.repairs.push((when, repair)),
+                Repair::Stop(machine) if !all && cluster.is_up(machine) => cluster.stop(machine),
+                Repair::Restart(machine) if cluster.is_down(machine) => cluster.restart(machine),
+                Repair::Stop(_) | Repair::Restart(_) => {}
                 Repair::Resume(machine) => cluster.resume(machine),
+                Repair::Partition(number) => self.active.partitions.end(number),
                 Repair::Delay => set_delay(self.options.delay.0, self.options.delay.1),
-                Repair::Disk(machine) => world::with(|world| world.disk_factor[machine] = 1),
+                Repair::Links(machine) => {
+                    world::with(|world| world.members[machine].link = LinkQuality::default());
+                    network::give_up_silent();
+                }
+                Repair::DiskLatency(machine) => world::with(|it| it.disk_factor[machine] = 1),
+                Repair::DiskStall(machine) => world::with(|it| it.members[machine].stalls -= 1),
+                Repair::DiskSpace(machine) => {
+                    world::with(|it| it.disks[machine].set_capacity(None))
+                }
             }
         }
     }

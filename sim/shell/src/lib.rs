@@ -26,20 +26,37 @@
 //! cargo sim-shell repro 7                             # print the trace of one seed
 //! ```
 #![cfg(madsim)]
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
+mod backups;
+mod child;
 #[doc(hidden)]
 pub mod cli;
 pub mod cluster;
 mod compat;
+mod disk;
+mod durability;
 pub mod faults;
+mod features;
+mod health;
+mod hooks;
 mod machines;
+mod member;
+mod monitor;
+mod operator;
 pub mod options;
 mod partitions;
+mod process;
+mod promises;
 mod repairs;
+mod report;
 pub mod run;
 mod run_list;
 pub mod scenario;
 mod scheduled;
 mod support;
+#[expect(unsafe_code, reason = "suspends coroutines")]
+mod sys;
+mod threads;
+mod workload;
 pub mod world;

@@ -31,3 +31,20 @@ pub(crate) fn member_ip(machine: usize) -> IpAddr {
 pub fn client_url(machine: usize) -> String {
     format!("http://{}:2379", member_ip(machine))
 }
+
+/// Returns the peer URL of a member. It listens on two ports, so that its URL can change.
+pub(crate) fn peer_url(machine: usize, has_moved: bool) -> String {
+    format!(
+        "http://10.0.0.{}:{}",
+        machine + 1,
+        2380 + u16::from(has_moved)
+    )
+}
+
+/// Returns the machine index of the member with this address.
+pub(crate) fn member_at(ip: IpAddr) -> Option<usize> {
+    match ip {
+        IpAddr::V4(ip) if ip.octets()[2] == 0 => usize::from(ip.octets()[3]).checked_sub(1),
+        _ => None,
+    }
+}

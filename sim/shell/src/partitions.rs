@@ -6,6 +6,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::world;
+
+/// madsim retransmits with an exponential backoff of at most this length.
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// Directed links, as (from, to) machine indexes.
 pub(crate) type Links = BTreeSet<(usize, usize)>;
@@ -16,12 +20,15 @@ pub(crate) struct Partitions {
     active: Vec<Partition>,
     /// The links that are blocked in the simulated network.
     blocked: Links,
+    /// The time since which some link has been blocked.
+    blocked_since: Option<Instant>,
 }
 
 pub(crate) struct Partition {
     pub(crate) links: Links,
     pub(crate) start: Instant,
-    pub(crate) length: Duration,
+    /// The number of the planned fault.
+    pub(crate) fault: usize,
     /// The length of each phase, if the partition alternates between blocked and healed.
     pub(crate) period: Option<Duration>,
 }
@@ -31,16 +38,24 @@ impl Partitions {
         self.active.push(partition);
     }
 
-    pub(crate) fn end_all(&mut self) {
-        self.active.clear();
+    pub(crate) fn end(&mut self, fault: usize) {
+        self.active.retain(|it| it.fault != fault);
+    }
+
+    pub(crate) fn blocked(&self) -> &Links {
+        &self.blocked
     }
 
     /// Blocks exactly the links that some partition cuts at this moment.
     pub(crate) fn apply(&mut self, cluster: &Cluster) {
-        self.active.retain(|it| it.start.elapsed() < it.length);
         let cutting = self.active.iter().filter(|it| it.is_cutting());
         let links: Links = cutting.flat_map(|it| &it.links).copied().collect();
         if links != self.blocked {
+            let since = *self.blocked_since.get_or_insert_with(Instant::now);
+            if !self.blocked.is_subset(&links) {
+                world::with(|world| world.degrade(since.elapsed().min(BACKOFF_MAX)));
+            }
+            self.blocked_since.take_if(|_| self.active.is_empty());
             cluster.join();
             cluster.cut(|from, to| links.contains(&(from, to)));
             self.blocked = links;

@@ -15,21 +15,42 @@ pub(crate) enum Repair {
     /// actions, this starts a fault.
     Stop(usize),
     Restart(usize),
-    /// Restarts a member once its graceful shutdown has finished.
-    RestartStopped(usize),
     Resume(usize),
+    /// Ends the partition of the fault with this number.
+    Partition(usize),
     /// Restores the network's latency.
     Delay,
-    /// Restores the latency of a member's disk.
-    Disk(usize),
+    /// Restores the quality of a member's links, and times out the black-holed connections.
+    Links(usize),
+    DiskLatency(usize),
+    DiskStall(usize),
+    DiskSpace(usize),
+}
+
+impl Repair {
+    /// Returns whether the fault makes members slow instead of absent, so that no deadline applies.
+    pub(crate) fn is_gray_failure(self) -> bool {
+        !matches!(
+            self,
+            Self::Restart(_) | Self::Resume(_) | Self::Partition(_)
+        )
+    }
+}
+
+/// The time of a [`Repair`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Due {
+    At(Instant),
+    /// The end of the planned fault with this number.
+    EndOf(usize),
 }
 
 /// The state that all injected faults share.
 pub(crate) struct ActiveFaults {
     /// The random stream for choices that are made when a fault is injected.
     pub(crate) rng: Stream,
-    /// The scheduled actions that have not run yet, each with its due time.
-    pub(crate) repairs: Vec<(Instant, Repair)>,
+    /// The scheduled actions that have not run yet.
+    pub(crate) repairs: Vec<(Due, Repair)>,
     pub(crate) partitions: Partitions,
 }
 
@@ -37,6 +58,6 @@ impl ActiveFaults {
     /// Schedules `repair` after a random delay of at most `max_ms` milliseconds.
     pub(crate) fn repair_within(&mut self, max_ms: u64, repair: Repair) {
         let after = Duration::from_millis(self.rng.between(0, max_ms));
-        self.repairs.push((Instant::now() + after, repair));
+        self.repairs.push((Due::At(Instant::now() + after), repair));
     }
 }

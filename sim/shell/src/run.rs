@@ -13,23 +13,23 @@ use quorate_core::lease;
 use quorate_net::rt::simulated as network;
 use quorate_sim::check::ledger::Committed;
 use quorate_sim::check::{Facts, Violation};
-use quorate_sim::load::WatchStart;
 use quorate_sim::trace::TraceHash;
 use quorate_sim_clients::checker::{CheckCounts, LogChecker};
 use quorate_sim_clients::convergence::{self, ConvergenceTimeouts, MemberClient};
 use quorate_sim_clients::history::Outcome;
 use quorate_sim_clients::member_log::committed_log;
-use quorate_sim_clients::recorder::member_client;
-use quorate_sim_clients::{kv_clients, lease_clients, watchers};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, client_url};
 use crate::faults::{Faults, set_delay};
+use crate::features::Features;
+use crate::member::Role;
 use crate::options::Options;
 use crate::world::{self, Hooks, World};
+use crate::{backups, operator, workload};
 
 /// The simulated time within which a healed cluster must converge.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The polling interval while waiting for the cluster to converge.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -64,15 +64,20 @@ pub struct Report {
 /// Runs `seed` on the current thread. The thread must be new, because thread-local state from an
 /// earlier run would affect the result.
 pub fn run(seed: u64, options: Options, verbose: bool) -> Report {
+    run_with(seed, options, Features::default(), verbose)
+}
+
+pub(crate) fn run_with(seed: u64, options: Options, features: Features, verbose: bool) -> Report {
+    let _sizes = quorate_core::sizes::vary(features.sizes);
     let mut config = madsim::Config::default();
     config.net.send_latency = options.delay.0..options.delay.1;
     let mut runtime = madsim::runtime::Runtime::with_seed_and_config(seed, config);
     runtime.set_time_limit(RUN_TIMEOUT);
     runtime.block_on(async move {
-        World::begin(seed, options.clone(), verbose);
+        World::begin_with(seed, options.clone(), features.clone(), verbose);
         network::observe(Box::new(Hooks));
         quorate_server::simulated::direct(Box::new(Hooks));
-        world::note(|| format!("{options:?}"));
+        world::note(|| format!("{options:?} {features:?}"));
         let mut checks = RunChecks::default();
         let result = run_phases(seed, &options, &mut checks).await;
         if let Err(violation) = result {
@@ -90,70 +95,118 @@ struct RunChecks {
 
 async fn run_phases(seed: u64, options: &Options, checks: &mut RunChecks) -> Result<(), Violation> {
     let mut cluster = Cluster::start();
-    let recorder = world::with(|world| Arc::clone(&world.witness));
-    let workload = Arc::new(options.crowd.clone());
-    for (client, mix) in (1..).zip(workload.callers.iter().copied()) {
-        let shared = (Arc::clone(&recorder), Arc::clone(&workload));
-        cluster.add_client(move || {
-            let (recorder, workload) = shared.clone();
-            kv_clients::run_kv_client(recorder, workload, client, mix)
-        });
-    }
-    for client in 0..workload.tenants {
-        let shared = (Arc::clone(&recorder), Arc::clone(&workload));
-        cluster.add_client(move || {
-            let (recorder, workload) = shared.clone();
-            lease_clients::run_lease_client(recorder, workload, client + 20)
-        });
-    }
-    for (client, start) in (40..).zip(workload.watchers.iter().copied()) {
-        // `None` asks for a random start revision, which only `quorate-sim` supports. Here, such a
-        // watch starts at the first revision.
-        let start = start.or(Some(WatchStart::Beginning));
-        let recorder = Arc::clone(&recorder);
-        cluster.add_client(move || watchers::watch(Arc::clone(&recorder), start, client));
-    }
+    workload::start(&mut cluster);
     set_delay(options.delay.0, options.delay.1);
     let mut faults = Faults::new(seed, options.clone());
     faults.inject(&mut cluster).await;
     world::note(|| "healing".to_owned());
+    world::with(|world| world.witness.stop());
     let timeouts = ConvergenceTimeouts {
         deadline: Instant::now() + CONVERGENCE_TIMEOUT,
         look: POLL_INTERVAL,
-        rest: Duration::from_secs(10),
+        rest: Duration::from_millis(500),
     };
-    while !faults.heal(&mut cluster) {
+    while !faults.heal(&mut cluster) && world::with(|world| world.violation().is_none()) {
         timeouts.check(|| "a member did not finish shutting down".to_owned())?;
         sleep(POLL_INTERVAL).await;
     }
-    recorder.stop();
-    let members = (0..cluster.members()).map(|machine| MemberClient {
-        name: format!("m{machine}"),
-        client: member_client(&client_url(machine), Duration::from_secs(5)),
-    });
-    let members: Vec<_> = members.collect();
-    let applied = convergence::wait_for_convergence(&members, &timeouts).await?;
-    if let Some(violation) = world::with(|world| world.violation().cloned()) {
-        return Err(violation);
+    // Members can still exit, for example to rejoin.
+    let supervise = async {
+        while world::with(|world| world.violation().is_none()) {
+            faults.heal(&mut cluster);
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = supervise => Ok(()),
+        result = converge(options, &timeouts, checks) => result,
     }
+}
+
+async fn converge(
+    options: &Options,
+    timeouts: &ConvergenceTimeouts,
+    checks: &mut RunChecks,
+) -> Result<(), Violation> {
+    while !world::with(|world| operator::is_done(world)) {
+        if Instant::now() >= timeouts.deadline && world::with(|world| operator::is_stranded(world))
+        {
+            world::with(|world| world.count("exempt: a removal left no quorum"));
+            return Ok(());
+        }
+        timeouts.check(|| {
+            "a member did not finish joining or leaving after all faults healed".to_owned()
+        })?;
+        sleep(POLL_INTERVAL).await;
+    }
+    while world::with(|world| world.busy_clients > 0) {
+        timeouts
+            .check(|| "a client still waits for a response after all faults healed".to_owned())?;
+        sleep(POLL_INTERVAL).await;
+    }
+    let members: Vec<_> = world::with(|world| {
+        let member = |machine| MemberClient {
+            name: format!("m{machine}"),
+            client: world
+                .witness
+                .client(&[client_url(machine)], Duration::from_secs(5)),
+        };
+        world
+            .machines_with(Role::Voter)
+            .into_iter()
+            .map(member)
+            .collect()
+    });
+    loop {
+        let applied = convergence::wait_for_convergence(&members, timeouts).await?;
+        let result = check_history(options, &members, applied, timeouts, checks).await;
+        // A request that a partition has delayed can commit during the checks.
+        let is_final = convergence::max_commit_index(&members).await == applied;
+        if result.is_ok() || is_final || Instant::now() >= timeouts.deadline {
+            return result;
+        }
+    }
+}
+
+/// Checks the members, the clients' history and the backup against the log up to `applied`.
+async fn check_history(
+    options: &Options,
+    members: &[MemberClient],
+    applied: u64,
+    timeouts: &ConvergenceTimeouts,
+    checks: &mut RunChecks,
+) -> Result<(), Violation> {
+    let recorder = world::with(|world| Arc::clone(&world.witness));
     let lease = lease::Config::new(options.heartbeat, options.election_ticks, false);
     let mut checker = world::with(|world| {
-        let entries = committed_log(&world.logs, applied)?;
+        let mut logs = world.logs.clone();
+        for (id, log) in &mut logs {
+            if !world
+                .members
+                .iter()
+                .any(|it| it.role == Role::Voter && it.id() == Some(*id))
+            {
+                log.discard_uncommitted();
+            }
+        }
+        let entries = committed_log(&logs, applied)?;
         let written = |it: &Committed| {
             let at = (it.entry.term, it.entry.index);
             world.first_written.get(&at).copied()
         };
         Ok(LogChecker::new(entries, written, lease.ttl_min))
     })?;
-    let verdict =
-        convergence::check_final_state(&mut checker, &members, &recorder, &timeouts).await;
+    let verdict = convergence::check_final_state(&mut checker, members, &recorder, timeouts).await;
     checks.facts = checker.facts;
     checks.own = checker.own;
-    verdict
+    verdict?;
+    backups::check(checker.ledger.model()).await
 }
 
-fn report(checks: RunChecks) -> Report {
+fn report(mut checks: RunChecks) -> Report {
     world::with(|world| {
+        checks.own.0.extend(&world.checks);
         let history = world.witness.history();
         let calls = &history.calls;
         let answered = calls

@@ -1,10 +1,10 @@
 //! Expands the command line's scenarios and seed range into a list of runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_sim::scenario;
 
-use crate::scenario::options;
+use crate::scenario::{approximations, options};
 
 /// The runs that a command executes, and the scenarios that it skips.
 #[derive(Default)]
@@ -18,6 +18,8 @@ pub(crate) struct RunList {
     /// The kinds of fault that the scenarios expect to be injected at least once. If any seed of a
     /// scenario is skipped, that scenario's expected faults are left out.
     faults: Vec<&'static str>,
+    /// The names of the scenarios that each approximation affects.
+    approximated: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
 impl RunList {
@@ -35,7 +37,15 @@ impl RunList {
                 let (mut count, mut reason) = (0, None);
                 for seed in seeds.0..seeds.1 {
                     match options(&scenario, seed) {
-                        Ok(_) => list.runs.push((seed, Some(scenario.file.clone()))),
+                        Ok(_) => {
+                            list.runs.push((seed, Some(scenario.file.clone())));
+                            for how in approximations(&scenario, seed) {
+                                list.approximated
+                                    .entry(how)
+                                    .or_default()
+                                    .insert(scenario.name.clone());
+                            }
+                        }
                         Err(why) => {
                             count += 1;
                             reason.get_or_insert(why);
@@ -50,14 +60,28 @@ impl RunList {
                 }
             }
         }
+        if list.runs.is_empty() {
+            return Err(format!(
+                "{}no scenario can run on madsim; use `cargo sim run`",
+                list.limits()
+            ));
+        }
         Ok(list)
     }
 
-    /// Prints each scenario that has skipped seeds, with the reason.
-    pub(crate) fn print_skipped(&self) {
-        for (name, seeds, reason) in &self.skipped {
-            println!("{name}: {seeds} seeds skipped: {reason}");
-        }
+    /// Returns a line for each skipped scenario and each approximation.
+    pub(crate) fn limits(&self) -> String {
+        let skipped = self
+            .skipped
+            .iter()
+            .map(|(name, seeds, reason)| format!("{name}: {seeds} seeds skipped: {reason}\n"));
+        let approximated = self.approximated.iter().map(|(how, names)| {
+            format!(
+                "approximated, because {how}: {}\n",
+                Vec::from_iter(names.clone()).join(", ")
+            )
+        });
+        skipped.chain(approximated).collect()
     }
 
     /// Returns the kinds of fault that the scenarios expect but that no run injected.
@@ -67,5 +91,31 @@ impl RunList {
         absent.sort_unstable();
         absent.dedup();
         absent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn find(name: &str) -> Result<RunList, String> {
+        RunList::find(
+            &[format!(
+                "{}/../../scenarios/{name}",
+                env!("CARGO_MANIFEST_DIR")
+            )],
+            (0, 1),
+        )
+    }
+
+    #[test]
+    fn most_scenarios_run() {
+        let list = find("").unwrap();
+        assert!(list.runs.len() >= 75, "{}", list.limits());
+    }
+
+    #[test]
+    fn running_no_scenario_is_an_error() {
+        assert!(find("clocks-that-forget.toml").is_err_and(|it| it.contains("share one clock")));
     }
 }

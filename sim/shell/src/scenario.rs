@@ -5,44 +5,46 @@
 //! run differs from a `quorate-sim` run as follows:
 //!
 //! - The client library chooses the member, so a workload's `target` is ignored.
-//! - There are no lock or election workloads.
-//! - TCP neither loses nor reorders messages, and a partition delays messages instead of dropping
-//!   them.
-//! - All members share one clock.
-//! - Faults cannot depend on the members' internal state, except for which member is leader.
+//! - The server's own request timeout, preallocation and watch fragment size apply, and the seed
+//!   chooses the size of append messages.
+//! - A partition delays messages instead of dropping them.
+//! - Of the `[expect]` requirements, only the occurrence of each fault is checked.
+//!
+//! Further differences affect only some scenarios, and a run lists them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_core::policy::Policies;
 use quorate_server::simulated::Tuning;
-use quorate_sim::load::{Group, WatchStart, Work};
+use quorate_sim::load::{Group, Work};
 use quorate_sim::options::Options as CoreOptions;
-use quorate_sim::plan::Fault;
+use quorate_sim::plan::{Fault, Kind};
 use quorate_sim::scenario::Scenario;
 use quorate_sim_clients::workload::ClientWorkload;
 
+use crate::features::Features;
+use crate::member::LinkQuality;
 use crate::options::Options;
 use crate::support;
 
-/// The maximum number of key-value clients in a run. Lease clients and watchers do not count.
-const CLIENTS_MAX: usize = 19;
 /// The longest fault phase. The cluster must also converge within the time limit of a run.
-const SAFETY_MAX: Duration = Duration::from_secs(500);
+const SAFETY_MAX: Duration = Duration::from_secs(400);
 
 /// Returns the options for one seed of `scenario`, or the reason why that seed cannot run on
-/// madsim.
+/// madsim. [`Options`] omit the server flags and the auth, checkpoint and backup workloads.
 pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
+    translate(scenario, seed).map(|(options, _)| options)
+}
+
+pub(crate) fn translate(scenario: &Scenario, seed: u64) -> Result<(Options, Features), String> {
     if let Some(reason) = &scenario.skipped_in_shell {
         return Err(reason.clone());
     }
     let requested = scenario.options(seed);
-    if scenario.case(seed).policies != Policies::default() {
-        return Err(
-            "automatic membership and leadership policies require the core simulator".to_owned(),
-        );
-    }
     check_options(&requested)?;
     requested.plan.iter().try_for_each(check_fault)?;
+    let mut features = features(&requested, seed);
+    features.policies = scenario.case(seed).policies;
     let mut options = Options::sample(seed);
     options.members = requested.members as usize;
     options.heartbeat = requested.tick;
@@ -59,41 +61,101 @@ pub fn options(scenario: &Scenario, seed: u64) -> Result<Options, String> {
     options.torn_ppm = requested.disk.torn_ppm;
     options.plan = requested.plan;
     options.final_blackout = requested.final_power_loss;
-    requested.load.groups.iter().try_for_each(check_group)?;
-    options.crowd = ClientWorkload::from_groups(&requested.load.groups)?;
-    if options.crowd.callers.is_empty() {
-        return Err("the workload has no clients that read or write".to_owned());
+    let groups = requested.load.groups.into_iter();
+    let groups: Vec<_> = groups
+        .filter_map(|it| translate_group(it, &mut features))
+        .collect();
+    options.crowd = ClientWorkload::from_groups(&groups)?;
+    Ok((options, features))
+}
+
+fn features(requested: &CoreOptions, seed: u64) -> Features {
+    let (network, comparisons) = (&requested.network, &requested.comparisons);
+    let mut features = Features::background(seed);
+    features.link = LinkQuality {
+        loss_ppm: network.loss_ppm,
+        bytes_per_second: network.bandwidth,
+    };
+    features.sync_stall_ppm = requested.disk.stall_ppm;
+    features.flags.extend([
+        format!("--pre-vote={}", requested.pre_vote),
+        format!("--corrupt-check-time={:?}", comparisons.everything),
+        format!(
+            "--feature-gates=InitialCorruptCheck={},CompactHashCheck={}",
+            comparisons.at_start,
+            comparisons.compactions.is_some()
+        ),
+    ]);
+    features.flags.extend(
+        comparisons
+            .compactions
+            .map(|it| format!("--compact-hash-check-time={it:?}")),
+    );
+    features
+}
+
+/// Returns the group for the shared clients, or enables this tier's own client for it.
+fn translate_group(group: Group, features: &mut Features) -> Option<Group> {
+    let interval = Some(Duration::from_nanos(group.think_ns / group.clients.max(1)));
+    match group.work {
+        Work::Auth | Work::Login => features.auth = true,
+        Work::Checkpoint => features.checkpoint_every = interval,
+        Work::Backup => features.download_every = interval,
+        Work::Bulk => {
+            return Some(Group {
+                work: Work::Register,
+                keys: 100,
+                ..group
+            });
+        }
+        Work::ReadTxn | Work::Selection | Work::Election(_) => {
+            features.probes = true;
+            let work = if let Work::Election(it) = group.work {
+                Work::Lock(it)
+            } else {
+                Work::Range { is_local: false }
+            };
+            return Some(Group { work, ..group });
+        }
+        _ => return Some(group),
     }
-    if options.crowd.callers.len() > CLIENTS_MAX {
-        return Err(format!(
-            "the shell tier supports at most {CLIENTS_MAX} clients that read and write"
-        ));
-    }
-    Ok(options)
+    None
+}
+
+/// Returns the ways in which a run only approximates what `scenario` asks for.
+pub(crate) fn approximations(scenario: &Scenario, seed: u64) -> BTreeSet<&'static str> {
+    const LOSS: &str = "packet loss only delays or stalls TCP";
+    let requested = scenario.options(seed);
+    let faults = requested.plan.iter().map(|fault| match fault.kind {
+        Kind::Suspend => Some("a suspended machine's clock keeps running"),
+        Kind::SlowLinks(_) => Some("slow links affect all machines"),
+        Kind::LossyLinks(_) => Some(LOSS),
+        Kind::Rot(_) => Some("bit rot does not reach values that are already mapped"),
+        _ => None,
+    });
+    let loads = requested.load.groups.iter().map(|group| match group.work {
+        Work::Bulk | Work::ReadTxn | Work::Selection | Work::Election(_) => {
+            Some("a simpler workload replaces one group")
+        }
+        _ => None,
+    });
+    let network = [
+        (requested.network.queue_max != u32::MAX).then_some("the seed chooses the queue length"),
+        (requested.network.loss_ppm > 0).then_some(LOSS),
+        (requested.network.repeat_ppm > 0).then_some("TCP discards duplicates"),
+    ];
+    faults.chain(loads).chain(network).flatten().collect()
 }
 
 fn check_options(requested: &CoreOptions) -> Result<(), String> {
-    let network = &requested.network;
-    let reason = if network.loss_ppm > 0 {
-        "the shell tier uses TCP, which does not lose messages"
-    } else if network.repeat_ppm > 0 {
-        "the shell tier uses TCP, which does not duplicate messages"
-    } else if network.overtake_ppm > 0 {
+    let reason = if requested.network.overtake_ppm > 0 {
         "the shell tier uses TCP, which does not reorder messages"
-    } else if network.bandwidth > 0 {
-        "the shell tier cannot limit bandwidth"
-    } else if network.queue_max != u32::MAX {
-        "the shell tier cannot limit link queues"
     } else if requested.clocks.rate_ppm > 0 || requested.clocks.forget {
         "all members share one clock in the shell tier"
-    } else if requested.disk.stall_ppm > 0 {
-        "the shell tier cannot stall individual fsyncs"
     } else if requested.core_first {
         "the shell tier cannot heal only a quorum (`core_first`)"
     } else if Duration::from_nanos(requested.safety_ns) > SAFETY_MAX {
         "the shell tier limits a run to ten minutes"
-    } else if !requested.pre_vote {
-        "the shell tier cannot disable pre-vote"
     } else {
         return Ok(());
     };
@@ -107,17 +169,4 @@ fn check_fault(fault: &Fault) -> Result<(), String> {
             "the shell tier cannot apply fault {name} ({kind}), because {reason}"
         ))
     })
-}
-
-fn check_group(group: &Group) -> Result<(), String> {
-    match &group.work {
-        Work::Watch(watch) if !matches!(watch.start, None | Some(WatchStart::Beginning)) => {
-            Err("the shell tier supports only watches that start at the first revision".to_owned())
-        }
-        Work::Lock(_) | Work::Election(_) => Err(format!(
-            "the shell tier does not support the {} workload",
-            group.work.name()
-        )),
-        _ => Ok(()),
-    }
 }

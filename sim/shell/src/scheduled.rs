@@ -5,98 +5,115 @@
 //!
 //! - A rolling restart shuts members down gracefully.
 //! - A partition into halves also splits the clients, and a reset can hit a client's connections.
-//! - Lossy links turn connections into black holes, because TCP hides the loss of single packets.
+//! - Lossy links cause retransmission delays, and turn some connections into black holes.
 //! - Slow links affect all machines, because madsim has one latency setting.
 
 use std::time::Duration;
 
 use madsim::net::NetSim;
-use quorate_proto::etcdserverpb as pb;
-use quorate_sim::plan::{Direction, Kind, Shape};
+use quorate_net::rt::simulated as network;
+use quorate_sim::plan::{Direction, Fault, Kind, RotTarget, Shape};
 use quorate_sim::random::Stream;
 use quorate_sim_clients::partition::blocked_links;
-use quorate_sim_clients::recorder::member_client;
+use quorate_sim_clients::plan::ClusterView as _;
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, client_url};
+use crate::machines::member_at;
+use crate::member::Role;
+use crate::operator;
 use crate::partitions::{Links, Partition};
-use crate::repairs::{ActiveFaults, Repair};
-use crate::world;
+use crate::repairs::{ActiveFaults, Due, Repair};
+use crate::world::{self, World};
 
-/// The timeout of the requests that find the leader or transfer its leadership.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns the member that reports itself as leader with the highest term, if any.
-pub(crate) async fn leader(cluster: &Cluster) -> Option<usize> {
-    let mut best = None;
-    for machine in (0..cluster.members()).filter(|machine| cluster.is_up(*machine)) {
-        if let Some((id, status)) = status(machine).await
-            && id == status.leader
-        {
-            best = best.max(Some((status.raft_term, machine)));
-        }
-    }
-    best.map(|(_, machine)| machine)
-}
-
-/// Returns a member's ID and status, or `None` if it does not respond.
-async fn status(machine: usize) -> Option<(u64, pb::StatusResponse)> {
-    let client = member_client(&client_url(machine), REQUEST_TIMEOUT);
-    let status = client.status().await.ok()?;
-    Some((status.header.as_ref()?.member_id, status))
-}
-
-/// Injects a fault of `kind` on `machine`. If the fault has to be undone later, queues that action
-/// in `active`. `length` is the fault's duration.
-pub(crate) async fn inject(
-    kind: &Kind,
+/// Injects the planned fault `number` on `machine`. Returns the action that ends it, if any.
+pub(crate) fn inject(
+    fault: &Fault,
+    number: usize,
     machine: usize,
-    length: Duration,
     active: &mut ActiveFaults,
     cluster: &mut Cluster,
-) {
-    let start = Instant::now();
-    let end = start + length;
-    match *kind {
+) -> Option<Repair> {
+    let disk = world::with(|world| world.disks[machine].clone());
+    Some(match fault.kind {
         Kind::Crash => {
             cluster.kill(machine);
-            active.repairs.push((end, Repair::Restart(machine)));
+            Repair::Restart(machine)
         }
         Kind::PowerLoss => {
             cluster.lose_power(machine);
-            active.repairs.push((end, Repair::Restart(machine)));
+            Repair::Restart(machine)
         }
-        Kind::PowerLossAll => lose_all_power(active, cluster),
-        Kind::RollingRestart => {
-            let members = cluster.members() as u32;
-            for machine in 0..members {
-                let at = start + length * machine / members;
-                active.repairs.push((at, Repair::Stop(machine as usize)));
-            }
-        }
-        Kind::Pause => {
+        Kind::Pause | Kind::Suspend => {
             cluster.pause(machine);
-            active.repairs.push((end, Repair::Resume(machine)));
+            Repair::Resume(machine)
         }
         Kind::Partition(shape, direction) | Kind::Flap(shape, direction, _) => {
             active.partitions.add(Partition {
                 links: links_to_cut(shape, direction, machine, cluster, &mut active.rng),
-                start,
-                length,
-                period: match *kind {
+                start: Instant::now(),
+                fault: number,
+                period: match fault.kind {
                     Kind::Flap(.., period_ns) => Some(Duration::from_nanos(period_ns)),
                     _ => None,
                 },
             });
+            Repair::Partition(number)
         }
         Kind::SlowLinks(factor) => {
             let (min, max) = world::with(|world| world.options.delay);
             set_delay(min, max * factor as u32);
-            active.repairs.push((end, Repair::Delay));
+            Repair::Delay
         }
         Kind::LossyLinks(ppm) => {
             for other in (0..cluster.machines()).filter(|_| active.rng.chance(ppm)) {
                 cluster.break_links(machine, other, true);
+            }
+            world::with(|world| world.members[machine].link.loss_ppm = ppm);
+            Repair::Links(machine)
+        }
+        Kind::NarrowLinks(rate) => {
+            world::with(|world| world.members[machine].link.bytes_per_second = rate);
+            Repair::Links(machine)
+        }
+        Kind::SlowDisk(times) => {
+            world::with(|world| world.disk_factor[machine] = times as u32);
+            Repair::DiskLatency(machine)
+        }
+        Kind::StalledDisk => {
+            world::with(|world| world.members[machine].stalls += 1);
+            Repair::DiskStall(machine)
+        }
+        Kind::FullDisk(free_bytes) => {
+            disk.set_capacity(Some(disk.bytes_used() + free_bytes));
+            Repair::DiskSpace(machine)
+        }
+        _ => {
+            inject_momentary(fault, machine, active, cluster);
+            return None;
+        }
+    })
+}
+
+fn inject_momentary(
+    fault: &Fault,
+    machine: usize,
+    active: &mut ActiveFaults,
+    cluster: &mut Cluster,
+) {
+    let (disk, auto_rejoin) = world::with(|world| {
+        world.degrade(Duration::ZERO);
+        (world.disks[machine].clone(), world.features.auto_rejoin)
+    });
+    match fault.kind {
+        Kind::PowerLossAll => lose_all_power(active, cluster),
+        Kind::RollingRestart => {
+            let step = Duration::from_nanos(fault.until.latest_ns()) / cluster.members() as u32;
+            for machine in 0..cluster.members() {
+                let due = Due::At(Instant::now() + step * machine as u32);
+                active.repairs.push((due, Repair::Stop(machine)));
             }
         }
         Kind::Reset => {
@@ -107,17 +124,99 @@ pub(crate) async fn inject(
                 cluster.break_links(machine, other, false);
             }
         }
-        Kind::SlowDisk(times) => {
-            world::with(|world| world.disk_factor[machine] = times as u32);
-            active.repairs.push((end, Repair::Disk(machine)));
+        Kind::FailedSync => disk.fail_next_sync(),
+        Kind::Fuse(operations) => disk.set_crash_point(operations),
+        Kind::Rot(target) => {
+            let sector = disk.rot(|path| match target {
+                RotTarget::Anywhere => true,
+                RotTarget::Log => path.ends_with(".wal"),
+                RotTarget::Image => path == quorate_core::checkpoint::DATABASE,
+            });
+            world::note(|| format!("bit rot in {sector:?}"));
         }
-        Kind::StalledDisk => world::with(|world| world.stall_disk(machine, length)),
-        Kind::FailedSync => world::with(|world| world.disks[machine].fail_next_sync()),
-        Kind::Fuse(operations) => {
-            world::with(|world| world.disks[machine].set_crash_point(operations))
+        Kind::Transfer => drop(tokio::task::spawn_local(transfer_leadership(machine))),
+        Kind::UpdateUrls => world::with(|world| world.members[machine].has_moved ^= true),
+        Kind::LostDisk if auto_rejoin => {
+            cluster.lose_power(machine);
+            world::with(|world| world.replace_disk(machine));
+            active.repair_within(1_000, Repair::Restart(machine));
         }
-        Kind::Transfer => transfer_leadership(machine, cluster).await,
+        Kind::LostDisk | Kind::ReplaceMember => change_roles(fault, machine, cluster),
         ref other => unreachable!("`support::obstacle` excludes {other:?}"),
+    }
+}
+
+/// Tells the operator to replace `target`, or to resize the cluster starting with `target`.
+fn change_roles(fault: &Fault, target: usize, cluster: &mut Cluster) {
+    let [mut voters, spares] =
+        [Role::Voter, Role::Spare].map(|role| world::with(|it| it.machines_with(role)));
+    voters.sort_by_key(|it| *it != target);
+    let (removed, added) = fault.resizes_to().map_or((1, 1), |size| {
+        (
+            voters.len().saturating_sub(size as usize),
+            (size as usize).saturating_sub(voters.len()),
+        )
+    });
+    for &machine in &voters[..removed] {
+        world::with(|world| world.members[machine].role = Role::Spare);
+    }
+    for &machine in &spares[..added] {
+        cluster.uninstall(machine);
+        world::with(|world| world.members[machine].role = Role::Voter);
+    }
+    if fault.kind == Kind::LostDisk {
+        cluster.uninstall(target);
+    }
+}
+
+/// Returns whether the cluster can survive `fault` now. It can lose one member at a time.
+pub(crate) fn is_affordable(fault: &Fault, target: usize, world: &World) -> bool {
+    let (voters, auto_rejoin) = (world.machines_with(Role::Voter), world.features.auto_rejoin);
+    let voters_min = match fault.kind {
+        Kind::Rot(_) if auto_rejoin => 3,
+        Kind::ReplaceMember if fault.resizes_to().is_some() => 1,
+        Kind::LostDisk | Kind::ReplaceMember => 3,
+        Kind::UpdateUrls => 1,
+        _ => return true,
+    };
+    let may_rejoin = auto_rejoin && world.disks.iter().any(|it| it.is_corrupted());
+    voters.len() >= voters_min
+        && voters.contains(&target)
+        && !may_rejoin
+        && operator::is_done(world)
+}
+
+/// Fails the snapshot transfers that have reached the point chosen for their failure.
+pub(crate) fn interrupt_transfers(active: &mut ActiveFaults, cluster: &mut Cluster) {
+    let due: Vec<_> = world::with(|it| {
+        it.doomed_transfers
+            .extract_if(.., |_, left| *left == 0)
+            .collect()
+    });
+    for (ends, _) in due {
+        let [sender, receiver] =
+            [ends.0, ends.1].map(|it| member_at(it.ip()).expect("members transfer snapshots"));
+        world::note(|| {
+            format!("the snapshot transfer from m{sender} to m{receiver} is interrupted")
+        });
+        let disk = world::with(|world| {
+            world.count_fault("failed-transfer");
+            world.degrade(Duration::ZERO);
+            world.disks[receiver].clone()
+        });
+        match active.rng.below(7) {
+            0 => disk.fail_next_sync(),
+            1 => disk.set_crash_point(active.rng.below(20)),
+            2 if cluster.is_up(sender) => {
+                cluster.kill(sender);
+                active.repair_within(1_000, Repair::Restart(sender));
+            }
+            3 => {
+                network::silence(|from, to| (from, to) == ends);
+                active.repair_within(8_000, Repair::Links(receiver));
+            }
+            _ => _ = network::reset(|from, to| (from, to) == ends),
+        }
     }
 }
 
@@ -157,25 +256,32 @@ fn links_to_cut(
 
 /// Asks the leader to transfer its leadership to `machine`, or to the next member if `machine` is
 /// the leader.
-async fn transfer_leadership(machine: usize, cluster: &Cluster) {
-    let Some(leader) = leader(cluster).await else {
-        return;
-    };
-    let successor = (machine + usize::from(machine == leader)) % cluster.members();
-    if let Some((target_id, _)) = status(successor).await {
-        let client = member_client(&client_url(leader), REQUEST_TIMEOUT);
-        // Other faults can make the transfer fail, which the workload must tolerate too.
-        let is_done = client.move_leader(target_id).await.is_ok();
-        world::note(|| format!("transfer from m{leader} to m{successor} succeeded: {is_done}"));
-    }
+async fn transfer_leadership(machine: usize) -> Option<()> {
+    let (client, successor) = world::with(|world| {
+        let leader = world.leader()?;
+        let voters = world
+            .machines_with(Role::Voter)
+            .into_iter()
+            .filter(|it| *it != leader);
+        let successor = world.members[voters.min_by_key(|it| *it < machine)?].id()?;
+        world.degrade(TRANSFER_TIMEOUT + world.options.election());
+        Some((
+            world
+                .witness
+                .client(&[client_url(leader)], TRANSFER_TIMEOUT),
+            successor,
+        ))
+    })?;
+    // Other faults can make the transfer fail, which the workload must tolerate too.
+    client.move_leader(successor.0).await.ok().map(drop)
 }
 
 /// Returns whether a fault of this kind can be injected only into a running process.
 pub(crate) fn needs_process(kind: &Kind) -> bool {
-    use Kind::{Crash, FailedSync, Fuse, Pause, PowerLoss, Reset};
+    use Kind::{Crash, FailedSync, Fuse, Pause, PowerLoss, Reset, Suspend};
     matches!(
         kind,
-        Crash | PowerLoss | Pause | FailedSync | Fuse(_) | Reset
+        Crash | PowerLoss | Pause | Suspend | FailedSync | Fuse(_) | Reset
     )
 }
 

@@ -8,39 +8,36 @@ use std::time::Duration;
 
 use quorate_sim::plan::{Fault, Field, Kind, Trigger};
 
+/// The events that can trigger a fault.
+const EVENTS: [&str; 5] = [
+    "checkpoint.started",
+    "checkpoint.written",
+    "leader.removal-requested",
+    "members.changed",
+    "snapshot.installed",
+];
+
 /// Returns the reason why `fault` cannot be applied, or `None` if it can.
 pub(crate) fn obstacle(fault: &Fault) -> Option<&'static str> {
-    let of_kind = match fault.kind {
-        Kind::Crash
-        | Kind::PowerLoss
-        | Kind::PowerLossAll
-        | Kind::RollingRestart
-        | Kind::Fuse(_)
-        | Kind::FailedSync
-        | Kind::SlowDisk(_)
-        | Kind::StalledDisk
-        | Kind::Pause
-        | Kind::Partition(..)
-        | Kind::Flap(..)
-        | Kind::SlowLinks(_)
-        | Kind::LossyLinks(_)
-        | Kind::Reset
-        | Kind::Transfer => None,
-        Kind::FullDisk(_)
-        | Kind::Rot(_)
-        | Kind::Alter(_)
-        | Kind::LostWrite
-        | Kind::MisdirectedWrite
-        | Kind::LoseQuorum => Some("no operator repairs disks"),
-        Kind::Suspend | Kind::ClockRate(_) | Kind::WallJump(_) => Some("members share one clock"),
-        Kind::NarrowLinks(_) => Some("links have no bandwidth limit"),
-        Kind::LostDisk | Kind::ReplaceMember | Kind::UpdateUrls => Some("the membership is fixed"),
-    };
-    let is_timed = is_observable(&fault.from) && matches!(fault.until, Trigger::At(_));
-    of_kind.or((!is_timed).then_some("triggers cannot see events or state inside a member"))
+    match fault.kind {
+        _ if fault.needs_engine() => Some("only the core simulator implements it"),
+        Kind::Alter(_) | Kind::LostWrite | Kind::MisdirectedWrite | Kind::LoseQuorum => {
+            Some("the checkers do not model silent data loss")
+        }
+        Kind::ClockRate(_) | Kind::WallJump(_) => Some("members share one clock"),
+        _ if is_observable(&fault.from) && is_observable(&fault.until) => None,
+        _ => Some("its trigger is not visible outside the node"),
+    }
 }
 
-/// Returns whether `trigger` depends only on time and on the progress of other faults.
+/// Returns the event that `trigger` waits for and its occurrence, if the event can be observed.
+pub(crate) fn event_of(trigger: &Trigger) -> Option<(&'static str, usize)> {
+    let (name, occurrence) = trigger.event()?;
+    EVENTS
+        .contains(&name)
+        .then_some((name, occurrence as usize))
+}
+
 fn is_observable(trigger: &Trigger) -> bool {
     let Trigger::When { predicate, .. } = trigger else {
         return true;
@@ -49,7 +46,10 @@ fn is_observable(trigger: &Trigger) -> bool {
     let mut variables = comparisons
         .flat_map(|it| [it.left.shown, it.right.shown])
         .flatten();
-    variables.all(|(_, field)| matches!(field, Field::Begun | Field::Over))
+    match trigger.event() {
+        Some(_) => event_of(trigger).is_some(),
+        None => variables.all(|(_, field)| field != Field::Compacted),
+    }
 }
 
 /// Counts the faults of `plan` that a run with a fault phase of `safety` leaves out. Each key has
@@ -78,14 +78,14 @@ mod tests {
             [[fault]]\nid = \"first\"\ndo = \"crash\"\nfrom = \"1s\"\n\
             [[fault]]\ndo = \"pause\"\nfrom = { when = \"first.over\" }\nfor = \"1s\"\n\
             [[fault]]\ndo = \"reset\"\nfrom = \"3s\"\n\
-            [[fault]]\ndo = \"resize\"\nvoters = 5\nfrom = \"1s\"\n\
-            [[fault]]\ndo = \"crash\"\nfrom = { after = \"snapshot.installed\" }\n";
+            [[fault]]\ndo = \"wall-jump\"\nfrom = \"1s\"\n\
+            [[fault]]\ndo = \"crash\"\nfrom = { after = \"lease.expired\" }\n";
         let plan = Scenario::parse("s.toml", text).unwrap().options(1).plan;
         let reasons: Vec<_> = skipped(&plan, Duration::from_secs(2)).into_keys().collect();
         let expected = [
-            "the membership is fixed: resize",
+            "its trigger is not visible outside the node: crash",
+            "members share one clock: wall-jump",
             "the run ends earlier: reset",
-            "triggers cannot see events or state inside a member: crash",
         ];
         assert_eq!(reasons, expected);
     }

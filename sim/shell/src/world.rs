@@ -10,10 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_core::boundary::Write;
 use quorate_core::types::MemberId;
-use quorate_net::rt::simulated::{End, Events, Observed};
-use quorate_server::simulated::Director;
 use quorate_sim::check::Violation;
 use quorate_sim::disk::{DiskFaults, SimDisk};
 use quorate_sim::random::{Purpose, Stream};
@@ -22,16 +19,13 @@ use quorate_sim_clients::member_log::MemberLog;
 use quorate_sim_clients::recorder::HistoryRecorder;
 
 pub use crate::compat::world::*;
+use crate::features::{Features, ROOT_PASSWORD};
+use crate::health::Health;
 use crate::machines;
+use crate::member::{Member, Role};
 use crate::options::Options;
 
-/// The constants from `OPENED` to `NOTED` identify the kinds of event. A run keeps a running hash
-/// of all its events, and hashes each event together with the constant for its kind.
-const OPENED: u64 = 1;
-const SENT: u64 = 2;
-const RECEIVED: u64 = 3;
-const CLOSED: u64 = 4;
-const WRITTEN: u64 = 5;
+/// The kind of a [`note`] in the trace.
 const NOTED: u64 = 6;
 
 thread_local! {
@@ -62,29 +56,55 @@ pub struct World {
     pub starts: Vec<u64>,
     /// The number of injected faults, by name.
     pub faults: BTreeMap<&'static str, u64>,
-    /// The simulated time until which each member's disk blocks all operations.
-    stalled_until: Vec<Duration>,
+    pub(crate) features: Features,
+    pub(crate) members: Vec<Member>,
+    pub(crate) health: Health,
+    /// The number and description of each planned fault that was injected.
+    pub(crate) injected: Vec<(usize, String)>,
+    /// For each kind of event, the machines on which it occurred, in order.
+    pub(crate) events: BTreeMap<&'static str, Vec<usize>>,
+    /// How often each property was checked during the run.
+    pub(crate) checks: BTreeMap<&'static str, u64>,
+    /// How often each kind of occasion for a rehearsed power loss has come up.
+    pub(crate) occasions: BTreeMap<&'static str, u64>,
+    /// The connections whose snapshot transfer will fail, and the bytes that arrive before that.
+    pub(crate) doomed_transfers: BTreeMap<(SocketAddr, SocketAddr), usize>,
+    /// The number of clients that have not finished their workload.
+    pub(crate) busy_clients: usize,
+    pub(crate) network: Stream,
+    pub(crate) work: Stream,
     violation: Option<Violation>,
     start: Instant,
-    pieces: Stream,
-    work: Stream,
 }
 
 impl World {
     /// Creates the shared state for a run of `seed`, and stores it in a thread-local. Simulated
     /// time is measured from this call.
     pub fn begin(seed: u64, options: Options, verbose: bool) {
-        let faults = DiskFaults {
-            torn_ppm: options.torn_ppm,
-            capacity_bytes: None,
-        };
-        let disks = (0..options.members)
-            .map(|machine| SimDisk::new(Stream::new(seed, Purpose::Disk, machine as u64), faults))
+        Self::begin_with(seed, options, Features::default(), verbose);
+    }
+
+    pub(crate) fn begin_with(seed: u64, options: Options, features: Features, verbose: bool) {
+        let machines = features.machines(&options);
+        let disks = (0..machines)
+            .map(|machine| empty_disk(seed, machine as u64, &options))
             .collect();
-        let urls = (0..options.members).map(machines::client_url);
-        let witness = HistoryRecorder::new(seed, urls, options.call_timeout, |line| {
+        let members = (0..machines).map(|machine| Member {
+            role: match machine.checked_sub(options.members) {
+                None => Role::Voter,
+                Some(0) if features.standby_learner => Role::StandbyLearner,
+                Some(_) => Role::Spare,
+            },
+            is_installed: machine < options.members,
+            ..Member::default()
+        });
+        let urls = (0..machines).map(machines::client_url);
+        let mut witness = HistoryRecorder::new(seed, urls, options.call_timeout, |line| {
             note(|| line.to_owned());
         });
+        if features.auth {
+            witness.set_user("root", ROOT_PASSWORD);
+        }
         let world = Self {
             seed,
             trace: Trace::new(verbose),
@@ -92,13 +112,21 @@ impl World {
             disks,
             logs: BTreeMap::new(),
             first_written: BTreeMap::new(),
-            disk_factor: vec![1; options.members],
-            starts: vec![0; options.members],
+            disk_factor: vec![1; machines],
+            starts: vec![0; machines],
             faults: BTreeMap::new(),
-            stalled_until: vec![Duration::ZERO; options.members],
+            members: members.collect(),
+            features,
+            health: Health::default(),
+            injected: Vec::new(),
+            events: BTreeMap::new(),
+            checks: BTreeMap::new(),
+            occasions: BTreeMap::new(),
+            doomed_transfers: BTreeMap::new(),
+            busy_clients: 0,
             violation: None,
             start: Instant::now(),
-            pieces: Stream::new(seed, Purpose::Network, 0),
+            network: Stream::new(seed, Purpose::Network, 0),
             work: Stream::new(seed, Purpose::DiskTiming, 0),
             options,
         };
@@ -110,9 +138,44 @@ impl World {
         u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Blocks the WAL writer and the checkpoint writer of a member for `length`.
-    pub(crate) fn stall_disk(&mut self, machine: usize, length: Duration) {
-        self.stalled_until[machine] = self.start.elapsed() + length;
+    pub(crate) fn now(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    pub(crate) fn machines_with(&self, role: Role) -> Vec<usize> {
+        (0..self.members.len())
+            .filter(|it| self.members[*it].role == role)
+            .collect()
+    }
+
+    /// Suspends the availability checks for `length`, and for the recovery after that.
+    pub(crate) fn degrade(&mut self, length: Duration) {
+        let committed = self
+            .members
+            .iter()
+            .filter_map(Member::running)
+            .map(|it| it.committed.0);
+        self.health
+            .degrade(self.now() + length, committed.max().unwrap_or(0));
+    }
+
+    /// Gives a stopped machine an empty disk.
+    pub(crate) fn replace_disk(&mut self, machine: usize) {
+        self.disks[machine] = empty_disk(self.seed, self.work.next_u64(), &self.options);
+        let member = &mut self.members[machine];
+        (member.status, member.promises) = Default::default();
+    }
+
+    pub(crate) fn on_event(&mut self, event: &'static str, machine: usize) {
+        self.events.entry(event).or_default().push(machine);
+    }
+
+    pub(crate) fn count(&mut self, check: &'static str) {
+        *self.checks.entry(check).or_default() += 1;
+    }
+
+    pub(crate) fn count_fault(&mut self, kind: &'static str) {
+        *self.faults.entry(kind).or_default() += 1;
     }
 
     /// Returns the first property violation, if any.
@@ -124,6 +187,21 @@ impl World {
 /// Calls `work` with the `World` of the simulation that is running on this thread.
 pub fn with<R>(work: impl FnOnce(&mut World) -> R) -> R {
     WORLD.with_borrow_mut(|world| work(world.as_mut().expect("`World::begin` was called")))
+}
+
+/// Like [`with`], for destructors, which can run while the world is borrowed or gone.
+pub(crate) fn try_with<R>(work: impl FnOnce(&mut World) -> R) -> Option<R> {
+    WORLD
+        .try_with(|world| world.try_borrow_mut().ok()?.as_mut().map(work))
+        .ok()?
+}
+
+/// Counts a check of `property`, and records a violation if `result` is an error.
+pub(crate) fn check(property: &'static str, result: Result<(), String>) {
+    with(|world| world.count(property));
+    if let Err(detail) = result {
+        violated(Violation::new(property, detail));
+    }
 }
 
 /// Adds a human-readable line to the trace.
@@ -144,94 +222,13 @@ pub fn violated(violation: Violation) {
     });
 }
 
-/// The callbacks that the simulated network and the servers invoke. They record network events and
-/// WAL writes in the [`World`]. They also choose the latency of disk operations, and how many bytes
-/// each socket read or write transfers.
+/// The callbacks that the simulated network and the servers invoke.
 pub struct Hooks;
 
-impl Events for Hooks {
-    fn on(&mut self, event: Observed<'_>) {
-        // Dropping a killed task's TCP stream calls this hook, possibly while `WORLD` is already
-        // borrowed or is empty. Ignore the event in those cases.
-        WORLD.with(|world| {
-            let Ok(mut world) = world.try_borrow_mut() else {
-                return;
-            };
-            if let Some(world) = &mut *world {
-                world.on_network(event);
-            }
-        });
-    }
-
-    fn piece(&mut self, bytes: usize) -> usize {
-        with(|world| {
-            if world.options.pieces && world.pieces.chance(300_000) {
-                world.pieces.between(1, bytes as u64) as usize
-            } else {
-                bytes
-            }
-        })
-    }
-}
-
-impl Director for Hooks {
-    fn work_time(&mut self, thread: &str) -> Duration {
-        with(|world| {
-            let machine = machines::current_machine();
-            let factor = machine.map_or(1, |machine| world.disk_factor[machine]);
-            let mean = world.options.sync * factor;
-            let latency_ns = match thread {
-                "log" if mean.is_zero() => 0,
-                "log" => world.work.with_tail(mean.as_nanos() as u64),
-                "checkpoints" => world.work.with_tail(20_000_000),
-                _ => return Duration::ZERO,
-            };
-            let stalled_until = machine.map_or(Duration::ZERO, |it| world.stalled_until[it]);
-            stalled_until.saturating_sub(world.start.elapsed()) + Duration::from_nanos(latency_ns)
-        })
-    }
-
-    fn on_write(&mut self, member: MemberId, write: &Write) {
-        with(|world| world.on_write(member, write));
-    }
-}
-
-impl World {
-    fn on_network(&mut self, event: Observed<'_>) {
-        let (kind, bytes): (u64, &[u8]) = match event.end {
-            End::Opened => (OPENED, &[]),
-            End::Sent(bytes) => (SENT, bytes),
-            End::Received(bytes) => (RECEIVED, bytes),
-            End::Closed => (CLOSED, &[]),
-        };
-        let now = self.now_ns();
-        let words = [kind, address(event.local), address(event.peer)];
-        self.trace.event(now, &words, bytes, || {
-            let verb = ["", "opened", "sent", "received", "closed"][kind as usize];
-            let (local, peer) = (event.local, event.peer);
-            format!("{local} {verb} {} bytes, peer {peer}", bytes.len())
-        });
-    }
-
-    fn on_write(&mut self, member: MemberId, write: &Write) {
-        let now = self.now_ns();
-        let last = write.entries.last().map_or(0, |entry| entry.index);
-        let words = [WRITTEN, member.0, write.number.0, last];
-        self.trace.event(now, &words, &[], || {
-            let (member, entries) = (member.0, write.entries.len());
-            format!("member {member:x} appends {entries} entries up to {last}")
-        });
-        self.logs.entry(member).or_default().record_write(write);
-        for entry in &write.entries {
-            let position = (entry.term, entry.index);
-            self.first_written.entry(position).or_insert(now);
-        }
-    }
-}
-
-fn address(address: SocketAddr) -> u64 {
-    match address {
-        SocketAddr::V4(v4) => u64::from(v4.ip().to_bits()) << 16 | u64::from(v4.port()),
-        SocketAddr::V6(v6) => u64::from(v6.port()),
-    }
+fn empty_disk(seed: u64, number: u64, options: &Options) -> SimDisk {
+    let faults = DiskFaults {
+        torn_ppm: options.torn_ppm,
+        capacity_bytes: None,
+    };
+    SimDisk::new(Stream::new(seed, Purpose::Disk, number), faults)
 }

@@ -317,7 +317,8 @@ impl SimDisk {
     }
 
     /// Returns a copy of this disk as a power loss would leave it, including all corrupted sectors.
-    pub(crate) fn copy_after_power_loss(&self) -> Self {
+    #[doc(hidden)]
+    pub fn copy_after_power_loss(&self) -> Self {
         let state = self.state.borrow();
         let copy = Self::new(state.stream.clone(), DiskFaults::default());
         copy.state.borrow_mut().tree = state.tree.clone();

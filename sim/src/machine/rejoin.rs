@@ -4,6 +4,7 @@
 use quorate_core::boundary::Config;
 use quorate_core::checkpoint::{self, DATABASE, MemberRecord};
 use quorate_core::disk::{Disk as _, DiskError};
+use quorate_core::lifecycle::{cause_of_error, may_delete_old_files};
 use quorate_core::rejoin::{self, Joiner, Journal, Step};
 use quorate_core::repair::{Cause, PeerState};
 use quorate_core::replica::{OpenError, Opened};
@@ -46,13 +47,10 @@ impl<S, E> Machine<S, E> {
             }
             Ok(Boot::Node(Box::new(self.load(directory, config, &[])?)))
         });
-        match opened {
-            Err(error) if error.is_damage() => {
-                let cause = Cause::Damaged(error.to_string());
-                Ok(Boot::Joiner(Journal::new(cause)))
-            }
-            opened => opened,
-        }
+        opened.or_else(|error| {
+            let cause = cause_of_error(&error).ok_or(error)?;
+            Ok(Boot::Joiner(Journal::new(cause)))
+        })
     }
 
     /// Starts polling as the member `own`, whose `--initial-cluster` lists `initial_members`.
@@ -90,9 +88,12 @@ impl<S, E> Machine<S, E> {
             Step::Stop(reason) => JoinStep::Stop(reason),
             Step::Bootstrap => JoinStep::Bootstrap,
             Step::Join(replica) => {
+                let cause = joiner.request().cause;
                 self.joiner = None;
                 config.member = replica.metadata().member;
-                self.free_space_if_short()?;
+                if may_delete_old_files(&cause) {
+                    self.free_space_if_short()?;
+                }
                 JoinStep::Join(Box::new(StartupState::joining(config, *replica)))
             }
             _ => unreachable!("the simulator handles every step"),

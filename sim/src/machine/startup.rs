@@ -6,7 +6,8 @@ use std::time::Duration;
 use quorate_core::boundary::{Config, RequestIds, Write};
 use quorate_core::checkpoint::{self, MemberRecord};
 use quorate_core::lease;
-use quorate_core::node::{LogContents, Node, Recovered};
+use quorate_core::lifecycle::start_node;
+use quorate_core::node::{LogContents, Recovered};
 use quorate_core::replica::{self, OpenError, Opened, PreloadedCheckpoint, Replica, Work};
 use quorate_core::types::MemberId;
 use quorate_core::wal::{Metadata, WalError};
@@ -159,13 +160,7 @@ impl<S, E> Machine<S, E> {
             seed: config.seed,
         });
         let now = self.clock.read(now_ns);
-        let mut node = match self.variation.advances_ticks {
-            true => Node::new(config, recovered, now),
-            false => Node::without_tick_advance(config, recovered, now),
-        };
-        if self.variation.advances_ticks {
-            node.campaign_on_restart();
-        }
+        let mut node = start_node(config, recovered, now, self.variation.advances_ticks);
         // Computation takes no simulated time.
         node.set_stopwatch(|| Duration::ZERO);
         replica.set_stopwatch(|| Duration::ZERO);

@@ -48,6 +48,14 @@ impl AfterEvent {
     }
 }
 
+impl Trigger {
+    /// Returns the event that this trigger waits for, and which occurrence of it.
+    #[doc(hidden)]
+    pub fn event(&self) -> Option<(&'static str, u64)> {
+        AfterEvent::of(self).map(|it| (it.point.name, it.occurrence))
+    }
+}
+
 fn find_point(name: &str) -> Option<&'static Point> {
     POINTS.iter().find(|point| point.name == name)
 }

@@ -19,10 +19,12 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use futures_util::future::poll_fn;
@@ -85,6 +87,11 @@ pub trait Events {
     /// Chooses how many bytes one read or write transfers, to simulate partial reads and writes.
     /// `bytes` is the most that the operation could transfer. The result must be at least 1.
     fn piece(&mut self, bytes: usize) -> usize;
+
+    /// Returns the extra time that `_bytes` bytes need to arrive, during which later bytes wait.
+    fn delay(&mut self, _from: SocketAddr, _to: SocketAddr, _bytes: usize) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// Installs the observer for all later socket events.
@@ -239,6 +246,8 @@ pub struct TcpStream {
 struct Inner {
     stream: tokio::net::TcpStream,
     received: BytesMut,
+    /// A timer that must expire before `received` can be read.
+    delay: Option<Pin<Box<tokio::time::Sleep>>>,
     /// Whether the underlying stream has reached EOF because the remote end was dropped.
     ended: bool,
 }
@@ -265,6 +274,7 @@ impl TcpStream {
         let inner = Inner {
             stream,
             received: BytesMut::new(),
+            delay: None,
             ended: false,
         };
         Self {
@@ -307,14 +317,28 @@ impl TcpStream {
             }
         }
         let mut inner = self.lock();
-        if inner.ended || !inner.received.is_empty() {
-            return Poll::Ready(Ok(()));
+        if !inner.ended && inner.received.is_empty() {
+            let mut bytes = [MaybeUninit::uninit(); READ_BYTES];
+            let mut buffer = ReadBuf::uninit(&mut bytes);
+            ready!(Pin::new(&mut inner.stream).poll_read(context, &mut buffer))?;
+            inner.ended = buffer.filled().is_empty();
+            inner.received.extend_from_slice(buffer.filled());
+            let delay = WORLD.with_borrow_mut(|world| {
+                Some(
+                    world
+                        .observer
+                        .as_mut()?
+                        .delay(self.peer, self.local, inner.received.len()),
+                )
+            });
+            inner.delay = delay
+                .filter(|it| !it.is_zero())
+                .map(|it| Box::pin(tokio::time::sleep(it)));
         }
-        let mut bytes = [0; READ_BYTES];
-        let mut buffer = ReadBuf::new(&mut bytes);
-        ready!(Pin::new(&mut inner.stream).poll_read(context, &mut buffer))?;
-        inner.ended = buffer.filled().is_empty();
-        inner.received.extend_from_slice(buffer.filled());
+        if let Some(delay) = &mut inner.delay {
+            ready!(delay.as_mut().poll(context));
+            inner.delay = None;
+        }
         Poll::Ready(Ok(()))
     }
 
@@ -324,7 +348,7 @@ impl TcpStream {
         let mut state = self.link.lock();
         state.check()?;
         let direction = &mut state.directions[1 - self.side];
-        if inner.received.is_empty() {
+        if inner.received.is_empty() || inner.delay.is_some() {
             let at_end = inner.ended || (direction.finished && direction.in_flight == 0);
             return if at_end || into.is_empty() {
                 Ok(0)
@@ -514,15 +538,15 @@ impl Drop for TcpStream {
 }
 
 /// A simulated TCP listener.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct TcpListener {
-    inner: tokio::net::TcpListener,
+    inner: Arc<tokio::net::TcpListener>,
 }
 
 impl TcpListener {
     /// Binds a listener to `address`.
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
-        let inner = tokio::net::TcpListener::bind(address).await?;
+        let inner = Arc::new(tokio::net::TcpListener::bind(address).await?);
         Ok(Self { inner })
     }
 

@@ -36,6 +36,12 @@ impl<T: Send + 'static> JoinSet<T> {
         self.tasks.next().await
     }
 
+    /// Aborts all tasks and waits until they have ended.
+    pub async fn shutdown(&mut self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+        while self.join_next().await.is_some() {}
+    }
+
     /// Returns the result of a finished task, if any, without waiting.
     pub fn try_join_next(&mut self) -> Option<Result<T, JoinError>> {
         self.tasks.next().now_or_never().flatten()

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 
 use prost::Message as _;
 use quorate_core::boundary::Response;
+use quorate_core::error::RequestError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{Entry, EntryType};
 use quorate_sim::check::ledger::{Committed, Ledger};
@@ -90,15 +91,24 @@ impl LogChecker {
         let mut by_request: BTreeMap<Vec<u8>, Vec<u64>> = BTreeMap::new();
         let mut times = Vec::new();
         for entry in entries {
-            if entry.kind() == Ok(EntryType::EntryNormal)
+            ledger.push(entry.clone());
+            let committed = ledger.get(ledger.last());
+            times.push(committed.and_then(&appended_by));
+            // An entry with an outdated token has no effect, and the client may send it again.
+            let applied = committed.and_then(|it| it.applied.as_ref());
+            if !matches!(
+                applied,
+                Some((
+                    _,
+                    Err(RequestError::AuthOldRevision | RequestError::UserEmpty)
+                ))
+            ) && entry.kind() == Ok(EntryType::EntryNormal)
                 && let Ok(mut request) = pb::InternalRaftRequest::decode(entry.payload())
             {
                 (request.header, request.id) = (None, 0);
                 let key = request.encode_to_vec();
                 by_request.entry(key).or_default().push(entry.index);
             }
-            ledger.push(entry);
-            times.push(ledger.get(ledger.last()).and_then(&appended_by));
         }
         Self {
             ledger,

@@ -1,0 +1,222 @@
+//! The settings of a run that go beyond its [`Options`], and their choice from the seed.
+
+use std::time::Duration;
+
+use quorate_core::policy::Policies;
+use quorate_sim::load::SessionWork;
+use quorate_sim::plan::{Direction, Fault, Kind, RotTarget, Shape, Target, Trigger};
+use quorate_sim::random::{Purpose, Stream};
+
+use crate::member::LinkQuality;
+use crate::options::Options;
+
+pub(crate) const ROOT_PASSWORD: &str = "secret";
+
+const MILLISECOND: u64 = 1_000_000;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Features {
+    /// Further flags of every member.
+    pub(crate) flags: Vec<String>,
+    pub(crate) policies: Policies,
+    /// The seed of the batch sizes and thresholds, or zero for the production values.
+    pub(crate) sizes: u64,
+    pub(crate) auth: bool,
+    pub(crate) auto_rejoin: bool,
+    pub(crate) standby_learner: bool,
+    /// The probability that a request to the backup target fails, if backups are enabled.
+    pub(crate) backup_failure_ppm: Option<u32>,
+    /// The mean interval between requested checkpoints.
+    pub(crate) checkpoint_every: Option<Duration>,
+    /// The mean interval between snapshot downloads.
+    pub(crate) download_every: Option<Duration>,
+    /// Whether clients check availability and the lease, lock and election services.
+    pub(crate) probes: bool,
+    pub(crate) link: LinkQuality,
+    pub(crate) sync_stall_ppm: u32,
+    /// The probability that a thread is preempted before it processes a batch.
+    pub(crate) preemption_ppm: u32,
+    pub(crate) transfer_failure_ppm: u32,
+    /// The positions of the planned faults that are left out.
+    pub(crate) omitted_faults: Vec<usize>,
+}
+
+impl Features {
+    /// Chooses the settings that no scenario can specify.
+    pub(crate) fn background(seed: u64) -> Self {
+        let rng = &mut Stream::new(seed, Purpose::Options, u64::MAX - 1);
+        Self {
+            sizes: if rng.chance(700_000) {
+                rng.next_u64()
+            } else {
+                0
+            },
+            preemption_ppm: *rng.pick(&[0, 50_000, 400_000]),
+            flags: vec![format!("--scrub-interval={}", rng.pick(&["2s", "10m"]))],
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the environment is fast and reliable enough for deadlines to apply.
+    pub(crate) fn is_timely(&self, options: &Options) -> bool {
+        self.link == LinkQuality::default()
+            && options.delay.1.max(options.sync) <= options.election() / 10
+    }
+
+    /// Returns the number of machines that members can run on.
+    pub(crate) fn machines(&self, options: &Options) -> usize {
+        let largest = options
+            .plan
+            .iter()
+            .filter_map(Fault::resizes_to)
+            .max()
+            .unwrap_or(0);
+        let replaces = |it: &Fault| {
+            matches!(it.kind, Kind::LostDisk | Kind::ReplaceMember) && !it.needs_engine()
+        };
+        let needs_spare = !self.auto_rejoin && options.plan.iter().any(replaces);
+        options.members.max(largest as usize)
+            + usize::from(needs_spare)
+            + usize::from(self.standby_learner)
+    }
+}
+
+/// Generates a random run. Half of the seeds keep the fault plan of `quorate-sim`.
+pub(crate) fn sample(seed: u64) -> (Options, Features) {
+    let (mut options, mut features) = (Options::sample(seed), Features::background(seed));
+    let rng = &mut Stream::new(seed, Purpose::Options, u64::MAX - 2);
+    let every = |rng: &mut Stream, ppm| {
+        rng.chance(ppm)
+            .then(|| Duration::from_millis(rng.between(500, 3_000)))
+    };
+    features.probes = true;
+    features.auth = rng.chance(300_000);
+    features.backup_failure_ppm = rng.chance(400_000).then(|| *rng.pick(&[0, 100_000]));
+    features.checkpoint_every = every(rng, 500_000);
+    features.download_every = every(rng, 200_000);
+    features.transfer_failure_ppm = *rng.pick(&[0, 600_000]);
+    for flag in [
+        "--auth-token-ttl=3",
+        "--corrupt-check-time=2s",
+        "--feature-gates=InitialCorruptCheck=true",
+        "--initial-election-tick-advance=false",
+    ] {
+        features
+            .flags
+            .extend(rng.chance(250_000).then(|| flag.to_owned()));
+    }
+    let session = SessionWork {
+        ttl_max: 3,
+        hold_ns: 400 * MILLISECOND,
+        silent_ppm: 150_000,
+    };
+    options.crowd.holders = vec![session; *rng.pick(&[0, 0, 2, 3])];
+    options.crowd.watchers.fill(None);
+    if rng.chance(600_000) {
+        // A short WAL makes lagging followers need snapshots.
+        options.tuning.segment_bytes = *rng.pick(&[4 << 10, 16 << 10]);
+        options.tuning.checkpoint_bytes_min = 2 << 10;
+        options.tuning.log_bytes_in_memory_max = *rng.pick(&[1, 1 << 10]);
+        options.crowd.value_bytes_max = options.crowd.value_bytes_max.min(4096);
+    }
+    // A longer run of short faults would mostly add heartbeats.
+    options.safety = options
+        .safety
+        .min(300 * options.heartbeat)
+        .min(Duration::from_secs(12));
+    if rng.chance(500_000) {
+        plan_outages(rng, &mut options, &mut features);
+    }
+    (options, features)
+}
+
+/// Plans long faults on one member at a time. The majority must serve throughout, and the faults
+/// outlast the timeouts of the client and the transport, which short random faults rarely do.
+fn plan_outages(rng: &mut Stream, options: &mut Options, features: &mut Features) {
+    options.members = *rng.pick(&[3, 3, 3, 5]);
+    options.heartbeat = Duration::from_millis(100);
+    options.election_ticks = *rng.pick(&[5, 10]);
+    for caller in &mut options.crowd.callers {
+        caller.think = Duration::from_millis(300);
+    }
+    features.auto_rejoin = rng.chance(400_000);
+    features.standby_learner = !features.auto_rejoin && rng.chance(250_000);
+    let mut kinds = vec![
+        Kind::Pause,
+        Kind::Pause,
+        Kind::Partition(Shape::Isolate, Direction::Both),
+        Kind::Partition(
+            Shape::Isolate,
+            *rng.pick(&[Direction::Both, Direction::In, Direction::Out]),
+        ),
+        Kind::Crash,
+        Kind::PowerLoss,
+        Kind::StalledDisk,
+        Kind::RollingRestart,
+    ];
+    if features.auto_rejoin {
+        // Torn writes could damage a majority, which no rejoin repairs.
+        options.torn_ppm = 0;
+        kinds.extend(vec![Kind::LostDisk; 5]);
+        kinds.extend(vec![Kind::Rot(RotTarget::Anywhere); 3]);
+    }
+    options.plan.clear();
+    let mut at_ms = if features.standby_learner {
+        8_000
+    } else {
+        2_000
+    };
+    for _ in 0..2 {
+        at_ms += rng.between(2_500, 4_000);
+        let (kind, length_ms) = (rng.pick(&kinds).clone(), rng.between(4_000, 9_000));
+        let number = options.plan.len();
+        let mut add = |kind: Kind, target, at_ms: u64, length_ms: u64| {
+            options.plan.push(Fault {
+                name: format!("{}-{}", kind.name(), options.plan.len()),
+                kind,
+                target,
+                from: Trigger::At(at_ms * MILLISECOND),
+                until: Trigger::At(length_ms * MILLISECOND),
+            });
+        };
+        let recovers_ms = if kind.is_momentary() {
+            rng.below(2_000)
+        } else {
+            length_ms + 50
+        };
+        add(
+            kind,
+            rng.pick(&[Target::Leader, Target::Any]).clone(),
+            at_ms,
+            length_ms,
+        );
+        if rng.chance(400_000) {
+            // Interrupt the member's recovery.
+            add(
+                Kind::Fuse(rng.below(40)),
+                Target::SameAs(number),
+                at_ms + recovers_ms,
+                0,
+            );
+        }
+        at_ms += length_ms;
+    }
+    options.safety = Duration::from_millis(at_ms + 1_000);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_seeds_that_ci_runs_combine_the_features() {
+        let runs: Vec<_> = (0..60).map(sample).collect();
+        let rejoins = runs.iter().filter(|(options, features)| {
+            features.auto_rejoin && options.plan.iter().any(|it| it.kind == Kind::LostDisk)
+        });
+        let rejoins: Vec<_> = rejoins.map(|it| &it.1).collect();
+        assert!(rejoins.iter().any(|it| it.auth));
+        assert!(rejoins.iter().any(|it| it.backup_failure_ppm.is_some()));
+        assert!(rejoins.iter().any(|it| it.transfer_failure_ppm > 0));
+    }
+}

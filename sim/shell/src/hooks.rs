@@ -1,0 +1,241 @@
+//! The callbacks of the simulated network and the servers. They record events in the [`World`], and
+//! choose latencies, batch sizes and failures.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_core::boundary::{Input, Output, Write};
+use quorate_core::node::{LogContents, Status};
+use quorate_core::types::MemberId;
+use quorate_net::rt::simulated::{End, Events, Observed};
+use quorate_proto::etcdserverpb::AlarmType;
+use quorate_server::simulated::{Director, ThreadBody};
+
+use crate::machines::{current_machine, member_at};
+use crate::world::{self, Hooks, World};
+use crate::{durability, threads};
+
+/// The kinds of event in the trace.
+const OPENED: u64 = 1;
+const SENT: u64 = 2;
+const RECEIVED: u64 = 3;
+const CLOSED: u64 = 4;
+const WRITTEN: u64 = 5;
+
+/// A doomed transfer pauses this long, so that the fault injector gets to it in time.
+const INTERRUPTION_DELAY: Duration = Duration::from_millis(30);
+
+impl Events for Hooks {
+    fn on(&mut self, event: Observed<'_>) {
+        world::try_with(|world| on_network(world, event));
+    }
+
+    fn piece(&mut self, bytes: usize) -> usize {
+        world::with(|world| {
+            if world.options.pieces && world.network.chance(300_000) {
+                world.network.between(1, bytes as u64) as usize
+            } else {
+                bytes
+            }
+        })
+    }
+
+    fn delay(&mut self, from: SocketAddr, to: SocketAddr, bytes: usize) -> Duration {
+        let (Some(sender), Some(receiver)) = (member_at(from.ip()), member_at(to.ip())) else {
+            return Duration::ZERO;
+        };
+        world::with(|world| {
+            let mut delay = Duration::ZERO;
+            if let Some(left) = world.doomed_transfers.get_mut(&(from, to)) {
+                *left = left.saturating_sub(bytes);
+                delay += INTERRUPTION_DELAY * u32::from(*left == 0);
+            }
+            for link in [
+                world.features.link,
+                world.members[sender].link,
+                world.members[receiver].link,
+            ] {
+                delay += link.transmission_time(bytes);
+                // TCP retransmits a lost packet after a few round trips, and later data waits.
+                if link.loss_ppm > 0 && world.network.chance(link.loss_ppm) {
+                    let mean_ns = 4 * world.options.delay.1.as_nanos() as u64;
+                    delay += Duration::from_nanos(world.network.with_tail(mean_ns));
+                }
+            }
+            delay
+        })
+    }
+}
+
+impl Director for Hooks {
+    fn work_time(&mut self, _: &str) -> Duration {
+        world::with(
+            |world| match world.work.chance(world.features.preemption_ppm) {
+                true => Duration::from_millis(world.work.between(1, 3)),
+                false => Duration::ZERO,
+            },
+        )
+    }
+
+    fn thread(&mut self, body: ThreadBody) -> ThreadBody {
+        Box::pin(threads::run(body))
+    }
+
+    fn on_write(&mut self, member: MemberId, write: &Write) {
+        world::with(|world| {
+            let last = write.entries.last().map_or(0, |entry| entry.index);
+            let words = [WRITTEN, member.0, write.number.0, last];
+            world.trace.event(world.now_ns(), &words, &[], || {
+                let (member, entries) = (member.0, write.entries.len());
+                format!("member {member:x} appends {entries} entries up to {last}")
+            });
+        });
+    }
+
+    fn on_recovery(&mut self, member: MemberId, log: &LogContents) {
+        let machine = machine();
+        let result = world::with(|world| {
+            world
+                .logs
+                .entry(member)
+                .or_default()
+                .record_recovery(&log.entries);
+            world.members[machine].promises.check(log)
+        });
+        world::check(
+            "durable.recovered",
+            result.map_err(|it| format!("m{machine} restarted, and {it}")),
+        );
+    }
+
+    fn on_input(&mut self, input: &Input) {
+        let machine = machine();
+        let occasion = world::with(|world| {
+            let member = &mut world.members[machine];
+            match *input {
+                Input::Written(number) => member.promises.on_written(number),
+                Input::Checkpointed { index, done: true } => {
+                    member.promises.checkpoint = index.0;
+                    member.checkpoints += 1;
+                    world.on_event("checkpoint.written", machine);
+                    Some("checkpoint")
+                }
+                Input::SnapshotSent { done: false, .. } => {
+                    world.on_event("snapshot.failed", machine);
+                    None
+                }
+                _ => None,
+            }
+        });
+        if let Some(occasion) = occasion {
+            durability::rehearse_sometimes(machine, occasion);
+        }
+    }
+
+    fn on_step(&mut self, id: MemberId, status: Status, outputs: &[Output]) {
+        let machine = machine();
+        if status
+            .alarms
+            .iter()
+            .any(|it| it.alarm() == AlarmType::Corrupt)
+        {
+            let detail =
+                format!("m{machine} has a CORRUPT alarm, but no fault has altered any data");
+            world::check("corruption.no-false-alarm", Err(detail));
+        }
+        world::with(|world| {
+            on_status(world, machine, id, status);
+            for output in outputs {
+                match output {
+                    Output::Write(write) => on_write_request(world, machine, id, write),
+                    Output::Checkpoint(_) => world.on_event("checkpoint.started", machine),
+                    _ => {}
+                }
+            }
+        });
+    }
+
+    fn backup_request(&mut self) -> (Duration, bool) {
+        world::with(|world| {
+            let fails = world
+                .work
+                .chance(world.features.backup_failure_ppm.unwrap_or(0));
+            if fails {
+                world.count_fault("failed-backup-request");
+            }
+            (
+                Duration::from_nanos(world.work.with_tail(10_000_000)),
+                fails,
+            )
+        })
+    }
+}
+
+fn machine() -> usize {
+    current_machine().expect("only members call this hook")
+}
+
+fn on_status(world: &mut World, machine: usize, id: MemberId, status: Status) {
+    let member = &world.members[machine];
+    let is_resized = member
+        .running()
+        .is_some_and(|it| it.members.len() != status.members.len());
+    if is_resized && member.leads() {
+        world.on_event("members.changed", machine);
+    }
+    if world.members[machine].id() != Some(id) {
+        world.members[machine].promises = Default::default();
+        if quorate_core::repair::is_rejoining_voter(id) {
+            world.on_event("member.rejoined", machine);
+        }
+    }
+    let member = &mut world.members[machine];
+    (member.status, member.has_node) = (Some((id, status)), true);
+}
+
+fn on_write_request(world: &mut World, machine: usize, id: MemberId, write: &Write) {
+    let now = world.now_ns();
+    world.members[machine].promises.on_write(write);
+    world.logs.entry(id).or_default().record_write(write);
+    for entry in &write.entries {
+        world
+            .first_written
+            .entry((entry.term, entry.index))
+            .or_insert(now);
+    }
+    if write.install.is_some() {
+        world.members[machine].snapshots += 1;
+        world.on_event("snapshot.installed", machine);
+    }
+}
+
+fn on_network(world: &mut World, event: Observed<'_>) {
+    let (local, peer) = (event.local, event.peer);
+    let (kind, bytes): (u64, &[u8]) = match event.end {
+        End::Opened => (OPENED, &[]),
+        End::Sent(bytes) => (SENT, bytes),
+        End::Received(bytes) => (RECEIVED, bytes),
+        End::Closed => (CLOSED, &[]),
+    };
+    if kind == SENT
+        && bytes.starts_with(b"POST /raft/snapshot")
+        && world.network.chance(world.features.transfer_failure_ppm)
+    {
+        let after_bytes = world.network.between(1, 40_000) as usize;
+        world.doomed_transfers.insert((local, peer), after_bytes);
+    } else if kind == CLOSED {
+        world.doomed_transfers.remove(&(local, peer));
+    }
+    let words = [kind, address(local), address(peer)];
+    world.trace.event(world.now_ns(), &words, bytes, || {
+        let verb = ["", "opened", "sent", "received", "closed"][kind as usize];
+        format!("{local} {verb} {} bytes, peer {peer}", bytes.len())
+    });
+}
+
+fn address(address: SocketAddr) -> u64 {
+    match address {
+        SocketAddr::V4(v4) => u64::from(v4.ip().to_bits()) << 16 | u64::from(v4.port()),
+        SocketAddr::V6(v6) => u64::from(v6.port()),
+    }
+}

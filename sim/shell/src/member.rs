@@ -1,0 +1,77 @@
+//! The simulator's record of one machine that can run a member.
+
+use std::time::Duration;
+
+use quorate_core::node::Status;
+use quorate_core::types::MemberId;
+
+use crate::promises::Promises;
+
+/// The role that the operator wants a machine to have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Role {
+    #[default]
+    Spare,
+    Voter,
+    StandbyLearner,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Member {
+    pub(crate) role: Role,
+    /// Whether the machine has a disk and a supervisor. A removed member stays installed.
+    pub(crate) is_installed: bool,
+    /// The value of `--initial-cluster` for a member that joins a running cluster.
+    pub(crate) joins: Option<String>,
+    /// Whether the member is to be reached on its second peer port.
+    pub(crate) has_moved: bool,
+    /// The latest ID and status of the member on this disk, even if its process has ended.
+    pub(crate) status: Option<(MemberId, Status)>,
+    /// Whether the current process has started its Raft node.
+    pub(crate) has_node: bool,
+    /// Whether a fault or a signal explains an exit of the current process.
+    pub(crate) may_exit: bool,
+    /// The error with which the current process stopped.
+    pub(crate) error: Option<String>,
+    pub(crate) promises: Promises,
+    pub(crate) checkpoints: u64,
+    pub(crate) snapshots: u64,
+    /// The number of active faults that block the disk.
+    pub(crate) stalls: u32,
+    /// Whether a fault has slowed the disk during the current process.
+    pub(crate) was_slowed: bool,
+    pub(crate) link: LinkQuality,
+}
+
+/// The quality of a machine's links to its peers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LinkQuality {
+    pub(crate) loss_ppm: u32,
+    /// Zero means unlimited.
+    pub(crate) bytes_per_second: u64,
+}
+
+impl LinkQuality {
+    pub(crate) fn transmission_time(self, bytes: usize) -> Duration {
+        let micros = (bytes as u64 * 1_000_000).checked_div(self.bytes_per_second);
+        Duration::from_micros(micros.unwrap_or(0))
+    }
+}
+
+impl Member {
+    pub(crate) fn id(&self) -> Option<MemberId> {
+        self.status.as_ref().map(|it| it.0)
+    }
+
+    /// Returns the status of the running node.
+    pub(crate) fn running(&self) -> Option<&Status> {
+        self.status
+            .as_ref()
+            .filter(|_| self.has_node)
+            .map(|it| &it.1)
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.running().is_some_and(|it| it.leader == self.id())
+    }
+}

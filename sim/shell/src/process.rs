@@ -1,0 +1,93 @@
+//! The process of a simulated member: its command line and its main thread.
+
+use madsim::net::NetSim;
+use quorate_server::config::{self, Config, Outcome};
+use quorate_server::simulated;
+
+use crate::disk::Timed;
+use crate::features::ROOT_PASSWORD;
+use crate::machines::{client_url, peer_url};
+use crate::threads;
+use crate::world::{self, World};
+
+/// Runs the member that is installed on `machine`, if any, until it exits.
+pub(crate) async fn run(machine: usize) {
+    if !world::with(|world| world.members[machine].is_installed) {
+        return;
+    }
+    // madsim keeps the sockets of a process open if it exited by itself.
+    NetSim::current().reset_node(madsim::plugin::node());
+    world::note(|| format!("m{machine} starts"));
+    let (config, tuning, inner) = world::with(|world| {
+        world.starts[machine] += 1;
+        (
+            configuration(machine, world),
+            world.options.tuning,
+            world.disks[machine].clone(),
+        )
+    });
+    threads::run(async move {
+        let result = simulated::run(config, tuning, Timed { machine, inner }).await;
+        world::with(|world| world.members[machine].error = result.err().map(|it| it.to_string()));
+    })
+    .await;
+}
+
+/// Builds a member's configuration by parsing the flags that a user would pass.
+fn configuration(machine: usize, world: &World) -> Config {
+    let (options, features, member) = (&world.options, &world.features, &world.members[machine]);
+    let initial = (0..options.members).map(|it| format!("m{it}={}", peer_url(it, false)));
+    let initial = initial.collect::<Vec<_>>().join(",");
+    let policies = features.policies;
+    let mut flags = vec![
+        format!("--name=m{machine}"),
+        format!("--data-dir=/m{machine}"),
+        format!("--listen-client-urls={}", client_url(machine)),
+        format!("--advertise-client-urls={}", client_url(machine)),
+        format!(
+            "--listen-peer-urls={},{}",
+            peer_url(machine, false),
+            peer_url(machine, true)
+        ),
+        format!("--initial-advertise-peer-urls={}", peer_url(machine, false)),
+        format!(
+            "--initial-cluster={}",
+            member.joins.as_ref().unwrap_or(&initial)
+        ),
+        format!("--heartbeat-interval={}", options.heartbeat.as_millis()),
+        format!("--election-timeout={}", options.election().as_millis()),
+        format!("--auto-rejoin={}", features.auto_rejoin),
+        format!(
+            "--promote-learners-after={:?}",
+            policies.promote_learners_after
+        ),
+        format!(
+            "--replace-members-after={:?}",
+            policies.replace_members_after
+        ),
+        format!(
+            "--leave-slow-disk-after={:?}",
+            policies.leave_slow_disk_after
+        ),
+        "--watch-progress-notify-interval=2s".to_owned(),
+        "--bcrypt-cost=4".to_owned(),
+    ];
+    flags.extend(
+        member
+            .joins
+            .as_ref()
+            .map(|_| "--initial-cluster-state=existing".to_owned()),
+    );
+    flags.extend(
+        features
+            .backup_failure_ppm
+            .map(|_| "--backup-dir=/backups".to_owned()),
+    );
+    flags.extend_from_slice(&features.flags);
+    let password = ("QUORATE_INITIAL_ROOT_PASSWORD".into(), ROOT_PASSWORD.into());
+    match config::parse(&flags, features.auth.then_some(password).as_slice()) {
+        Outcome::Run(config) => *config,
+        Outcome::Print(text) | Outcome::Misused(text) => panic!("{text}"),
+        Outcome::Refused(refusal) => panic!("{refusal:?}"),
+    }
+}

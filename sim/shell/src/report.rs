@@ -1,0 +1,92 @@
+//! Turns the JSON result of a failed run into the simulator's common failure report.
+
+use std::time::{Duration, Instant};
+
+use quorate_sim::run::Failure;
+use quorate_sim_search::{Report, Trial, minimize};
+use serde_json::Value;
+
+use crate::child::Case;
+
+/// The anomalies of the properties that only socket-based tiers check.
+const ANOMALIES: &[(&str, &str)] = &[
+    ("majority.election", "No leader despite a healthy majority"),
+    ("majority.lease", "Renewed lease expired"),
+    ("lease.not-early", "Early lease expiry"),
+    ("member.exit", "Unexpected exit"),
+    ("panic", "Panic"),
+    ("process", "Hang or abort"),
+    ("write.not-sent", "Failed write took effect"),
+    ("write.once", "Duplicate write"),
+];
+
+/// Evidence can quote values of many kilobytes. The JSON result has all of it.
+const EVIDENCE_CHARS_MAX: usize = 600;
+
+pub(crate) fn report(case: &Case, result: &Value) -> Report {
+    let text = |name: &str| result[name].as_str().unwrap_or_default().to_owned();
+    let failure = Failure {
+        checker: text("property"),
+        message: text("detail"),
+    };
+    let own = ANOMALIES.iter().find(|it| it.0 == failure.checker);
+    let report = Report::new(
+        format!("madsim, {}", case.scenario.as_deref().unwrap_or("random")),
+        own.map_or_else(|| failure.anomaly(), |it| it.1),
+        failure
+            .message
+            .chars()
+            .take(EVIDENCE_CHARS_MAX)
+            .collect::<String>(),
+        format!("cargo sim-shell repro {}", case.arguments().join(" ")),
+    );
+    report.field("Property", &failure.checker)
+}
+
+/// Reports the failure after removing as many planned faults as `time_limit` allows.
+pub(crate) fn shrink(case: &Case, result: &Value, time_limit: Duration) -> Report {
+    let injected =
+        |it: &Value| serde_json::from_value::<Vec<(usize, String)>>(it["injected"].clone());
+    let Ok(original) = injected(result) else {
+        return report(case, result);
+    };
+    let (deadline, mut smallest) = (Instant::now() + time_limit, (case.clone(), result.clone()));
+    let planned = result["planned"].as_u64().unwrap_or_default() as usize;
+    let minimized = minimize(original.iter().map(|it| it.0).collect(), |kept| {
+        if Instant::now() >= deadline {
+            return Trial::Stopped;
+        }
+        let trial = Case {
+            without: (0..planned).filter(|it| !kept.contains(it)).collect(),
+            ..case.clone()
+        };
+        let outcome = trial.run_in_child();
+        if outcome["property"] != result["property"] {
+            return Trial::Passes;
+        }
+        smallest = (trial, outcome);
+        Trial::Fails(
+            injected(&smallest.1)
+                .iter()
+                .flatten()
+                .map(|it| it.0)
+                .collect(),
+        )
+    });
+    let remaining = injected(&smallest.1).unwrap_or_default();
+    let name = |number: &usize| {
+        remaining
+            .iter()
+            .filter(|it| it.0 == *number)
+            .map(|it| &*it.1)
+            .collect()
+    };
+    let mut faults = minimized.describe(name);
+    // These faults can occur without being planned.
+    for kind in ["failed-transfer", "failed-backup-request", "power-loss-all"] {
+        if !smallest.1["faults"][kind].is_null() && !faults.contains(kind) {
+            faults += &format!(". Not tested: {kind}");
+        }
+    }
+    report(&smallest.0, &smallest.1).faults(faults)
+}

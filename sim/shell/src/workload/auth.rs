@@ -1,0 +1,179 @@
+//! Auth workload. An administrator creates a user with access to one key, and later takes that
+//! access away. The user's requests, through any member, must be allowed or denied accordingly.
+
+use std::time::Duration;
+
+use quorate_net::client::{Client, ClientError, Config, User};
+use quorate_proto::{authpb, etcdserverpb as pb};
+use tokio::time::timeout;
+
+use super::actor::{Actor, CALL_TIMEOUT, get};
+use crate::world;
+
+const PASSWORD: &str = "password";
+/// A key that only root may access.
+const FORBIDDEN: &str = "k00";
+
+pub(super) async fn run(mut actor: Actor) {
+    let root = actor.connect(None);
+    while actor.pause(Duration::from_secs(1)).await {
+        // Each round has a new user, so a request with an unknown outcome cannot affect the next.
+        if let Ok(Err(error)) = timeout(2 * CALL_TIMEOUT, round(&mut actor, &root)).await {
+            world::note(|| format!("an auth round ends early: {error}"));
+        }
+    }
+}
+
+async fn round(actor: &mut Actor, root: &Client) -> Result<(), ClientError> {
+    let name = actor.unique();
+    create_user(root, &name).await?;
+    let user = connect(actor, Some((&name, PASSWORD)))?;
+    let written = user.put(actor.put(name.clone())).await;
+    let is_denied = written
+        .as_ref()
+        .is_err_and(|it| it.to_string().ends_with("permission denied"));
+    let denied = || format!("user {name} was denied a write that its role permits");
+    world::check(
+        "auth.decision",
+        (!is_denied).then_some(()).ok_or_else(denied),
+    );
+    written?;
+    let stranger = connect(actor, None)?;
+    for _ in 0..3 {
+        expect_denied(actor, &user, "a user without the permission").await;
+    }
+    expect_denied(actor, &stranger, "a client without a token").await;
+    let impostor = connect(actor, Some((&name, "wrong")))?;
+    forbid(
+        impostor.range(get(name.clone())).await.is_ok(),
+        "a read",
+        "a user with a wrong password",
+    );
+    let (subject, role) = (name.clone(), name.clone());
+    let who = match actor.rng.below(3) {
+        0 => {
+            root.user_revoke_role(pb::AuthUserRevokeRoleRequest {
+                name: subject,
+                role,
+            })
+            .await?;
+            "a user whose role was revoked"
+        }
+        1 => {
+            root.user_delete(pb::AuthUserDeleteRequest { name: subject })
+                .await?;
+            "a deleted user"
+        }
+        _ => {
+            let password = "changed".to_owned();
+            root.user_change_password(pb::AuthUserChangePasswordRequest {
+                name: subject,
+                password,
+                ..Default::default()
+            })
+            .await?;
+            "a user whose password was changed"
+        }
+    };
+    forbid(user.range(get(name.clone())).await.is_ok(), "a read", who);
+    forbid(user.put(actor.put(name)).await.is_ok(), "a write", who);
+    Ok(())
+}
+
+/// Creates a user, and a role that may access a key. All three are called `name`.
+async fn create_user(root: &Client, name: &str) -> Result<(), ClientError> {
+    let name = || name.to_owned();
+    root.role_add(pb::AuthRoleAddRequest { name: name() })
+        .await?;
+    let perm = Some(authpb::Permission {
+        perm_type: authpb::permission::Type::Readwrite.into(),
+        key: name().into(),
+        ..Default::default()
+    });
+    root.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: name(), perm })
+        .await?;
+    root.user_add(pb::AuthUserAddRequest {
+        name: name(),
+        password: PASSWORD.to_owned(),
+        ..Default::default()
+    })
+    .await?;
+    root.user_grant_role(pb::AuthUserGrantRoleRequest {
+        user: name(),
+        role: name(),
+    })
+    .await
+    .map(drop)
+}
+
+fn connect(actor: &mut Actor, credentials: Option<(&str, &str)>) -> Result<Client, ClientError> {
+    Client::new(Config {
+        endpoints: actor
+            .urls(None)
+            .iter()
+            .map(|it| it.parse().expect("a valid URL"))
+            .collect(),
+        user: credentials.map(|(name, password)| User {
+            name: name.into(),
+            password: password.into(),
+        }),
+        ..Config::default()
+    })
+}
+
+/// Sends a random request that only root may make.
+async fn expect_denied(actor: &mut Actor, client: &Client, who: &str) {
+    let read = pb::RangeRequest {
+        serializable: actor.rng.chance(500_000),
+        ..get(FORBIDDEN)
+    };
+    let (request, is_served) = match actor.rng.below(7) {
+        0 => ("a write", client.put(actor.put(FORBIDDEN)).await.is_ok()),
+        1 => ("a read", client.range(read).await.is_ok()),
+        2 => ("a streamed read", client.range_stream(read).await.is_ok()),
+        3 => {
+            let success = vec![pb::RequestOp {
+                request: Some(pb::request_op::Request::RequestRange(read)),
+            }];
+            (
+                "a transaction",
+                client
+                    .txn(pb::TxnRequest {
+                        success,
+                        ..Default::default()
+                    })
+                    .await
+                    .is_ok(),
+            )
+        }
+        4 => ("a snapshot download", client.snapshot().await.is_ok()),
+        5 => (
+            "a listing of users",
+            client.user_list(pb::AuthUserListRequest {}).await.is_ok(),
+        ),
+        _ => {
+            let mut watches = client.watches();
+            watches
+                .add(pb::WatchCreateRequest {
+                    key: read.key,
+                    start_revision: 1,
+                    ..Default::default()
+                })
+                .await;
+            let next = timeout(Duration::from_secs(1), watches.next()).await;
+            (
+                "a watch",
+                matches!(next, Ok(Ok((_, it))) if !it.canceled || it.compact_revision > 0),
+            )
+        }
+    };
+    forbid(is_served, request, who);
+}
+
+fn forbid(is_served: bool, request: &str, who: &str) {
+    let served = || format!("a member allowed {request} by {who}");
+    world::check(
+        "auth.decision",
+        (!is_served).then_some(()).ok_or_else(served),
+    );
+}

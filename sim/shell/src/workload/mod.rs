@@ -1,0 +1,82 @@
+//! Starts the clients of a run. All of them leave endpoint choice, retries and login to the shipped
+//! client library.
+
+mod actor;
+mod auth;
+mod maintenance;
+mod probes;
+mod services;
+
+use std::sync::Arc;
+
+use quorate_sim_clients::{kv_clients, lease_clients, watchers};
+
+use self::actor::Actor;
+use crate::cluster::Cluster;
+use crate::{operator, world};
+
+pub(crate) fn start(cluster: &mut Cluster) {
+    let (workload, features) = world::with(|it| (it.options.crowd.clone(), it.features.clone()));
+    let shared = || world::with(|world| Arc::new(world.options.crowd.clone()));
+    for mix in workload.callers {
+        add(cluster, move |it| {
+            kv_clients::run_kv_client(it.recorder, shared(), it.number, mix)
+        });
+    }
+    for _ in 0..workload.tenants {
+        add(cluster, move |it| {
+            lease_clients::run_lease_client(it.recorder, shared(), it.number)
+        });
+    }
+    for work in workload.holders {
+        add(cluster, move |it| {
+            lease_clients::run_lock_client(it.recorder, work, it.number)
+        });
+    }
+    for start in workload.watchers {
+        add_endless(cluster, move |it| {
+            watchers::watch(it.recorder, start, it.number)
+        });
+    }
+    add_endless(cluster, |mut it| operator::run(it.connect(None)));
+    if features.probes {
+        for member in (0..cluster.members()).map(Some).chain([None]) {
+            add(cluster, move |it| probes::read_and_write(it, member));
+            add(cluster, move |it| probes::keep_lease(it, member));
+        }
+        add(cluster, services::run);
+    }
+    if features.auth {
+        add(cluster, auth::run);
+    }
+    if let Some(interval) = features.checkpoint_every {
+        add(cluster, move |it| {
+            maintenance::request_checkpoints(it, interval)
+        });
+    }
+    if let Some(interval) = features.download_every {
+        add(cluster, move |it| {
+            maintenance::download_snapshots(it, interval)
+        });
+    }
+}
+
+/// Adds a client that the final checks wait for.
+fn add<F: Future<Output = ()> + 'static>(
+    cluster: &mut Cluster,
+    run: impl Fn(Actor) -> F + Copy + Send + Sync + 'static,
+) {
+    world::with(|world| world.busy_clients += 1);
+    add_endless(cluster, move |actor| async move {
+        run(actor).await;
+        world::with(|world| world.busy_clients -= 1);
+    });
+}
+
+fn add_endless<F: Future<Output = ()> + 'static>(
+    cluster: &mut Cluster,
+    run: impl Fn(Actor) -> F + Copy + Send + Sync + 'static,
+) {
+    let number = (cluster.machines() - cluster.members()) as u64 + 1;
+    cluster.add_client(move || async move { Box::pin(run(Actor::new(number))).await });
+}

@@ -1,0 +1,152 @@
+//! Checks during faults: the clients of a healthy majority make progress, and keep their leases.
+//! Each probe runs once per member, and once more as a client that has all endpoints.
+
+use std::time::Duration;
+
+use quorate_net::client::{Client, ClientError, Watches};
+use quorate_proto::etcdserverpb as pb;
+use quorate_sim_clients::history::{CallResponse, Outcome, Request};
+use quorate_sim_clients::kv_clients;
+use tokio::time::timeout;
+
+use super::actor::{Actor, CALL_TIMEOUT, Deadline, get, now, route};
+use crate::world;
+
+const INTERVAL: Duration = Duration::from_millis(700);
+const LEASE_TTL: i64 = 5;
+const KEY: &str = "probe";
+
+/// Reads a key, writes it, and waits for the write's watch event.
+pub(super) async fn read_and_write(mut actor: Actor, member: Option<usize>) {
+    let (client, deadline) = (actor.connect(member), Deadline::through(member));
+    let mut watches = client.watches();
+    while actor.pause(INTERVAL).await {
+        // A command-line client knows nothing yet about the endpoints.
+        let fresh = (member.is_none() && actor.rng.chance(400_000)).then(|| actor.connect(None));
+        let client = fresh.as_ref().unwrap_or(&client);
+        if actor.rng.chance(600_000) {
+            let read = read(client, actor.rng.below(3));
+            let read = actor
+                .recorder
+                .record(actor.number, Request::Range(get(KEY)), read);
+            deadline.expect("read", revision_of(read)).await;
+            continue;
+        }
+        let put = Request::Put(actor.put(KEY));
+        let put = kv_clients::send(&actor.recorder, actor.number, client, put);
+        if let Some(revision) = deadline.expect("write", revision_of(put)).await {
+            deadline
+                .expect(
+                    "watch",
+                    timeout(CALL_TIMEOUT, watch_until(&mut watches, revision)),
+                )
+                .await;
+        }
+    }
+}
+
+/// Makes a linearizable read through one of the three RPCs that offer it.
+async fn read(client: &Client, rpc: u64) -> Result<CallResponse, ClientError> {
+    Ok(CallResponse::Range(match rpc {
+        0 => client.range(get(KEY)).await?,
+        1 => client.range_stream(get(KEY)).await?,
+        _ => {
+            let request = Some(pb::request_op::Request::RequestRange(get(KEY)));
+            let success = vec![pb::RequestOp { request }];
+            let mut txn = client
+                .txn(pb::TxnRequest {
+                    success,
+                    ..Default::default()
+                })
+                .await?;
+            match txn.responses.pop().and_then(|it| it.response) {
+                Some(pb::response_op::Response::ResponseRange(range)) => pb::RangeResponse {
+                    header: txn.header,
+                    ..range
+                },
+                _ => return Ok(CallResponse::Txn(txn)),
+            }
+        }
+    }))
+}
+
+async fn revision_of(call: impl Future<Output = Outcome>) -> Result<i64, String> {
+    match call.await {
+        Outcome::Answered(response) => Ok(response.revision()),
+        Outcome::NotSent => Err("cannot connect".to_owned()),
+        Outcome::Refused(error) | Outcome::Unknown(error) => Err(error),
+    }
+}
+
+/// Waits until the watch has delivered `revision`, or has been canceled by a compaction.
+async fn watch_until(watches: &mut Watches<'_>, revision: i64) {
+    if !watches.has_watchers() {
+        let request = pb::WatchCreateRequest {
+            key: KEY.into(),
+            start_revision: revision,
+            ..Default::default()
+        };
+        watches.add(request).await;
+    }
+    while let Ok((_, response)) = watches.next().await {
+        let last = response.events.last().and_then(|it| it.kv.as_ref());
+        if response.canceled || last.is_some_and(|it| it.mod_revision >= revision) {
+            return;
+        }
+    }
+}
+
+/// Renews a lease, which must not expire while the cluster is available.
+pub(super) async fn keep_lease(mut actor: Actor, member: Option<usize>) {
+    let client = actor.connect(member);
+    // With auth, a renewal can include a login, which is a proposal.
+    let follows_leader = world::with(|world| !world.features.auth);
+    let deadline = Deadline {
+        member,
+        follows_leader,
+    };
+    while actor.pause(INTERVAL).await {
+        let mut renewed = now();
+        let Ok(lease) = client
+            .lease_grant(pb::LeaseGrantRequest {
+                ttl: LEASE_TTL,
+                id: 0,
+            })
+            .await
+        else {
+            continue;
+        };
+        while actor.pause(INTERVAL).await {
+            let sent = now();
+            let Some(response) = deadline
+                .expect("lease renewal", client.lease_renew(lease.id))
+                .await
+            else {
+                continue;
+            };
+            if world::with(|it| it.health.available_since(member)).is_some_and(|it| it <= renewed) {
+                let expired = || {
+                    format!(
+                        "lease {:x} expired between {renewed:.2?} and {:.2?}, although its client \
+                         kept renewing it {} and a majority was healthy",
+                        lease.id,
+                        now(),
+                        route(member)
+                    )
+                };
+                world::check(
+                    "majority.lease",
+                    (response.ttl > 0).then_some(()).ok_or_else(expired),
+                );
+            }
+            if response.ttl <= 0 {
+                break;
+            }
+            renewed = sent;
+        }
+        // The final checks wait until all leases are gone. A failure only delays them.
+        let _ = client
+            .lease_revoke(pb::LeaseRevokeRequest { id: lease.id })
+            .await;
+    }
+}
