@@ -207,12 +207,14 @@ impl World {
             Command::SetPaused(true) => self.pause(member),
             Command::SetPaused(false) => self.resume(member),
             Command::TransferLeadership(to) => {
+                self.majority.on_transfer();
                 let (_, input) =
                     self.machines[&member].request_input(|_| Request::TransferLeader(to));
                 self.push_input(member, input);
             }
         }
         self.checks.timeliness.health.on_disturbance(self.now_ns);
+        self.drop_unhealthy_voters();
         Ok(())
     }
 
