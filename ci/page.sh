@@ -9,7 +9,7 @@ cargo test --quiet --no-run
 TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/debug
 export TARGET_DIR
 
-cd sim/src/page/web
+cd sim/src/report/page/web
 npm ci --silent --no-audit --no-fund
 npx biome check
 npx tsc --project tsconfig.json
@@ -18,7 +18,7 @@ fresh=$(mktemp -d)
 trap 'rm -rf "$fresh"' EXIT
 npx esbuild src/main.ts --log-level=warning --bundle --format=iife --target=es2022 --charset=utf8 --outfile="$fresh/page.js"
 diff "$fresh/page.js" page.js || {
-    echo "page.js is out of date: run 'npm run build' in sim/src/page/web" >&2
+    echo "page.js is out of date: run 'npm run build' in sim/src/report/page/web" >&2
     exit 1
 }
 timeout 300 node --test build/

@@ -284,6 +284,6 @@ fn the_console_and_the_html_report_have_the_same_stylesheet() {
     let read = |path: &str| std::fs::read_to_string(root().join(path)).unwrap();
     assert_eq!(
         read("ctl/src/console/look.css"),
-        read("sim/src/page/look.css")
+        read("sim/src/report/page/look.css")
     );
 }

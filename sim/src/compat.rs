@@ -5,12 +5,12 @@
 
 #[rustfmt::skip]
 pub(crate) mod root {
-    #[doc(hidden)] pub use crate::budget as effort;
+    #[doc(hidden)] pub use crate::runtime::budget as effort;
 }
 
 #[rustfmt::skip]
 pub(crate) mod budget {
-    #[doc(hidden)] pub use crate::budget::events_in as worth;
+    #[doc(hidden)] pub use crate::runtime::budget::events_in as worth;
 }
 
 #[rustfmt::skip]
@@ -127,87 +127,87 @@ pub(crate) mod check_watch {
 
 #[rustfmt::skip]
 pub(crate) mod crash_points {
-    #[doc(hidden)] pub use crate::crash_points::SweepResult as Swept;
+    #[doc(hidden)] pub use crate::search::crash_points::SweepResult as Swept;
 }
 
 #[rustfmt::skip]
 pub(crate) mod decisions {
-    #[doc(hidden)] pub use crate::decisions::RandomSources as Chance;
-    #[doc(hidden)] pub use crate::decisions::SOURCES as CHANCES;
-    #[doc(hidden)] pub use crate::decisions::with_random_sources as with_chance;
-    #[doc(hidden)] pub use crate::decisions::Resample as Fresh;
-    #[doc(hidden)] pub use crate::decisions::record_resampled as record_fresh;
+    #[doc(hidden)] pub use crate::runtime::decisions::RandomSources as Chance;
+    #[doc(hidden)] pub use crate::runtime::decisions::SOURCES as CHANCES;
+    #[doc(hidden)] pub use crate::runtime::decisions::with_random_sources as with_chance;
+    #[doc(hidden)] pub use crate::runtime::decisions::Resample as Fresh;
+    #[doc(hidden)] pub use crate::runtime::decisions::record_resampled as record_fresh;
 }
 
 #[rustfmt::skip]
 pub(crate) mod history {
-    #[doc(hidden)] pub use crate::history::CompareCondition as Is;
-    #[doc(hidden)] pub use crate::history::OperationResponse as Answer;
-    #[doc(hidden)] pub use crate::history::StepResult as Found;
-    #[doc(hidden)] pub use crate::history::CheckStats as Compared;
-    #[doc(hidden)] pub use crate::history::HistoryError as Fault;
+    #[doc(hidden)] pub use crate::oracle::history::CompareCondition as Is;
+    #[doc(hidden)] pub use crate::oracle::history::OperationResponse as Answer;
+    #[doc(hidden)] pub use crate::oracle::history::StepResult as Found;
+    #[doc(hidden)] pub use crate::oracle::history::CheckStats as Compared;
+    #[doc(hidden)] pub use crate::oracle::history::HistoryError as Fault;
 }
 
 #[rustfmt::skip]
 pub(crate) mod model {
-    #[doc(hidden)] pub use crate::model::AuthCaller as Who;
+    #[doc(hidden)] pub use crate::oracle::model::AuthCaller as Who;
 }
 
 #[cfg(feature = "museum")]
 #[rustfmt::skip]
 pub(crate) mod museum {
-    #[doc(hidden)] pub use crate::museum::Detection as Catch;
-    #[doc(hidden)] pub use crate::museum::BugTarget as Hunt;
-    #[doc(hidden)] pub use crate::museum::SEARCH_SEED_STRIDE as TRAIL_SEEDS;
-    #[doc(hidden)] pub use crate::museum::SearchResult as Trail;
-    #[doc(hidden)] pub use crate::museum::parallel_for_each as each;
-    #[doc(hidden)] pub use crate::museum::Grouping as Sorted;
-    #[doc(hidden)] pub use crate::museum::Diagnosis as Explained;
+    #[doc(hidden)] pub use crate::search::museum::Detection as Catch;
+    #[doc(hidden)] pub use crate::search::museum::BugTarget as Hunt;
+    #[doc(hidden)] pub use crate::search::museum::SEARCH_SEED_STRIDE as TRAIL_SEEDS;
+    #[doc(hidden)] pub use crate::search::museum::SearchResult as Trail;
+    #[doc(hidden)] pub use crate::search::museum::parallel_for_each as each;
+    #[doc(hidden)] pub use crate::search::museum::Grouping as Sorted;
+    #[doc(hidden)] pub use crate::search::museum::Diagnosis as Explained;
 }
 
 #[rustfmt::skip]
 pub(crate) mod network {
-    #[doc(hidden)] pub use crate::network::LinkFault as Ill;
-    #[doc(hidden)] pub use crate::network::LinkStatus as Way;
+    #[doc(hidden)] pub use crate::runtime::network::LinkFault as Ill;
+    #[doc(hidden)] pub use crate::runtime::network::LinkStatus as Way;
 }
 
 #[rustfmt::skip]
 pub(crate) mod page {
-    #[doc(hidden)] pub use crate::page::HtmlReport as Page;
-    #[doc(hidden)] pub use crate::page::FaultRole as Need;
-    #[doc(hidden)] pub use crate::page::PassingRun as Other;
+    #[doc(hidden)] pub use crate::report::page::HtmlReport as Page;
+    #[doc(hidden)] pub use crate::report::page::FaultRole as Need;
+    #[doc(hidden)] pub use crate::report::page::PassingRun as Other;
 }
 
 #[rustfmt::skip]
 pub(crate) mod plan {
-    #[doc(hidden)] pub use crate::plan::is_recovery_test as is_drill;
-    #[doc(hidden)] pub use crate::plan::RotTarget as RotPlace;
-    #[doc(hidden)] pub use crate::plan::Direction as Way;
-    #[doc(hidden)] pub use crate::plan::sample_kind as draw_kind;
+    #[doc(hidden)] pub use crate::case::plan::is_recovery_test as is_drill;
+    #[doc(hidden)] pub use crate::case::plan::RotTarget as RotPlace;
+    #[doc(hidden)] pub use crate::case::plan::Direction as Way;
+    #[doc(hidden)] pub use crate::case::plan::sample_kind as draw_kind;
 }
 
 #[rustfmt::skip]
 pub(crate) mod record {
-    #[doc(hidden)] pub use crate::record::summary as words;
-    #[doc(hidden)] pub use crate::record::EventIndex as Moment;
-    #[doc(hidden)] pub use crate::record::RandomChoice as Draw;
-    #[doc(hidden)] pub use crate::record::EventLocation as Place;
-    #[doc(hidden)] pub use crate::record::EventKind as What;
-    #[doc(hidden)] pub use crate::record::WatchDelivery as Told;
-    #[doc(hidden)] pub use crate::record::DeliveryStatus as Fate;
+    #[doc(hidden)] pub use crate::runtime::record::summary as words;
+    #[doc(hidden)] pub use crate::runtime::record::EventIndex as Moment;
+    #[doc(hidden)] pub use crate::runtime::record::RandomChoice as Draw;
+    #[doc(hidden)] pub use crate::runtime::record::EventLocation as Place;
+    #[doc(hidden)] pub use crate::runtime::record::EventKind as What;
+    #[doc(hidden)] pub use crate::runtime::record::WatchDelivery as Told;
+    #[doc(hidden)] pub use crate::runtime::record::DeliveryStatus as Fate;
 }
 
 #[rustfmt::skip]
 pub(crate) mod record_path {
-    #[doc(hidden)] pub use crate::record::path::PathSubject as Thing;
+    #[doc(hidden)] pub use crate::runtime::record::path::PathSubject as Thing;
 }
 
 #[rustfmt::skip]
 pub(crate) mod record_summary {
-    #[doc(hidden)] pub use crate::record::summary::KeyRange as Span;
-    #[doc(hidden)] pub use crate::record::summary::Summary as Told;
-    #[doc(hidden)] pub use crate::record::summary::truncate as short;
-    #[doc(hidden)] pub use crate::record::summary::range_response as found;
+    #[doc(hidden)] pub use crate::runtime::record::summary::KeyRange as Span;
+    #[doc(hidden)] pub use crate::runtime::record::summary::Summary as Told;
+    #[doc(hidden)] pub use crate::runtime::record::summary::truncate as short;
+    #[doc(hidden)] pub use crate::runtime::record::summary::range_response as found;
 }
 
 #[rustfmt::skip]
@@ -218,13 +218,13 @@ pub(crate) mod scenario {
 
 #[rustfmt::skip]
 pub(crate) mod shrink {
-    #[doc(hidden)] pub use crate::shrink::normalize as make_sayable;
-    #[doc(hidden)] pub use crate::shrink::parallel_map as map;
+    #[doc(hidden)] pub use crate::search::shrink::normalize as make_sayable;
+    #[doc(hidden)] pub use crate::search::shrink::parallel_map as map;
 }
 
 #[rustfmt::skip]
 pub(crate) mod world {
-    #[doc(hidden)] pub use crate::world::StepKind as Occasion;
+    #[doc(hidden)] pub use crate::engine::world::StepKind as Occasion;
 }
 
 #[rustfmt::skip]
@@ -239,8 +239,8 @@ impl crate::check::corruption::Corruption {
 
 #[rustfmt::skip]
 impl crate::check::history::Recorder {
-    #[doc(hidden)] pub fn begins(&mut self, operation: crate::history::Operation) { self.on_invoke(operation) }
-    #[doc(hidden)] pub fn ends(&mut self, client: u64, end: impl FnOnce(crate::history::Operation) -> crate::history::Operation) { self.on_return(client, end) }
+    #[doc(hidden)] pub fn begins(&mut self, operation: crate::oracle::history::Operation) { self.on_invoke(operation) }
+    #[doc(hidden)] pub fn ends(&mut self, client: u64, end: impl FnOnce(crate::oracle::history::Operation) -> crate::oracle::history::Operation) { self.on_return(client, end) }
 }
 
 #[rustfmt::skip]
@@ -279,23 +279,23 @@ impl crate::check::watch::WatchChecker {
 }
 
 #[rustfmt::skip]
-impl crate::clock::Clock {
+impl crate::runtime::clock::Clock {
     #[doc(hidden)] pub fn draw(seed: u64, node: u64, rate_ppm_max: u64) -> Self { Self::sample(seed, node, rate_ppm_max) }
     #[doc(hidden)] pub fn forget_wall(&mut self, now_ns: u64) { self.reset_wall(now_ns) }
 }
 
 #[rustfmt::skip]
-impl crate::debug::Session {
+impl crate::report::debug::Session {
     #[doc(hidden)] pub fn answer(&mut self, line: &str) -> Result<String, String> { self.execute(line) }
 }
 
 #[rustfmt::skip]
-impl crate::decisions::Log {
-    #[doc(hidden)] pub fn drawn(&self, decision: crate::decisions::Decision) -> Option<u64> { self.value_of(decision) }
+impl crate::runtime::decisions::Log {
+    #[doc(hidden)] pub fn drawn(&self, decision: crate::runtime::decisions::Decision) -> Option<u64> { self.value_of(decision) }
 }
 
 #[rustfmt::skip]
-impl crate::disk::SimDisk {
+impl crate::runtime::disk::SimDisk {
     #[doc(hidden)] pub fn durable_image(&self) -> Self { self.durable_copy() }
     #[doc(hidden)] pub fn durable_image_of(&self, prefix: &str) -> Self { self.durable_copy_of(prefix) }
     #[doc(hidden)] pub fn is_dark(&self) -> bool { self.is_powered_off() }
@@ -314,109 +314,109 @@ impl crate::embedded::Cluster {
 }
 
 #[rustfmt::skip]
-impl crate::history::History {
-    #[doc(hidden)] pub fn judge(&self) -> Result<crate::history::CheckStats, crate::history::HistoryError> { self.check() }
-    #[doc(hidden)] pub fn judge_within(&self, steps_max: u64) -> Result<crate::history::CheckStats, crate::history::HistoryError> { self.check_with_limit(steps_max) }
+impl crate::oracle::history::History {
+    #[doc(hidden)] pub fn judge(&self) -> Result<crate::oracle::history::CheckStats, crate::oracle::history::HistoryError> { self.check() }
+    #[doc(hidden)] pub fn judge_within(&self, steps_max: u64) -> Result<crate::oracle::history::CheckStats, crate::oracle::history::HistoryError> { self.check_with_limit(steps_max) }
 }
 
 #[rustfmt::skip]
-impl crate::history::Operation {
-    #[doc(hidden)] pub fn answered(self, ended_ns: u64, revision: i64, results: Vec<crate::history::StepResult>) -> Self { self.with_response(ended_ns, revision, results) }
+impl crate::oracle::history::Operation {
+    #[doc(hidden)] pub fn answered(self, ended_ns: u64, revision: i64, results: Vec<crate::oracle::history::StepResult>) -> Self { self.with_response(ended_ns, revision, results) }
 }
 
 #[rustfmt::skip]
-impl crate::load::Load {
+impl crate::case::load::Load {
     #[doc(hidden)] pub fn draw(seed: u64) -> Self { Self::sample(seed) }
 }
 
 #[rustfmt::skip]
-impl crate::load::SessionWork {
+impl crate::case::load::SessionWork {
     #[doc(hidden)] pub const USUAL: Self = Self::DEFAULT;
 }
 
 #[rustfmt::skip]
-impl crate::load::WatchStart {
-    #[doc(hidden)] pub fn draw(stream: &mut crate::random::Stream) -> Self { Self::sample(stream) }
+impl crate::case::load::WatchStart {
+    #[doc(hidden)] pub fn draw(stream: &mut crate::runtime::random::Stream) -> Self { Self::sample(stream) }
 }
 
 #[rustfmt::skip]
-impl crate::load::WatchWork {
+impl crate::case::load::WatchWork {
     #[doc(hidden)] pub const USUAL: Self = Self::DEFAULT;
 }
 
 #[rustfmt::skip]
-impl crate::model::Auth {
+impl crate::oracle::model::Auth {
     #[doc(hidden)] pub fn concerns(request: &quorate_proto::etcdserverpb::InternalRaftRequest) -> bool { Self::is_auth_request(request) }
     #[doc(hidden)] pub fn is_in(&self, contents: &quorate_core::checkpoint::AuthContents) -> bool { self.matches_stored(contents) }
 }
 
 #[rustfmt::skip]
-#[cfg(feature = "museum")] impl crate::museum::BugTarget {
-    #[doc(hidden)] pub fn follow(&self, from: u64, seeds_max: u64) -> Option<crate::museum::Detection> { self.find_failure(from, seeds_max) }
+#[cfg(feature = "museum")] impl crate::search::museum::BugTarget {
+    #[doc(hidden)] pub fn follow(&self, from: u64, seeds_max: u64) -> Option<crate::search::museum::Detection> { self.find_failure(from, seeds_max) }
     #[doc(hidden)] pub fn ground(&self) -> &str { self.scenario_name() }
-    #[doc(hidden)] pub fn explain(&self, detection: &crate::museum::Detection, events_max: u64) -> Option<crate::museum::Diagnosis> { self.diagnose(detection, events_max) }
+    #[doc(hidden)] pub fn explain(&self, detection: &crate::search::museum::Detection, events_max: u64) -> Option<crate::search::museum::Diagnosis> { self.diagnose(detection, events_max) }
 }
 
 #[rustfmt::skip]
-#[cfg(feature = "museum")] impl crate::museum::Grouping {
+#[cfg(feature = "museum")] impl crate::search::museum::Grouping {
     #[doc(hidden)] pub fn right(&self) -> usize { self.correct_count() }
 }
 
 #[rustfmt::skip]
-#[cfg(feature = "museum")] impl crate::museum::Diagnosis {
+#[cfg(feature = "museum")] impl crate::search::museum::Diagnosis {
     #[doc(hidden)] pub fn is_right(&self, bug_info: &quorate_core::museum::BugInfo) -> bool { self.has_expected_faults(bug_info) }
     #[doc(hidden)] pub fn named(&self) -> u64 { self.reported_event() }
 }
 
 #[rustfmt::skip]
-impl crate::network::Network {
-    #[doc(hidden)] pub fn afflict(&mut self, fault: usize, from: quorate_core::types::MemberId, to: quorate_core::types::MemberId, link_fault: crate::network::LinkFault) { self.add_fault(fault, from, to, link_fault) }
+impl crate::runtime::network::Network {
+    #[doc(hidden)] pub fn afflict(&mut self, fault: usize, from: quorate_core::types::MemberId, to: quorate_core::types::MemberId, link_fault: crate::runtime::network::LinkFault) { self.add_fault(fault, from, to, link_fault) }
     #[doc(hidden)] pub fn calm(&mut self) { self.make_reliable() }
-    #[doc(hidden)] pub fn way(&mut self, from: quorate_core::types::MemberId, to: quorate_core::types::MemberId) -> crate::network::LinkStatus { self.link_status(from, to) }
+    #[doc(hidden)] pub fn way(&mut self, from: quorate_core::types::MemberId, to: quorate_core::types::MemberId) -> crate::runtime::network::LinkStatus { self.link_status(from, to) }
 }
 
 #[rustfmt::skip]
-impl crate::options::Options {
+impl crate::case::options::Options {
     #[doc(hidden)] pub fn draw(seed: u64) -> Self { Self::sample(seed) }
     #[doc(hidden)] pub fn draw_calm(seed: u64) -> Self { Self::sample_without_faults(seed) }
     #[doc(hidden)] pub fn draw_standard(seed: u64) -> Self { Self::sample_standard(seed) }
 }
 
 #[rustfmt::skip]
-impl crate::plan::Swarm {
-    #[doc(hidden)] pub fn draw(stream: &mut crate::random::Stream, election_ns: u64) -> Self { Self::sample(stream, election_ns) }
+impl crate::case::plan::Swarm {
+    #[doc(hidden)] pub fn draw(stream: &mut crate::runtime::random::Stream, election_ns: u64) -> Self { Self::sample(stream, election_ns) }
 }
 
 #[rustfmt::skip]
-impl crate::random::Stream {
+impl crate::runtime::random::Stream {
     #[doc(hidden)] pub fn draw(&mut self) -> u64 { self.next_u64() }
 }
 
 #[rustfmt::skip]
-impl<K: Clone + Ord, T: PartialEq> crate::record::history::Table<K, T> {
-    #[doc(hidden)] pub fn note(&mut self, event_index: crate::record::EventIndex, key: K, value: Option<T>) { self.set(event_index, key, value) }
+impl<K: Clone + Ord, T: PartialEq> crate::runtime::record::history::Table<K, T> {
+    #[doc(hidden)] pub fn note(&mut self, event_index: crate::runtime::record::EventIndex, key: K, value: Option<T>) { self.set(event_index, key, value) }
 }
 
 #[rustfmt::skip]
-impl crate::record::Entries {
+impl crate::runtime::record::Entries {
     #[doc(hidden)] pub fn hold(&self, index: u64, term: u64) -> bool { self.contains(index, term) }
 }
 
 #[rustfmt::skip]
-impl crate::record::Record {
-    #[doc(hidden)] pub fn fate(&self, message: &crate::record::Message) -> crate::record::DeliveryStatus { self.delivery_status(message) }
-    #[doc(hidden)] pub fn place(&self, location: crate::record::EventLocation) -> String { self.location_name(location) }
+impl crate::runtime::record::Record {
+    #[doc(hidden)] pub fn fate(&self, message: &crate::runtime::record::Message) -> crate::runtime::record::DeliveryStatus { self.delivery_status(message) }
+    #[doc(hidden)] pub fn place(&self, location: crate::runtime::record::EventLocation) -> String { self.location_name(location) }
     #[doc(hidden)] pub fn plain(&self, text: &str) -> String { self.simplify(text) }
-    #[doc(hidden)] pub fn tell(&self, event_index: crate::record::EventIndex) -> String { self.describe(event_index) }
+    #[doc(hidden)] pub fn tell(&self, event_index: crate::runtime::record::EventIndex) -> String { self.describe(event_index) }
 }
 
 #[rustfmt::skip]
-impl crate::record::summary::KeyRange {
+impl crate::runtime::record::summary::KeyRange {
     #[doc(hidden)] pub fn holds(&self, key: &[u8]) -> bool { self.contains(key) }
 }
 
 #[rustfmt::skip]
-impl crate::run::Failure {
+impl crate::engine::run::Failure {
     #[doc(hidden)] pub fn is_like(&self, other: &Self) -> bool { self.is_equivalent(other) }
     #[doc(hidden)] pub fn way(&self) -> String { self.signature() }
 }

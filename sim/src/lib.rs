@@ -34,63 +34,62 @@
 //! ```
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
-pub mod budget;
-#[doc(hidden)]
-pub mod cause;
+mod case;
 pub mod check;
-#[doc(hidden)]
-pub mod clock;
 mod compat;
-#[doc(hidden)]
-pub mod crash_points;
-#[doc(hidden)]
-pub mod debug;
-#[doc(hidden)]
-pub mod decisions;
-#[doc(hidden)]
-pub mod disaster;
-#[doc(hidden)]
-pub mod disk;
 pub mod embedded;
+mod engine;
+mod oracle;
+mod report;
+mod runtime;
+pub mod scenario;
+mod search;
+
+pub use self::case::load;
+pub use self::case::options;
+pub use self::case::plan;
 #[doc(hidden)]
-pub mod evidence;
-pub mod history;
-mod initial_members;
-mod labels;
-pub mod load;
-mod machine;
-mod member_map;
+pub use self::case::points;
+pub use self::compat::root::*;
+pub use self::engine::run;
 #[doc(hidden)]
-pub mod model;
+pub use self::engine::world;
+pub use self::oracle::history;
+#[doc(hidden)]
+pub use self::oracle::model;
+#[doc(hidden)]
+pub use self::report::debug;
+#[doc(hidden)]
+pub use self::report::evidence;
+#[doc(hidden)]
+pub use self::report::page;
+#[doc(hidden)]
+pub use self::runtime::budget;
+#[doc(hidden)]
+pub use self::runtime::clock;
+#[doc(hidden)]
+pub use self::runtime::decisions;
+#[doc(hidden)]
+pub use self::runtime::disk;
+#[doc(hidden)]
+pub use self::runtime::network;
+#[doc(hidden)]
+pub use self::runtime::random;
+#[doc(hidden)]
+pub use self::runtime::record;
+#[doc(hidden)]
+pub use self::runtime::trace;
+pub use self::runtime::version;
+#[doc(hidden)]
+pub use self::search::cause;
+#[doc(hidden)]
+pub use self::search::crash_points;
+#[doc(hidden)]
+pub use self::search::disaster;
 #[cfg(feature = "museum")]
 #[doc(hidden)]
-pub mod museum;
-mod names;
+pub use self::search::museum;
 #[doc(hidden)]
-pub mod network;
-pub mod options;
+pub use self::search::parallel;
 #[doc(hidden)]
-pub mod page;
-#[doc(hidden)]
-pub mod parallel;
-pub mod plan;
-#[doc(hidden)]
-pub mod points;
-mod prng;
-mod queue;
-#[doc(hidden)]
-pub mod random;
-#[doc(hidden)]
-pub mod record;
-pub mod run;
-pub mod scenario;
-#[doc(hidden)]
-pub mod shrink;
-#[doc(hidden)]
-pub mod trace;
-mod units;
-pub mod version;
-#[doc(hidden)]
-pub mod world;
-pub use self::compat::root::*;
+pub use self::search::shrink;

@@ -12,7 +12,7 @@ use quorate_core::types::MemberId;
 
 use super::{Facts, Violation, show};
 pub use crate::compat::check_auth::*;
-use crate::model::{Auth, AuthCaller, unreadable_password};
+use crate::oracle::model::{Auth, AuthCaller, unreadable_password};
 
 /// Returns whether `error` comes from authentication, authorization, or user and role management.
 pub fn is_auth_error(error: &RequestError) -> bool {
@@ -159,7 +159,7 @@ mod tests {
 
     use super::*;
     use crate::check::fixtures::{A, ledger_of, request, violated};
-    use crate::model::Model;
+    use crate::oracle::model::Model;
 
     /// Returns a model with auth enabled, in which the user `ann` may read the key `a`.
     fn model_with_auth() -> Model {

@@ -12,7 +12,7 @@ use super::raft::Raft;
 use super::shadow::Shadow;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_durability::*;
-use crate::disk::SimDisk;
+use crate::runtime::disk::SimDisk;
 
 /// Checks that the Raft entry of request `id` is already durable on a quorum when the client
 /// receives the response.
@@ -181,8 +181,8 @@ mod tests {
 
     use super::*;
     use crate::check::fixtures::*;
-    use crate::disk::DiskFaults;
-    use crate::random::{Purpose, Stream};
+    use crate::runtime::disk::DiskFaults;
+    use crate::runtime::random::{Purpose, Stream};
 
     /// Returns a WAL write with one entry. `number` is both the write's sequence number and the
     /// entry's index.

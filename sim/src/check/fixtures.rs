@@ -12,8 +12,8 @@ use quorate_proto::raftpb::{Entry, HardState};
 
 use super::Violation;
 use super::ledger::Ledger;
-use crate::model::Model;
-pub(super) use crate::model::requests::*;
+use crate::oracle::model::Model;
+pub(super) use crate::oracle::model::requests::*;
 
 pub(super) const A: MemberId = MemberId(1);
 pub(super) const B: MemberId = MemberId(2);

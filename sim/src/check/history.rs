@@ -1,7 +1,7 @@
 //! Tests the black-box linearizability checker on a history recorded during the run. The history
 //! holds the client operations on *registers*, a set of keys reserved for one workload.
 //!
-//! The black-box checker ([`crate::history`]) sees only requests and responses, never the Raft log.
+//! The black-box checker ([`crate::oracle::history`]) sees only requests and responses, never the Raft log.
 //! At the end of a run, it checks two histories: the real one, and a copy in which one response is
 //! falsified. This module also compares both histories with the committed Raft log. If a history
 //! matches the log, the black-box checker must not reject that history.
@@ -18,11 +18,11 @@ use quorate_core::boundary::Response;
 use super::ledger::Ledger;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_history::*;
-use crate::history::{
+use crate::oracle::history::{
     CheckStats, Compare, CompareCondition, History, HistoryError, KeyValue, Keys, Operation,
     OperationResponse, Step, StepResult,
 };
-use crate::random::Stream;
+use crate::runtime::random::Stream;
 
 /// The result of a self-test of the black-box linearizability checker. The test copies the client
 /// history, falsifies one response in the copy, and runs the checker on it.
@@ -477,8 +477,8 @@ mod tests {
 
     use super::*;
     use crate::check::fixtures::{self, ledger_of, violated};
-    use crate::history::fixtures::{put, read, read_absent};
-    use crate::random::Purpose;
+    use crate::oracle::history::fixtures::{put, read, read_absent};
+    use crate::runtime::random::Purpose;
 
     fn ledger() -> Ledger {
         ledger_of([fixtures::put("k", "a"), fixtures::put("k", "b")])

@@ -7,7 +7,7 @@ use quorate_core::boundary::Response;
 use quorate_proto::raftpb::Entry;
 use quorate_proto::{decode, etcdserverpb as pb};
 
-use crate::model::{Applied, Model};
+use crate::oracle::model::{Applied, Model};
 
 /// A committed entry and its effect on the reference model.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use super::ledger::Ledger;
 use super::{Facts, Violation, auth, show};
 pub use crate::compat::check_linearizability::*;
-use crate::record::summary;
+use crate::runtime::record::summary;
 
 /// Returns whether `error` comes from applying a committed Raft entry to the store. Other errors,
 /// such as timeouts, do not reveal whether the request was applied or with what result.
@@ -218,7 +218,7 @@ mod tests {
 
     fn put_response(revision: i64) -> Result<Response, RequestError> {
         Ok(Response::Put(pb::PutResponse {
-            header: Some(crate::model::header(revision)),
+            header: Some(crate::oracle::model::header(revision)),
             prev_kv: None,
         }))
     }

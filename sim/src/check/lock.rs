@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::ledger::Ledger;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_lock::*;
-use crate::model::in_range;
+use crate::oracle::model::in_range;
 
 /// An observation that a client has acquired a lock or won an election.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use quorate_core::types::MemberId;
 
 use super::{Facts, Violation, show};
 pub use crate::compat::check_purging::*;
-use crate::member_map::MemberMap;
+use crate::runtime::member_map::MemberMap;
 
 /// The Raft index of the checkpoint on each member's disk.
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::Entry;
 
 use super::ledger::Ledger;
-use crate::model::Model;
+use crate::oracle::model::Model;
 
 /// A replay compares the whole state after each entry, which takes quadratic time.
 const REPLAYED_ENTRIES_MAX: usize = 100;

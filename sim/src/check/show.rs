@@ -18,7 +18,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::raftpb::HardState;
 
-use crate::record::summary;
+use crate::runtime::record::summary;
 
 /// The maximum number of items that [`list`] shows. For any further items, it shows only how many
 /// there are.
@@ -27,7 +27,7 @@ const ITEMS_MAX: usize = 8;
 /// Formats a member's name: `m1`, `m2` and so on for the initial members, and `member#` with a
 /// prefix of the ID for members that joined later.
 pub(crate) fn member(member: MemberId) -> String {
-    match crate::initial_members::name(member) {
+    match crate::runtime::initial_members::name(member) {
         _ if member.0 == 0 => "no member".to_owned(),
         name if name.starts_with('m') => name,
         name => format!("member#{name}"),
@@ -243,7 +243,7 @@ mod tests {
 
     fn range(revision: Option<i64>, kvs: &[KeyValue]) -> pb::RangeResponse {
         pb::RangeResponse {
-            header: revision.map(crate::model::header),
+            header: revision.map(crate::oracle::model::header),
             kvs: kvs.to_vec(),
             ..pb::RangeResponse::default()
         }

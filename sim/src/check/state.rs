@@ -13,7 +13,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::ledger::Ledger;
 use super::{Facts, Violation, show};
-use crate::model::Change;
+use crate::oracle::model::Change;
 
 /// The first `HashKV` result observed for each (revision, compact revision).
 #[derive(Debug, Default)]

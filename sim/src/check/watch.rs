@@ -14,7 +14,7 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 use super::ledger::Ledger;
 use super::{Facts, Violation, show};
 pub use crate::compat::check_watch::*;
-use crate::model::{Change, in_range};
+use crate::oracle::model::{Change, in_range};
 
 /// This constant and `SKIPS` are prefixes of violation messages. Two checks use the same prefixes,
 /// so that their failures are grouped together. The first check covers the events in a watch
@@ -338,7 +338,7 @@ mod tests {
 
     use super::*;
     use crate::check::fixtures::*;
-    use crate::model::header;
+    use crate::oracle::model::header;
 
     /// Returns a committed Raft log that puts the keys `a`, `b` and `a` at revisions 2, 3 and 4.
     fn ledger() -> Ledger {

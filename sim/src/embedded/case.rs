@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use crate::decisions::{RandomSources, SOURCES};
+use crate::runtime::decisions::{RandomSources, SOURCES};
 
 /// The sources of randomness that a test case can replace with fixed values. The text form of a
 /// case lists the replaced sources after `plain=`. For example, `7,plain=network+disks` runs seed 7

@@ -12,9 +12,9 @@ use super::report::{TestFailure, command, warn_of_other_build};
 use super::shrink::Shrinker;
 use super::trial::{self, FailingRun};
 use super::{Cluster, Options, environment};
-use crate::budget;
-use crate::record::{Record, record};
-use crate::run::catch_panics;
+use crate::engine::run::catch_panics;
+use crate::runtime::budget;
+use crate::runtime::record::{Record, record};
 
 /// Approximate time limit for minimizing a failing run. The limit is not measured with a clock. It
 /// is converted to the number of events that one CPU core simulates in this time.

@@ -10,10 +10,10 @@ use std::time::Duration;
 use super::channel::{Channel, nanos};
 use super::tasks::TaskStatus;
 use super::{Cluster, trial};
-use crate::cause::fault_label;
-use crate::plan::{Direction, Kind, Shape};
-use crate::random::{Purpose, Stream};
-use crate::record::{EventKind, EventLocation};
+use crate::case::plan::{Direction, Kind, Shape};
+use crate::runtime::random::{Purpose, Stream};
+use crate::runtime::record::{EventKind, EventLocation};
+use crate::search::cause::fault_label;
 
 /// The kinds of random fault that target a member. The first two stop it.
 const MEMBER_FAULTS: [Kind; 4] = [

@@ -7,9 +7,9 @@ use quorate_core::error::RequestError;
 
 use super::Cluster;
 use super::client::{Client, Error};
-use crate::initial_members::initial_members;
-use crate::world::World;
-use crate::world::application::{Call, Message};
+use crate::engine::world::World;
+use crate::engine::world::application::{Call, Message};
+use crate::runtime::initial_members::initial_members;
 
 impl Cluster {
     /// Adds a powered-off machine for a new member, and returns its index. Call

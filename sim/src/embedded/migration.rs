@@ -73,7 +73,7 @@ fn rewrite_checkpoint(cluster: &Cluster, change: fn(&mut Contents, MemberId)) {
 fn restart_first(cluster: &mut Cluster) {
     cluster.restart(0);
     assert!(cluster.run_until(cluster.now(), |it| it.is_up(0)));
-    cluster.act(0, crate::world::World::expect_checkpoint);
+    cluster.act(0, crate::engine::world::World::expect_checkpoint);
 }
 
 fn leaders(cluster: &Cluster) -> Vec<usize> {

@@ -110,9 +110,9 @@ use quorate_core::types::MemberId;
 use self::channel::{Shared, nanos};
 use self::faults::Nemesis;
 use self::tasks::Tasks;
-use crate::initial_members::initial_members;
-use crate::random::{Purpose, Stream, mix};
-use crate::world::World;
+use crate::engine::world::World;
+use crate::runtime::initial_members::initial_members;
+use crate::runtime::random::{Purpose, Stream, mix};
 
 pub use self::check::{check, check_case, check_seeds};
 pub use self::client::{Client, Error, Watch};
@@ -148,7 +148,7 @@ impl Default for Options {
 }
 
 impl Options {
-    fn to_engine(&self) -> crate::options::Options {
+    fn to_engine(&self) -> crate::case::options::Options {
         let mut options = crate::scenario::plain();
         options.members = self.members as u64;
         (options.tick, options.election_ticks) = (self.heartbeat, 10);

@@ -11,12 +11,12 @@ use super::Cluster;
 use super::case::Case;
 use super::environment::{CASE, wants_report};
 use super::trial::{self, FailingRun, TrialStats};
-use crate::cause::operations::{affected_operations, last_events};
-use crate::cause::{Headline, seconds};
-use crate::page::{self, FaultRole, Findings, HtmlReport};
-use crate::record::{self, EventKind, EventLocation, Record};
-use crate::run::{ASSERTED, catch_panics, start_panic_capture, take_panic_message};
-use crate::version;
+use crate::engine::run::{ASSERTED, catch_panics, start_panic_capture, take_panic_message};
+use crate::report::page::{self, FaultRole, Findings, HtmlReport};
+use crate::runtime::record::{self, EventKind, EventLocation, Record};
+use crate::runtime::version;
+use crate::search::cause::operations::{affected_operations, last_events};
+use crate::search::cause::{Headline, seconds};
 
 /// The environment variable with which a reproduce command names the simulator's build.
 const FOUND_WITH: &str = "QUORATE_FOUND_WITH";

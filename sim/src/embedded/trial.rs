@@ -13,12 +13,12 @@ use std::panic::resume_unwind;
 use quorate_sim_search::Minimized;
 
 use super::case::Case;
-use crate::budget;
 use crate::check::Violation;
-use crate::decisions::with_random_sources;
-use crate::run::{ASSERTED, Failure, with_panic_capture};
-use crate::trace::TraceHash;
-use crate::world::World;
+use crate::engine::run::{ASSERTED, Failure, with_panic_capture};
+use crate::engine::world::World;
+use crate::runtime::budget;
+use crate::runtime::decisions::with_random_sources;
+use crate::runtime::trace::TraceHash;
 
 /// The number of fault IDs reserved for each simulated cluster. A fault ID identifies one injected
 /// fault, and must stay unique when a test creates several clusters.

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use super::source::Parsed;
 use super::table::Table;
+use crate::case::points::POINTS;
 use crate::check::{Facts, PROPERTIES};
-use crate::points::POINTS;
 
 /// The coverage that a scenario requires: the properties to check, the situations to reach and the
 /// faults to inject. Each requirement must be met in at least one run of the scenario.

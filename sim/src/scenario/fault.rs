@@ -4,11 +4,11 @@ use super::sampler::Choice;
 use super::source::Parsed;
 use super::table::{Table, Value};
 use super::when::{self, Names};
-use crate::plan::action::ACTION_SPECS;
-use crate::plan::kinds::{ExtraKeys, FaultDuration, KIND_SPECS, KindSpec};
-use crate::plan::{Alteration, Direction, Predicate, RotTarget, Target, VOTERS_MAX};
-use crate::points::POINTS;
-use crate::units::{Number, Unit};
+use crate::case::plan::action::ACTION_SPECS;
+use crate::case::plan::kinds::{ExtraKeys, FaultDuration, KIND_SPECS, KindSpec};
+use crate::case::plan::{Alteration, Direction, Predicate, RotTarget, Target, VOTERS_MAX};
+use crate::case::points::POINTS;
+use crate::case::units::{Number, Unit};
 
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;

@@ -4,8 +4,8 @@ use super::sampler::{Choice, Sampler};
 use super::slot::FieldRef;
 use super::source::{Parsed, ScenarioError};
 use super::table::{Table, Value};
-use crate::load::{Group, KEYS_MAX, Target, WatchStart, Work};
-use crate::units::{Number, Unit};
+use crate::case::load::{Group, KEYS_MAX, Target, WatchStart, Work};
+use crate::case::units::{Number, Unit};
 
 const SECOND: i64 = 1_000_000_000;
 

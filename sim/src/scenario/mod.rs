@@ -39,9 +39,9 @@ use source::{Parsed, Source};
 use table::{Table, Value};
 use when::Names;
 
-use crate::decisions::{RandomSources, SOURCES};
-use crate::options::{Case, Options};
-use crate::units::{Number, Unit};
+use crate::case::options::{Case, Options};
+use crate::case::units::{Number, Unit};
+use crate::runtime::decisions::{RandomSources, SOURCES};
 
 pub use expect::{Expectations, ObservedCoverage};
 pub use files::{find, read};

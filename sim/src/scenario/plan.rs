@@ -5,14 +5,14 @@ use super::fault::{FaultSpec, ShapeSpec, Start, Until};
 use super::sampler::{Choice, Sampler};
 use super::source::Parsed;
 use super::table::Table;
-use crate::plan::action::Action;
-use crate::plan::extensions::{AfterEvent, FOREVER_NS};
-use crate::plan::kinds::ScenarioValues;
-use crate::plan::{
+use crate::case::plan::action::Action;
+use crate::case::plan::extensions::{AfterEvent, FOREVER_NS};
+use crate::case::plan::kinds::ScenarioValues;
+use crate::case::plan::{
     Alteration, Comparison, Direction, Fault, Field, KINDS, Predicate, Relation, RotTarget, Shape,
     Subject, Swarm, Target, Term, Trigger,
 };
-use crate::units::{Number, Unit};
+use crate::case::units::{Number, Unit};
 
 const MILLISECOND: i64 = 1_000_000;
 const SECOND: i64 = 1000 * MILLISECOND;

@@ -17,11 +17,11 @@ use super::sampler::{Choice, Sampler};
 use super::slot::FieldRef;
 use super::source::Parsed;
 use super::table::Table;
-use crate::load::Load;
-use crate::network::NetworkOptions;
-use crate::options::{ClockOptions, ComparisonOptions, DiskOptions, Options, StorageOptions};
-use crate::plan::VOTERS_MAX;
-use crate::units::{Number, Unit};
+use crate::case::load::Load;
+use crate::case::options::{ClockOptions, ComparisonOptions, DiskOptions, Options, StorageOptions};
+use crate::case::plan::VOTERS_MAX;
+use crate::case::units::{Number, Unit};
+use crate::runtime::network::NetworkOptions;
 
 const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MILLISECOND;

@@ -4,8 +4,8 @@
 use expect_test::expect;
 
 use super::Scenario;
-use crate::load::{Target as LoadTarget, WatchStart, Work};
-use crate::plan::{Direction, Kind, Shape, Target, Trigger};
+use crate::case::load::{Target as LoadTarget, WatchStart, Work};
+use crate::case::plan::{Direction, Kind, Shape, Target, Trigger};
 
 const VALID: &str = r#"format = 1
 name = "x"
@@ -404,9 +404,9 @@ fn resizes_and_event_triggers_survive_normalization() {
          [[fault]]\ndo = \"replace-member\"\nfrom = \"1s\"\n"
     );
     let mut options = parse(&text).options(0);
-    crate::shrink::normalize(&mut options);
-    let decode = |fault: &crate::plan::Fault| {
-        let after = crate::plan::extensions::AfterEvent::of(&fault.from);
+    crate::search::shrink::normalize(&mut options);
+    let decode = |fault: &crate::case::plan::Fault| {
+        let after = crate::case::plan::extensions::AfterEvent::of(&fault.from);
         let after = after.map(|it| (it.point.name, it.occurrence));
         (fault.kind_name(), fault.resizes_to(), after)
     };

@@ -18,7 +18,7 @@ use toml::de::DeTable;
 
 use super::source::{Parsed, ScenarioError, Source};
 use super::table::{Table, Value};
-use crate::plan::{Comparison, Field, Predicate, Relation, Subject, Term};
+use crate::case::plan::{Comparison, Field, Predicate, Relation, Subject, Term};
 
 const FIELDS: &[(&str, Field)] = &[
     ("term", Field::Term),

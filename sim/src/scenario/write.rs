@@ -10,13 +10,13 @@
 use super::fault::{ALTERATIONS, DIRECTIONS, ROT_TARGETS, SHAPES, ShapeSpec};
 use super::load::{TARGETS, extra_field, extra_keys};
 use super::{FORMAT, settings, when};
-use crate::decisions::RandomSources;
-use crate::load::{Group, WatchStart, Work};
-use crate::options::{Case, Options};
-use crate::plan::extensions::{AfterEvent, FOREVER_NS};
-use crate::plan::kinds::FaultDuration;
-use crate::plan::{Direction, Fault, Kind, Shape, Target, Trigger};
-use crate::units::Unit;
+use crate::case::load::{Group, WatchStart, Work};
+use crate::case::options::{Case, Options};
+use crate::case::plan::extensions::{AfterEvent, FOREVER_NS};
+use crate::case::plan::kinds::FaultDuration;
+use crate::case::plan::{Direction, Fault, Kind, Shape, Target, Trigger};
+use crate::case::units::Unit;
+use crate::runtime::decisions::RandomSources;
 
 const SECOND: i64 = 1_000_000_000;
 /// Maximum line width of the generated file's opening comment.
@@ -233,7 +233,7 @@ mod tests {
             if seed % 2 == 1 {
                 case.chance = case.chance.without("disks").without("checks");
             }
-            crate::shrink::normalize(&mut case.options);
+            crate::search::shrink::normalize(&mut case.options);
             let (mut read, text) = round_trip(&case);
             let names = case.options.plan.iter().map(|fault| fault.name.clone());
             for (fault, name) in read.options.plan.iter_mut().zip(names) {
@@ -252,7 +252,7 @@ mod tests {
         for scenario in files::find(directory).unwrap() {
             for seed in 0..4 {
                 let mut case = scenario.case(seed);
-                crate::shrink::normalize(&mut case.options);
+                crate::search::shrink::normalize(&mut case.options);
                 let (read, text) = round_trip(&case);
                 assert_eq!(read.options.plan.len(), case.options.plan.len(), "{text}");
                 assert_eq!(write("x", "A round trip.", &read), text);

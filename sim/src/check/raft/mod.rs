@@ -17,7 +17,7 @@ use super::read_index::Confirmations;
 use super::rejected_changes::{LEARNERS_MAX, is_rejected};
 use super::shadow::Shadow;
 use super::{Facts, Violation, commitment, intersection, promotion, show};
-use crate::member_map::MemberMap;
+use crate::runtime::member_map::MemberMap;
 pub use position::Position;
 
 const UNTRACKED: &str = "the member was not added to the checker";

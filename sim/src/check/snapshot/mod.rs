@@ -16,7 +16,7 @@ use super::members::{Members, MembershipHistory};
 use super::state::{check_content, check_revisions, is_row_of, row_difference, show_row};
 use super::{Facts, Violation, auth, configuration, show};
 pub use crate::compat::check_snapshot::*;
-use crate::model::Change;
+use crate::oracle::model::Change;
 
 /// Checks the contents of checkpoints and snapshots against the committed log and against each
 /// other.

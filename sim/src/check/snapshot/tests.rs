@@ -9,8 +9,8 @@ use quorate_proto::raftpb::ConfState;
 
 use super::*;
 use crate::check::fixtures::*;
-use crate::disk::{DiskFaults, SimDisk};
-use crate::random::{Purpose, Stream};
+use crate::runtime::disk::{DiskFaults, SimDisk};
+use crate::runtime::random::{Purpose, Stream};
 
 /// Returns a committed Raft log that grants a lease and attaches a key to it, and an MVCC store
 /// that holds that key.

@@ -119,6 +119,6 @@ mod tests {
         assert_eq!(Module::of_file("core/src/node/leases.rs:1:2"), Some(NODE));
         let ids = Module::of_file("core/src/request_ids.rs:1:2");
         assert_eq!(ids.map(Module::name), Some("request_ids"));
-        assert_eq!(Module::of_file("sim/src/run.rs"), None);
+        assert_eq!(Module::of_file("sim/src/engine/run.rs"), None);
     }
 }

@@ -15,8 +15,8 @@ use quorate_core::types::{Revision, Time};
 
 use super::NodeStep;
 use super::health::{Health, Pending};
+use crate::case::options::ComparisonOptions;
 use crate::check::{Facts, Violation, show};
-use crate::options::ComparisonOptions;
 
 /// The corruption check schedule of one process.
 #[derive(Debug)]

@@ -15,11 +15,11 @@ use super::leases::{LeaseClock, LeaseTimers};
 use super::policies::PolicyTimers;
 use super::purges::Retention;
 use super::watches::OwedResponses;
+use crate::case::options::ComparisonOptions;
 use crate::check::Facts;
 use crate::check::fixtures::*;
 use crate::check::members::Members;
 use crate::check::raft::Position;
-use crate::options::ComparisonOptions;
 
 const MS: u64 = 1_000_000;
 const TICK: Duration = Duration::from_millis(100);

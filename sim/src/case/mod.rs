@@ -1,0 +1,8 @@
+//! The inputs of a run: its settings, workload and faults, and their generation from a seed.
+
+pub mod load;
+pub mod options;
+pub mod plan;
+#[doc(hidden)]
+pub mod points;
+pub(crate) mod units;

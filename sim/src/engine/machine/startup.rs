@@ -1,0 +1,219 @@
+//! Starts a member from its data directory, in the same steps as the server's bootstrap.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use quorate_core::boundary::{Config, RequestIds, Write};
+use quorate_core::checkpoint::{self, MemberRecord};
+use quorate_core::lease;
+use quorate_core::lifecycle::start_node;
+use quorate_core::node::{LogContents, Recovered};
+use quorate_core::replica::{self, OpenError, Opened, PreloadedCheckpoint, Replica, Work};
+use quorate_core::types::MemberId;
+use quorate_core::wal::{Metadata, WalError};
+use quorate_core::watch::{Hub, HubConfig};
+
+use super::Machine;
+use super::compression::Compression;
+use super::process::Process;
+use super::repair::DamageSearch;
+use crate::runtime::disk::SimDisk;
+use crate::runtime::random::{Purpose, Stream};
+
+/// An opened data directory, and its checkpoint if that was loaded concurrently.
+type Directory = (Opened<SimDisk>, Option<PreloadedCheckpoint>);
+
+/// The state that a member has loaded from its data directory, from which its node starts.
+pub(crate) struct StartupState {
+    config: Config,
+    pub(crate) recovered: Recovered,
+    replica: Replica<SimDisk>,
+    /// The recovered WAL contents, or `None` if the data directory was empty.
+    pub(crate) wal_contents: Option<LogContents>,
+    /// Whether recovery truncated a torn WAL tail.
+    pub(crate) was_torn: bool,
+}
+
+impl StartupState {
+    /// Returns the state of a member that joins a cluster with the empty WAL of `replica`.
+    pub(super) fn joining(config: Config, replica: Replica<SimDisk>) -> Self {
+        Self {
+            recovered: Recovered::joining(lease_config(&config)),
+            config,
+            replica,
+            wal_contents: None,
+            was_torn: false,
+        }
+    }
+
+    pub(crate) fn member(&self) -> MemberId {
+        self.config.member
+    }
+
+    /// Appends `writes` to the WAL and syncs them.
+    pub(crate) fn append_durably(&mut self, writes: Vec<Write>) -> Result<(), WalError> {
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let mut work = writes.into_iter().map(Work::Append).collect();
+        self.replica.append(&mut work)?;
+        self.replica.finish(&mut Vec::new())
+    }
+}
+
+impl<S, E> Machine<S, E> {
+    /// Recovers the member's state from its WAL and checkpoint. If the directory has no data, the
+    /// member bootstraps a cluster of `initial_members`, or prepares to join one.
+    ///
+    /// [`Self::start`] replaces the request IDs in `config`.
+    pub(crate) fn open(
+        &mut self,
+        config: Config,
+        initial_members: &[MemberRecord],
+    ) -> Result<StartupState, OpenError> {
+        let directory = self.open_directory(&config)?;
+        self.load(directory, config, initial_members)
+    }
+
+    pub(super) fn open_directory(&mut self, config: &Config) -> Result<Directory, OpenError> {
+        let lease = lease_config(config);
+        checkpoint::remove_temporary_files(&mut self.disk)?;
+        // The server loads the checkpoint on another thread, which can be ahead of WAL recovery or
+        // behind it.
+        let is_late = self.choices.chance(400_000);
+        let mut preloaded = (!is_late).then(|| self.preload(lease)).flatten();
+        let opened = replica::open(self.disk.clone(), self.wal_options())?;
+        if is_late {
+            preloaded = self.preload(lease);
+        }
+        Ok((opened, preloaded))
+    }
+
+    pub(super) fn load(
+        &self,
+        (opened, preloaded): Directory,
+        config: Config,
+        initial_members: &[MemberRecord],
+    ) -> Result<StartupState, OpenError> {
+        let lease = lease_config(&config);
+        let initial_state = || match self.joins {
+            true => Recovered::joining(lease),
+            false => Recovered::fresh(initial_members, lease),
+        };
+        let (member, cluster) = (config.member, config.cluster);
+        let (wal_contents, was_torn) = match &opened {
+            Opened::Empty(_) => (None, false),
+            Opened::Begun(it) | Opened::Ready(it) => (Some(it.log.clone()), it.repair.is_some()),
+        };
+        let (mut recovered, replica) = match (opened, preloaded) {
+            (Opened::Empty(empty), _) => {
+                (initial_state(), empty.begin(Metadata { member, cluster })?)
+            }
+            (Opened::Begun(found), _) => (initial_state(), found.replica),
+            (Opened::Ready(found), Some(preloaded)) => found.recover_preloaded(preloaded)?,
+            (Opened::Ready(found), None) => found.recover(lease)?,
+        };
+        let writes = recovered.close_log_gap(member, config.learners_max);
+        let mut startup = StartupState {
+            config,
+            recovered,
+            replica,
+            wal_contents,
+            was_torn,
+        };
+        startup.append_durably(writes)?;
+        Ok(startup)
+    }
+
+    fn preload(&mut self, lease: lease::Config) -> Option<PreloadedCheckpoint> {
+        let loads_first = self.choices.chance(400_000);
+        replica::preload_checkpoint(&mut self.disk, lease, |check, load| {
+            if loads_first {
+                load();
+                check();
+            } else {
+                check();
+                load();
+            }
+        })
+    }
+
+    /// Starts the member's process and schedules the node's first step.
+    pub(crate) fn start(&mut self, now_ns: u64, startup: StartupState, host: S) {
+        let StartupState {
+            mut config,
+            recovered,
+            mut replica,
+            wal_contents,
+            ..
+        } = startup;
+        let (seed, member) = (self.settings.seed, config.member);
+        let process_number = self.number << 32 | self.incarnation;
+        let entropy = Stream::new(seed, Purpose::RequestIds, process_number).next_u64();
+        let unix_ms = self.clock.unix_ms(now_ns);
+        let ids_begin_ms = recovered.request_ids_begin_ms(member, unix_ms, entropy);
+        config.request_ids = RequestIds::new(member, ids_begin_ms, 0, 2);
+        let (tick, lease) = (config.tick, lease_config(&config));
+        let hub = Hub::new(HubConfig {
+            response_bytes_max: self.settings.watch_response_bytes_max,
+            progress_interval: self.settings.watch_progress_interval,
+            seed: config.seed,
+        });
+        let now = self.clock.read(now_ns);
+        let mut node = start_node(config, recovered, now, self.variation.advances_ticks);
+        // Computation takes no simulated time.
+        node.set_stopwatch(|| Duration::ZERO);
+        replica.set_stopwatch(|| Duration::ZERO);
+        if self.variation.defers_purges {
+            replica.defer_purges();
+        }
+        let wal_options = replica.wal_options().clone();
+        let mut damage_search = DamageSearch::new(self, now);
+        damage_search.found.extend(replica.take_damage());
+        self.process = Some(Process {
+            member,
+            damage_search,
+            compression: Compression::new(
+                seed,
+                &node.view(),
+                &self.disk,
+                wal_options,
+                self.offloads,
+            ),
+            node,
+            replica,
+            hub,
+            ids: RequestIds::new(member, ids_begin_ms, 1, 2),
+            host,
+            recovered_entries: wal_contents.map_or(0..0, |log| {
+                let first = log.snapshot_index.0 + 1;
+                first..first + log.entries.len() as u64
+            }),
+            applied_before: 0,
+            was_leader: false,
+            wal_copies_requested: 0,
+            responses: BTreeMap::new(),
+            tick,
+            lease,
+            batcher: self.variation.batcher(),
+            inbox: Vec::new(),
+            outputs: Vec::new(),
+            next_step_ns: None,
+            queued_steps_ns: Vec::new(),
+            watches_due_ns: None,
+            wal_work: Vec::new(),
+            wal_is_busy: false,
+            is_preallocating: false,
+            purges: VecDeque::new(),
+            checkpoint: None,
+            queued_snapshots: Vec::new(),
+            has_stopped: false,
+            was_corrupted: false,
+        });
+        self.wake(now_ns);
+    }
+}
+
+fn lease_config(config: &Config) -> lease::Config {
+    lease::Config::new(config.tick, config.election_ticks, config.lease_checkpoint)
+}

@@ -1,0 +1,70 @@
+//! The actions that an application's test takes on the machines and the network.
+
+use quorate_core::boundary::{Input, Peer};
+use quorate_core::types::MemberId;
+
+use crate::engine::world::World;
+use crate::engine::world::machine::Machine;
+use crate::runtime::network::LinkFault;
+
+/// The numbers of the test's own partitions start here, above those of all random faults.
+const FIRST_PARTITION: usize = 1 << 31;
+
+impl World {
+    pub(crate) fn machine(&self, member: MemberId) -> &Machine {
+        &self.machines[&member]
+    }
+
+    /// Ends the current healthy period. The test must call this before it acts on a machine.
+    pub(crate) fn disturb(&mut self) -> &mut Self {
+        self.checks.timeliness.health.on_disturbance(self.now_ns);
+        self
+    }
+
+    /// Tells the checkers that the member's process has a reason to rewrite its checkpoint.
+    #[cfg(test)]
+    pub(crate) fn expect_checkpoint(&mut self, member: MemberId) {
+        self.checks.timeliness.on_damaged_checkpoint(member);
+    }
+
+    /// Shuts a machine down for good.
+    pub(crate) fn retire_machine(&mut self, member: MemberId) {
+        self.power_off(member);
+        self.machines[&member].is_lost = true;
+    }
+
+    /// Cuts all links between the members in `inside` and the others.
+    pub(crate) fn cut_off(&mut self, inside: &[MemberId]) {
+        for &member in inside {
+            let partitions = &mut self.application().partitions;
+            let number = FIRST_PARTITION + partitions.len();
+            partitions.push((member, number));
+            self.recorder
+                .member_event("partition", member, number as u64);
+            for &other in self.machines.keys().filter(|it| !inside.contains(it)) {
+                self.network
+                    .add_fault(number, member, other, LinkFault::Cut);
+                self.network
+                    .add_fault(number, other, member, LinkFault::Cut);
+            }
+        }
+    }
+
+    /// Undoes every [`Self::cut_off`].
+    pub(crate) fn end_partitions(&mut self) {
+        for (member, number) in std::mem::take(&mut self.application().partitions) {
+            self.recorder
+                .member_event("is rid of", member, number as u64);
+            let held = self.network.end_fault(self.now_ns, number);
+            self.schedule_deliveries(held);
+        }
+    }
+
+    /// Reports every peer as connected, so that a test can add a member while another is down.
+    pub(in crate::engine::world) fn connect_peers(&mut self, observer: MemberId, peers: &[Peer]) {
+        for &Peer { member, .. } in peers {
+            let is_active = true;
+            self.push_input(observer, Input::PeerActivity { member, is_active });
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The events in the simulator's queue.
+
+use std::fmt;
+
+use quorate_core::types::MemberId;
+
+use super::hash_queries::HashQueryStep;
+use super::machine::Machines;
+use super::rejoin::{Query, RejoinEvent};
+use super::slow_reads::SlowRead;
+use super::snapshots::{Download, SnapshotTransfer};
+use crate::engine::machine::Task;
+use crate::runtime::network::Delivery;
+
+/// An event in the simulator's queue.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// A Raft message arrives.
+    Deliver(Delivery),
+    /// A snapshot arrives.
+    Snapshot(Box<SnapshotTransfer>),
+    /// An event inside a member's process. The number identifies the process: it counts the
+    /// member's earlier process exits. If that process has exited by the time the event is due, the
+    /// event is dropped.
+    Process(MemberId, u64, ProcessEvent),
+    /// Starts the member's process. The event is dropped if the machine's incarnation (its count of
+    /// process exits) no longer equals the given number.
+    Boot(MemberId, u64),
+    /// A message travels between an application and a member, or the application's timer expires.
+    Application(Box<super::application::ApplicationEvent>),
+    /// The client with this index starts its next operation.
+    ClientStarts(usize),
+    /// A request arrives at a member. The fields are the client's index and its operation number.
+    RequestArrives(usize, u64),
+    /// A client gives up on a request. The fields are the client's index and its operation number.
+    ClientTimesOut(usize, u64),
+    /// The watcher with this index connects to a member.
+    WatcherConnects(usize),
+    /// The fault with this index in the run's list of faults starts.
+    FaultBegins(usize),
+    /// A multi-step fault, such as a rolling restart, takes its next step.
+    FaultSteps(usize),
+    /// The fault with this index in the run's list of faults ends.
+    FaultEnds(usize),
+    /// An event in a process that runs no member of the cluster. The number is as in `Process`.
+    Rejoin(MemberId, u64, RejoinEvent),
+    /// A joiner's request or its response arrives.
+    RejoinQuery(Box<Query>),
+    /// Checks that a healthy majority works while faults are active.
+    CheckMajority,
+    /// Notifies each member of the peer links that have gone up or down.
+    PollLinks,
+    /// The simulated operator takes the next step in changing the membership.
+    Reconfigure,
+    /// The simulated operator checks for NOSPACE alarms.
+    OperatorStep,
+    /// Runs the next step of a query in which a member collects the `HashKV` values of its peers.
+    HashQuery(Box<HashQueryStep>),
+    /// Repairs a member's corrupted disk. The number is the machine's `incarnation` when the repair
+    /// was scheduled. If the member's process has exited since then, the number is outdated and the
+    /// event is dropped.
+    Repair(MemberId, u64),
+    /// The offline tools and `--force-new-cluster` run on a copy of a member's disk.
+    Drill,
+    /// The backup writers and the object store run.
+    BackupTick,
+    /// The workload and the faults stop, and the cluster must start to recover.
+    Heal,
+    /// Checks whether the cluster has recovered from the faults.
+    CheckConvergence,
+}
+
+/// An event inside a member's process. It is deferred while the process is paused.
+#[derive(Debug)]
+pub(crate) enum ProcessEvent {
+    /// One of the server's threads does a piece of work.
+    Task(Task),
+    /// The watcher with this index reads from its watch stream.
+    ReadWatchStream(usize),
+    /// Runs the next step of a query in which a member collects the `HashKV` values of its peers.
+    HashQuery(Box<HashQueryStep>),
+    /// A client finishes downloading a backup.
+    Backup(Box<Download>),
+    /// A slow client reads the next part of a range response.
+    ReadRange(Box<SlowRead>),
+    /// The member checks whether an auto-compaction is due.
+    AutoCompact,
+}
+
+/// The kind of a simulation step. Each kind corresponds to a different part of the code under test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepKind {
+    /// A process started and recovered from its disk.
+    Start,
+    /// A node processed its inputs.
+    Turn,
+    /// Records were appended to the WAL.
+    Append,
+    /// The WAL was synced.
+    Sync,
+    /// A WAL sync failed.
+    FailedSync,
+    /// A checkpoint or backup was written.
+    Image,
+    /// A snapshot arrived from the leader.
+    Snapshot,
+    /// A watcher read from its watch stream.
+    Pull,
+    /// Any other step, such as a client or network event.
+    Other,
+}
+
+/// Describes the step and names the `quorate_core` functions that it called.
+impl fmt::Display for StepKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Start => "at startup (replica::open, Found::recover)",
+            Self::Turn => "during a Raft step (Node::flush, Hub::advance)",
+            Self::Append => "during a WAL append (Replica::append)",
+            Self::Sync => "during a WAL fsync (Replica::finish)",
+            Self::FailedSync => "during a failed WAL fsync (Replica::finish)",
+            Self::Image => "while writing a checkpoint or backup (checkpoint::Job)",
+            Self::Snapshot => "while receiving a snapshot (checkpoint::Arrival)",
+            Self::Pull => "while delivering watch events (Hub::next)",
+            Self::Other => "outside any member",
+        })
+    }
+}
+
+impl Event {
+    /// Returns the kind of step that handles this event.
+    pub(super) fn step_kind(&self, machines: &Machines) -> StepKind {
+        match self {
+            Self::Boot(..) => StepKind::Start,
+            Self::Snapshot(_) => StepKind::Snapshot,
+            Self::Process(member, _, event) => match event {
+                ProcessEvent::Task(Task::NodeStep) => StepKind::Turn,
+                ProcessEvent::Task(Task::AppendWal) => StepKind::Append,
+                ProcessEvent::Task(Task::FinishWal) if machines[member].disk.fails_next_sync() => {
+                    StepKind::FailedSync
+                }
+                ProcessEvent::Task(Task::FinishWal) => StepKind::Sync,
+                ProcessEvent::Task(Task::Checkpoint) | ProcessEvent::Backup(_) => StepKind::Image,
+                ProcessEvent::ReadWatchStream(_) => StepKind::Pull,
+                ProcessEvent::Task(Task::PreallocateSegment(_) | Task::PurgeSegment)
+                | ProcessEvent::HashQuery(_)
+                | ProcessEvent::ReadRange(_)
+                | ProcessEvent::AutoCompact => StepKind::Other,
+            },
+            _ => StepKind::Other,
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Silent data corruption: rewrites a checkpoint with one row (one version of one key) changed, as
+//! etcd's own tests do.
+//!
+//! The file stays valid, so only a hash comparison with other members can reveal the change.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use quorate_core::checkpoint::{self, DATABASE};
+use quorate_core::disk::{Disk, DiskError, DiskFile as _};
+use quorate_core::mvcc::Row;
+use quorate_proto::mvccpb::KeyValue;
+
+use crate::case::plan::Alteration;
+use crate::runtime::random::Stream;
+
+/// The temporary file for a deliberately corrupted checkpoint. The file is then renamed over the
+/// member's real checkpoint.
+const TEMP_CHECKPOINT: &str = "member/snap/altered";
+const SNAP_DIRECTORY: &str = "member/snap";
+
+/// Durably replaces the member's checkpoint with one that holds `rows`.
+pub(crate) fn replace_checkpoint(
+    disk: &mut impl Disk,
+    contents: &checkpoint::Contents,
+    rows: Vec<Row>,
+) -> Result<(), DiskError> {
+    let file = disk.create(TEMP_CHECKPOINT, 0)?;
+    let (mut file, _) = checkpoint::write_database(file, contents, rows.into_iter())?;
+    file.sync()?;
+    drop(file);
+    disk.rename(TEMP_CHECKPOINT, DATABASE)?;
+    disk.sync_directory(SNAP_DIRECTORY)
+}
+
+/// Corrupts the newest version of one key in `rows`, and returns the modified rows. Deleted keys
+/// are never chosen. Returns `None` if there is no key to choose.
+pub(crate) fn alter_rows(
+    mut rows: Vec<Row>,
+    alteration: Alteration,
+    stream: &mut Stream,
+) -> Option<Vec<Row>> {
+    let mut newest = BTreeMap::new();
+    for (position, row) in rows.iter().enumerate() {
+        let kv = KeyValue::decode(row.key_value.clone()).ok()?;
+        newest.insert(kv.key.clone(), (position, row.tombstone));
+    }
+    // Choose a live key, so that compaction does not remove the corruption soon.
+    let live = newest.values().filter(|(_, is_deleted)| !is_deleted);
+    let live: Vec<_> = live.map(|(position, _)| *position).collect();
+    if live.is_empty() {
+        return None;
+    }
+    // Of two random keys, take the one written less recently, which is less likely to be
+    // overwritten soon.
+    let (one, other) = (*stream.pick(&live), *stream.pick(&live));
+    let position = one.min(other);
+    let row = &mut rows[position];
+    let mut kv = KeyValue::decode(row.key_value.clone()).ok()?;
+    match alteration {
+        Alteration::Value => {
+            let mut value = kv.value.to_vec();
+            value.push(b'!');
+            kv.value = value.into();
+        }
+        Alteration::Revision => kv.mod_revision += 1,
+        Alteration::Missing => {
+            rows.remove(position);
+            return Some(rows);
+        }
+        Alteration::Extra => {
+            let mut key = kv.key.to_vec();
+            key.push(b'~');
+            let main = row.main;
+            let kv = KeyValue {
+                key: key.into(),
+                create_revision: main,
+                mod_revision: main,
+                version: 1,
+                value: kv.value,
+                lease: 0,
+            };
+            let end = rows.partition_point(|row| row.main <= main);
+            let extra = Row {
+                main,
+                sub: rows[end - 1].sub + 1,
+                tombstone: false,
+                key_value: kv.encode_to_vec().into(),
+            };
+            rows.insert(end, extra);
+            return Some(rows);
+        }
+    }
+    row.key_value = kv.encode_to_vec().into();
+    Some(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::random::Purpose;
+
+    fn row(main: i64, key: &'static str, tombstone: bool) -> Row {
+        let kv = KeyValue {
+            key: key.into(),
+            mod_revision: main,
+            ..KeyValue::default()
+        };
+        Row {
+            main,
+            sub: 0,
+            tombstone,
+            key_value: kv.encode_to_vec().into(),
+        }
+    }
+
+    #[test]
+    fn each_alteration_changes_one_live_row() {
+        let rows = vec![
+            row(2, "gone", false),
+            row(3, "stays", false),
+            row(4, "gone", true),
+        ];
+        let alter = |alteration| {
+            let stream = &mut Stream::new(1, Purpose::Compare, 9);
+            alter_rows(rows.clone(), alteration, stream).unwrap()
+        };
+        for alteration in Alteration::ALL {
+            let altered = alter(alteration);
+            assert_ne!(altered, rows, "{alteration:?}");
+            assert!(altered.contains(&rows[0]) && altered.contains(&rows[2]));
+        }
+        assert_eq!(alter(Alteration::Missing).len(), 2);
+        assert_eq!(alter(Alteration::Extra)[2].sub, 1);
+        let stream = &mut Stream::new(1, Purpose::Compare, 9);
+        let gone = vec![row(2, "gone", false), row(4, "gone", true)];
+        assert!(alter_rows(gone, Alteration::Value, stream).is_none());
+    }
+}

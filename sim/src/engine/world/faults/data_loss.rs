@@ -1,0 +1,201 @@
+//! The faults and operator mistakes that only `--auto-rejoin` can repair.
+//!
+//! No format can detect the loss of the last synced WAL batch, which looks like a torn write, or an
+//! old copy of a whole disk. The member then runs under its old ID, and Raft's guarantees are void.
+//! The faults therefore spare the last segment, and restore an old disk only in the one safe case:
+//! every other member has what was lost. The leader's heartbeat usually exposes that case.
+
+use quorate_core::checkpoint::DATABASE;
+use quorate_core::disk::{Disk as _, DiskFile as _};
+use quorate_core::offline::{Backup, RestorePlan};
+use quorate_core::types::MemberId;
+use quorate_core::wal::Metadata;
+
+use crate::case::plan::action::Action;
+use crate::check::Violation;
+use crate::engine::world::World;
+use crate::engine::world::offline::{Observer, empty_disk};
+use crate::engine::world::rejoin::Data;
+use crate::runtime::disk::SimDisk;
+
+const NO_FAULTS: &str = "no fault is pending after a power loss";
+
+/// A disk that returns to its machine when a fault ends.
+pub(super) struct SavedDisk {
+    disk: SimDisk,
+    /// The member's ID and term, and the number of membership changes, when the disk was saved.
+    epoch: (MemberId, u64, usize),
+}
+
+impl World {
+    /// Returns `false` if the fault had no effect.
+    pub(super) fn inject_data_loss(
+        &mut self,
+        number: usize,
+        member: MemberId,
+        action: &Action,
+    ) -> Result<bool, Violation> {
+        if !self.setup.auto_rejoin || self.machines[&member].is_lost {
+            return Ok(false);
+        }
+        match action {
+            Action::WipeDisk => drop(self.wipe_disk(number, member)),
+            Action::DeleteFile | Action::TruncateFile => {
+                return Ok(self.damage_files(number, member, action));
+            }
+            // While a cluster forms, nobody can tell these mistakes from a first start.
+            _ if !self.is_formed() => return Ok(false),
+            Action::SecondProcess => return self.start_duplicate(member),
+            Action::OldVersion => self.site_mut(member).lacks_protocol = true,
+            Action::Retire if self.begin_removal(member) => {
+                self.wipe_disk(number, member);
+                self.site_mut(member).is_retired = true;
+            }
+            Action::PartialRestore | Action::Unmount | Action::OldDisk
+                if !self.machines[&member].may_see_corruption() =>
+            {
+                let epoch = self.epoch(member);
+                let disk = match action {
+                    Action::Unmount => self.wipe_disk(number, member),
+                    Action::PartialRestore => match self.restored_disk(number, member) {
+                        Some(disk) => self.replace_disk(member, disk, Data::Restored),
+                        None => return Ok(false),
+                    },
+                    // The copy must hold the member's vote in this term.
+                    _ if self
+                        .node(member)
+                        .is_some_and(|it| it.status().leader.is_none()) =>
+                    {
+                        return Ok(false);
+                    }
+                    _ => self.machines[&member].disk.durable_copy(),
+                };
+                self.faults.states[number].saved_disk = Some(SavedDisk { disk, epoch });
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Mounts the volume again, or replaces the disk with its old copy.
+    pub(super) fn restore_disk(&mut self, number: usize, member: MemberId) {
+        let saved = self.faults.states[number].saved_disk.take();
+        let Some(SavedDisk { disk, epoch }) = saved.filter(|_| !self.machines[&member].is_lost)
+        else {
+            return;
+        };
+        if self.faults.states[number].action != Action::OldDisk {
+            self.note(member, "volume mounted again", "");
+            self.replace_disk(member, disk, Data::InUse);
+        } else if epoch == self.epoch(member) && self.is_redundant(member) {
+            self.note(member, "old disk restored", "");
+            self.replace_disk(member, disk, Data::InUse);
+            self.checks.raft.add(member);
+        }
+    }
+
+    /// Restores the member's checkpoint with the original flags, which give it the original IDs.
+    fn restored_disk(&mut self, number: usize, member: MemberId) -> Option<SimDisk> {
+        let (members, observer) = (
+            self.setup.initial_members.clone(),
+            &mut Observer { approves: true },
+        );
+        let backup =
+            Backup::open(self.machines[&member].disk.read_file(DATABASE)?, observer).ok()?;
+        if members.len() == 1
+            || self.checks.raft.history.changes() > 0
+            || backup.revision().ok()?.0 <= 1
+        {
+            return None;
+        }
+        let own = Metadata {
+            member,
+            cluster: self.setup.cluster,
+        };
+        let plan = RestorePlan {
+            members,
+            own,
+            log: self.setup.wal_options(),
+            bumped: None,
+        };
+        let disk = empty_disk(&mut self.faults.states[number].stream);
+        backup.restore(disk.clone(), &plan, observer).ok()?;
+        Some(disk)
+    }
+
+    fn epoch(&self, member: MemberId) -> (MemberId, u64, usize) {
+        (
+            member,
+            self.synced_term(member),
+            self.checks.raft.history.changes(),
+        )
+    }
+
+    /// Returns whether `member` is a follower, and all others have committed and synced its log.
+    fn is_redundant(&self, member: MemberId) -> bool {
+        let raft = &self.checks.raft;
+        let last = raft.shadow(member).durable.last();
+        let has_all = |it: &MemberId| {
+            raft.position(*it)
+                .applied
+                .min(raft.shadow(*it).durable.last())
+                >= last
+        };
+        raft.leader_in(self.synced_term(member))
+            .is_some_and(|it| it != member)
+            && self.checks.voter_count() > 2
+            && self.machines.peers_of(member).iter().all(has_all)
+            && self.is_formed()
+    }
+
+    /// Restarts the machine with an empty disk, and returns the old one.
+    fn wipe_disk(&mut self, number: usize, member: MemberId) -> SimDisk {
+        let disk = empty_disk(&mut self.faults.states[number].stream);
+        self.replace_disk(member, disk, Data::Missing)
+    }
+
+    fn replace_disk(&mut self, member: MemberId, disk: SimDisk, data: Data) -> SimDisk {
+        self.power_off(member);
+        self.boot_later(member);
+        self.rejoins.has_lost_data = true;
+        self.site_mut(member).data = data;
+        disk.set_torn(self.setup.options.disk.torn_ppm);
+        let machine = &mut self.machines[&member];
+        machine.has_lost_files = true;
+        std::mem::replace(&mut machine.disk, disk)
+    }
+
+    /// Deletes or truncates a file, or deletes the whole WAL, while the member is down.
+    fn damage_files(&mut self, number: usize, member: MemberId, action: &Action) -> bool {
+        self.power_off(member);
+        self.boot_later(member);
+        let (machine, stream) = (
+            &mut self.machines[&member],
+            &mut self.faults.states[number].stream,
+        );
+        let mut paths = machine.files_in_use();
+        if *action == Action::DeleteFile && stream.chance(250_000) {
+            paths.retain(|path| path != DATABASE);
+        } else {
+            paths.pop_if(|path| path != DATABASE);
+            paths = Vec::from_iter((!paths.is_empty()).then(|| stream.pick(&paths).clone()));
+        }
+        for path in &paths {
+            (machine.has_lost_files, self.rejoins.has_lost_data) = (true, true);
+            if *action == Action::DeleteFile {
+                let (directory, _) = path.rsplit_once('/').expect("the path has a directory");
+                machine.disk.remove(path).expect(NO_FAULTS);
+                machine.disk.sync_directory(directory).expect(NO_FAULTS);
+            } else {
+                let mut file = machine.disk.open(path).expect(NO_FAULTS);
+                file.truncate(stream.below(file.length().max(1)))
+                    .expect(NO_FAULTS);
+                file.sync().expect(NO_FAULTS);
+            }
+        }
+        if !paths.is_empty() {
+            self.note(member, "has files deleted or truncated", &paths.join(", "));
+        }
+        !paths.is_empty()
+    }
+}

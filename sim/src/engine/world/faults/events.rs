@@ -1,0 +1,72 @@
+//! Starts the faults that wait for an event, such as a snapshot install.
+//!
+//! Any coverage point can serve as an event, so a new point needs no code here. The counters that
+//! some fault waits for are read after each simulation step.
+
+use quorate_core::types::MemberId;
+
+use super::state::FaultStage;
+use crate::case::plan::Target;
+use crate::check::Violation;
+use crate::engine::world::World;
+use crate::engine::world::event::Event;
+
+/// The fraction of event-triggered faults that start before any other step, in parts per million.
+const IMMEDIATE_PPM: u32 = 300_000;
+/// The other faults start after a log-uniform delay of up to `1 << DELAY_BITS_MAX` nanoseconds
+/// (0.13 s). They then hit each stage that follows the event: a write, an fsync or a round trip.
+const DELAY_BITS_MAX: u64 = 27;
+const DELAY_BITS_MIN: u64 = 12;
+
+impl Event {
+    /// Returns the member whose code handles this event, if any.
+    pub(in crate::engine::world) fn member(&self) -> Option<MemberId> {
+        match self {
+            Self::Process(member, ..) | Self::Boot(member, _) | Self::Rejoin(member, ..) => {
+                Some(*member)
+            }
+            Self::Snapshot(transfer) => Some(transfer.delivery.to),
+            _ => None,
+        }
+    }
+}
+
+impl World {
+    /// Reacts to the effects of a simulation step. `source` is the member that took the step.
+    pub(in crate::engine::world) fn after_step(
+        &mut self,
+        source: Option<MemberId>,
+    ) -> Result<(), Violation> {
+        self.follow_membership()?;
+        if let Some(member) = source {
+            self.note_settled(member);
+        }
+        if self.faults.awaiting_events.is_empty() {
+            return Ok(());
+        }
+        let coverage = &self.checks.coverage;
+        let waiting = &mut self.faults.awaiting_events;
+        let due = waiting.extract_if(.., |(_, it)| coverage.get(it.point.count) >= it.occurrence);
+        for (number, _) in due.collect::<Vec<_>>() {
+            self.trigger_after_event(number, source);
+        }
+        Ok(())
+    }
+
+    fn trigger_after_event(&mut self, number: usize, source: Option<MemberId>) {
+        let fault = &mut self.faults.states[number];
+        if fault.stage != FaultStage::Pending {
+            return;
+        }
+        if let (Target::Any, Some(source)) = (&fault.plan.target, source) {
+            fault.plan.target = Target::Member(self.machines[&source].number);
+        }
+        let bits = fault.stream.between(DELAY_BITS_MIN, DELAY_BITS_MAX);
+        let delay_ns = match fault.stream.chance(IMMEDIATE_PPM) {
+            true => 0,
+            false => fault.stream.below(1 << bits),
+        };
+        self.count("fault triggered by an event");
+        self.schedule_after(delay_ns, Event::FaultBegins(number));
+    }
+}

@@ -1,0 +1,69 @@
+//! Maps a partition to the individual links that it cuts.
+
+use quorate_core::types::MemberId;
+
+use super::state::FaultState;
+use crate::case::plan::{Direction, Shape};
+
+impl FaultState {
+    /// Returns the links to cut, as (from, to) pairs, to create a network partition around the
+    /// member that this fault targets.
+    pub(super) fn links_to_cut(
+        &mut self,
+        members: &[MemberId],
+        shape: Shape,
+        direction: Direction,
+    ) -> Vec<(MemberId, MemberId)> {
+        let sides = self.assign_sides(members, shape);
+        let mut links = Vec::new();
+        for (from, from_sides) in members.iter().zip(&sides) {
+            let is_out = from_sides & 1 != 0;
+            let is_cut = match direction {
+                Direction::Both => true,
+                Direction::Out => is_out,
+                Direction::In => !is_out,
+            };
+            for (to, to_sides) in members.iter().zip(&sides) {
+                if is_cut && from_sides & to_sides == 0 {
+                    links.push((*from, *to));
+                }
+            }
+        }
+        links
+    }
+
+    /// Assigns each member to one or more sides of a network partition, and returns one bitmask of
+    /// sides per member. Two members can reach each other if their masks share a bit.
+    ///
+    /// Bit 0 is the side that contains the fault's target member. The exception is
+    /// `Shape::Shatter`, which isolates every member: there, member `i` gets bit `i`.
+    fn assign_sides(&mut self, members: &[MemberId], shape: Shape) -> Vec<u64> {
+        let (member, stream) = (self.member(), &mut self.stream);
+        let side = |is_with_target| if is_with_target { 1 } else { 2 };
+        match shape {
+            Shape::Isolate => members.iter().map(|it| side(*it == member)).collect(),
+            Shape::Shatter => (0..members.len()).map(|position| 1 << position).collect(),
+            Shape::Halves => {
+                let sample_side = |it: &MemberId| side(*it == member || stream.chance(500_000));
+                members.iter().map(sample_side).collect()
+            }
+            Shape::Split(size) => {
+                let mut others: Vec<_> = members.iter().filter(|it| **it != member).collect();
+                let mut inside = vec![member];
+                while (inside.len() as u64) < size && !others.is_empty() {
+                    let position = stream.below(others.len() as u64) as usize;
+                    inside.push(*others.swap_remove(position));
+                }
+                members.iter().map(|it| side(inside.contains(it))).collect()
+            }
+            Shape::Bridge => {
+                let mut sides: Vec<_> = (0..members.len()).map(|it| side(it % 2 == 0)).collect();
+                if let Some(bridge) = members.iter().position(|it| *it == member) {
+                    sides.insert(bridge, 3);
+                    sides.pop();
+                }
+                sides
+            }
+        }
+    }
+}

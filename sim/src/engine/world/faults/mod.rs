@@ -1,0 +1,429 @@
+//! Fault injection: starts and ends the faults that were planned for the run.
+//!
+//! A fault is counted in the run's statistics only if it took effect. Its consequences, such as
+//! dropped messages and failed syncs, are counted where they occur.
+
+pub(super) mod alteration;
+mod bit_rot;
+mod data_loss;
+mod events;
+mod links;
+pub(super) mod state;
+mod triggers;
+mod unplanned;
+
+use quorate_core::boundary::Input;
+use quorate_core::checkpoint::{self, DATABASE, Loaded};
+use quorate_core::types::MemberId;
+
+use super::World;
+use super::event::Event;
+use super::requests::PROBES_PASS;
+use super::workload::call::Call;
+use crate::case::plan::action::Action;
+use crate::case::plan::{Alteration, Direction, Kind, RotTarget, Shape};
+use crate::check::Violation;
+use crate::runtime::initial_members::name;
+use crate::runtime::network::LinkFault;
+use crate::runtime::trace::line;
+use alteration::{alter_rows, replace_checkpoint};
+use state::FaultStage;
+
+/// The delay before the simulator retries a fault that corrupts a checkpoint. The fault is retried
+/// if the member does not have a checkpoint with live keys yet.
+const CORRUPTION_RETRY_NS: u64 = 250_000_000;
+
+impl World {
+    /// Chooses a target for the planned fault at index `number` and injects the fault. Does nothing
+    /// if the fault has already started or the run has stopped injecting faults.
+    pub(super) fn begin_fault(&mut self, number: usize) -> Result<(), Violation> {
+        if !self.healing.is_injecting_faults()
+            || !self.faults.leave_stage(number, FaultStage::Pending)
+        {
+            return Ok(());
+        }
+        let leader = self.leader();
+        let Some(member) = self.faults.choose_target(number, &self.machines, leader) else {
+            return Ok(());
+        };
+        let fault = &mut self.faults.states[number];
+        let (action, spec) = (fault.action.clone(), fault.action.spec());
+        let hits_joiner = self.machines[&member].joiner.is_some()
+            && matches!(
+                action,
+                Action::Basic(
+                    Kind::Crash
+                        | Kind::PowerLoss
+                        | Kind::Fuse(_)
+                        | Kind::FailedSync
+                        | Kind::FullDisk(_)
+                )
+            );
+        if !self.machines.is_running(member) && spec.needs_process && !hits_joiner {
+            return Ok(()); // The target is down, so skip the fault.
+        }
+        fault.target = Some(member);
+        fault.incarnation = self.machines[&member].incarnation;
+        self.recorder.member_event(spec.name, member, number as u64);
+        if !fault.plan.is_momentary() {
+            let duration_ns = self.faults.activate(number);
+            self.schedule_after(duration_ns, Event::FaultEnds(number));
+        }
+        self.majority
+            .on_fault(self.machines[&member].number, &action);
+        let has_effect = self.inject(number, member, &action)?;
+        self.drop_unhealthy_voters();
+        if has_effect {
+            self.count(spec.name);
+        } else if matches!(action, Action::Basic(Kind::Alter(_))) {
+            // `Kind::Alter` corrupts a live (undeleted) key in the member's checkpoint. The member
+            // has no checkpoint with such a key yet, so retry the fault later.
+            self.faults.states[number].stage = FaultStage::Pending;
+            self.schedule_after(CORRUPTION_RETRY_NS, Event::FaultBegins(number));
+        }
+        Ok(())
+    }
+
+    /// Injects a fault into `member`. Returns `false` if the fault had no effect.
+    fn inject(
+        &mut self,
+        number: usize,
+        member: MemberId,
+        action: &Action,
+    ) -> Result<bool, Violation> {
+        match *action {
+            Action::FlakyStore
+            | Action::StoreOutage
+            | Action::StalledUploads
+            | Action::StalledListings
+            | Action::LostObject
+            | Action::DamagedObject
+            | Action::EmptiedStore
+            | Action::BackupGap
+            | Action::FinalUpload
+            | Action::RestoreBackup { .. }
+            | Action::CopyCluster { .. }
+            | Action::CloneFault => {
+                let fault = &self.faults.states[number];
+                let target = (member, fault.plan.until.latest_ns());
+                return self.inject_backup_fault(action, target, fault.stream.clone());
+            }
+            Action::Backups { .. } | Action::BackupScript { .. } | Action::SmallBatches => {}
+            Action::Basic(ref kind) => return self.inject_basic(number, member, kind),
+            Action::Resize { voters } => self.begin_resize(voters, member),
+            Action::OtherFlags if self.setup.auto_rejoin && !self.is_formed() => return Ok(false),
+            Action::OtherFlags => self.set_other_flags(member, true),
+            Action::WipeDisk
+            | Action::DeleteFile
+            | Action::TruncateFile
+            | Action::OldDisk
+            | Action::Unmount
+            | Action::PartialRestore
+            | Action::SecondProcess
+            | Action::OldVersion
+            | Action::Retire => return self.inject_data_loss(number, member, action),
+            Action::AutoRejoin | Action::Offload | Action::Scrub { .. } => {
+                unreachable!("a setting is never injected")
+            }
+        }
+        Ok(true)
+    }
+
+    fn set_other_flags(&mut self, member: MemberId, has_other_flags: bool) {
+        if std::mem::replace(&mut self.machines[&member].has_other_flags, has_other_flags)
+            != has_other_flags
+        {
+            self.crash(member);
+            self.schedule_boot(0, member);
+        }
+    }
+
+    fn inject_basic(
+        &mut self,
+        number: usize,
+        member: MemberId,
+        kind: &Kind,
+    ) -> Result<bool, Violation> {
+        let (fault, machine) = (&mut self.faults.states[number], &mut self.machines[&member]);
+        match *kind {
+            Kind::Crash | Kind::PowerLoss => {
+                match kind {
+                    Kind::Crash => self.crash(member),
+                    _ => self.power_off(member),
+                }
+                self.faults.states[number].incarnation = self.machines[&member].incarnation;
+            }
+            Kind::PowerLossAll => self.lose_all_power()?,
+            Kind::RollingRestart | Kind::Flap(..) => self.step_fault(number),
+            Kind::Pause => self.pause(member),
+            Kind::Suspend => {
+                machine.clock.freeze(self.now_ns);
+                self.pause(member);
+            }
+            Kind::Transfer => {
+                self.count("leader transfer");
+                self.probe(member, Call::Transfer).expect(PROBES_PASS);
+            }
+            Kind::LostDisk => return Ok(self.begin_replacement(member, true)),
+            Kind::ReplaceMember => return Ok(self.begin_replacement(member, false)),
+            // Joiners find their peers by URL, and this fault moves no machine.
+            Kind::UpdateUrls if self.setup.auto_rejoin => return Ok(false),
+            Kind::UpdateUrls => self.change_urls(member)?,
+            Kind::Alter(alteration) => return self.corrupt_checkpoint(number, member, alteration),
+            Kind::LoseQuorum => {
+                let stream = fault.stream.clone();
+                return self.test_recovery(member, stream);
+            }
+            Kind::ClockRate(rate) => {
+                machine.clock.set_rate(self.now_ns, rate);
+                // Report the new clock rate to the lease checker immediately. The member may be
+                // paused, and then runs no code, but its leases still age at the new rate.
+                self.checks.leases.on_rate(rate);
+                self.wake(member); // Waking the member reschedules its timers for the new clock rate.
+            }
+            Kind::WallJump(by_ms) => machine.clock.jump_wall(by_ms),
+            Kind::Partition(shape, direction) => {
+                return Ok(self.partition(number, shape, direction));
+            }
+            Kind::SlowLinks(factor) => return Ok(self.degrade(number, LinkFault::Slow(factor))),
+            Kind::LossyLinks(ppm) => return Ok(self.degrade(number, LinkFault::Lossy(ppm))),
+            Kind::NarrowLinks(bytes) => return Ok(self.degrade(number, LinkFault::Narrow(bytes))),
+            Kind::Reset => return Ok(self.reset_connections(number, member)),
+            _ => return Ok(self.inject_disk_fault(number, member, kind)),
+        }
+        Ok(true)
+    }
+
+    /// Injects a disk fault. Returns `false` if the fault had no effect.
+    fn inject_disk_fault(&mut self, number: usize, member: MemberId, kind: &Kind) -> bool {
+        let machine = &mut self.machines[&member];
+        let disk = &machine.disk;
+        match kind {
+            Kind::Fuse(operations) => disk.set_crash_point(*operations),
+            Kind::FailedSync => disk.fail_next_sync(),
+            Kind::FullDisk(free_bytes) => disk.set_capacity(Some(disk.bytes_used() + free_bytes)),
+            Kind::SlowDisk(factor) => machine.disk_delay_factor = *factor,
+            Kind::StalledDisk => {
+                let length_ns = self.faults.states[number].plan.until.latest_ns();
+                machine.stalled_until_ns = self.now_ns + length_ns;
+            }
+            Kind::LostWrite => disk.lose_next_write(),
+            Kind::MisdirectedWrite => disk.misdirect_next_write(),
+            Kind::Rot(rot_target) => {
+                let sector = disk.rot(|path| match rot_target {
+                    RotTarget::Anywhere => true,
+                    RotTarget::Log => path.starts_with("member/wal/"),
+                    RotTarget::Image => path == DATABASE,
+                });
+                let Some(sector) = sector else { return false };
+                self.recorder.trace(&[10], sector.as_bytes(), || {
+                    line(&name(member), "suffers bit rot in", &sector)
+                });
+                self.corrupt_file_backed_value(number, &sector);
+            }
+            other => unreachable!("{other:?} is not a disk fault"),
+        }
+        true
+    }
+
+    /// Cuts the links of a partition on behalf of fault `number`. Returns `false` if no link was
+    /// cut.
+    fn partition(&mut self, number: usize, shape: Shape, direction: Direction) -> bool {
+        let members = self.machines.members();
+        let links = self.faults.states[number].links_to_cut(&members, shape, direction);
+        for &(from, to) in &links {
+            self.network.add_fault(number, from, to, LinkFault::Cut);
+        }
+        if links.is_empty() {
+            return false;
+        }
+        self.count(match shape {
+            Shape::Isolate => "one cut off",
+            Shape::Split(_) => "some cut off",
+            Shape::Halves => "halves cut apart",
+            Shape::Bridge => "halves cut apart but for a bridge",
+            Shape::Shatter => "all cut apart",
+        });
+        if direction != Direction::Both {
+            self.count("cut in one direction");
+        }
+        true
+    }
+
+    /// Applies `link_fault` in both directions to all links of the member that fault `number`
+    /// targets. Returns `false` if that member has no peers.
+    fn degrade(&mut self, number: usize, link_fault: LinkFault) -> bool {
+        let member = self.faults.states[number].member();
+        let peers = self.machines.peers_of(member);
+        for &peer in &peers {
+            self.network.add_fault(number, member, peer, link_fault);
+            self.network.add_fault(number, peer, member, link_fault);
+        }
+        !peers.is_empty()
+    }
+
+    /// Resets the member's connections to one random peer or to all peers. Returns `false` if no
+    /// message was in flight.
+    fn reset_connections(&mut self, number: usize, member: MemberId) -> bool {
+        let mut others = self.machines.peers_of(member);
+        let stream = &mut self.faults.states[number].stream;
+        if others.len() > 1 && stream.chance(500_000) {
+            others = vec![*stream.pick(&others)];
+        }
+        let mut lost = 0;
+        for other in others {
+            lost += self.network.reset(member, other);
+            for (from, to) in [(member, other), (other, member)] {
+                self.push_input(from, Input::Unreachable(to));
+            }
+        }
+        lost > 0
+    }
+
+    /// Ends the effects of fault `number` on the network links. If a link buffered messages while
+    /// it was down, schedules their delivery.
+    fn heal_links(&mut self, number: usize) {
+        let held = self.network.end_fault(self.now_ns, number);
+        self.schedule_deliveries(held);
+    }
+
+    /// Silently corrupts one key in the member's checkpoint and restarts the member. Returns
+    /// `false` if there is no usable checkpoint yet or the rewrite fails.
+    fn corrupt_checkpoint(
+        &mut self,
+        number: usize,
+        member: MemberId,
+        alteration: Alteration,
+    ) -> Result<bool, Violation> {
+        let machine = &self.machines[&member];
+        let checkpoint_bytes = machine.disk.read_file(DATABASE);
+        let checkpoint_bytes =
+            checkpoint_bytes.filter(|_| !machine.disk.is_corrupted() && !machine.has_lost_files);
+        let Some(Ok(Loaded { contents, rows })) = checkpoint_bytes.map(checkpoint::load) else {
+            return Ok(false);
+        };
+        let rows: Result<Vec<_>, _> = rows.collect();
+        let rows = rows.expect("the rows of an intact checkpoint are readable");
+        let stream = &mut self.faults.states[number].stream;
+        let Some(rows) = alter_rows(rows, alteration, stream) else {
+            return Ok(false);
+        };
+        self.crash(member);
+        self.checks.corruption.alter(member);
+        let mut disk = self.machines[&member].disk.clone();
+        let replaced = replace_checkpoint(&mut disk, &contents, rows);
+        if disk.is_powered_off() {
+            self.lose_power(member)?;
+            return Ok(false);
+        }
+        self.boot_later(member);
+        Ok(replaced.is_ok())
+    }
+
+    /// Advances a multi-step fault: restarts the next member of a rolling restart, or toggles a
+    /// flapping partition.
+    pub(super) fn step_fault(&mut self, number: usize) {
+        let fault = &mut self.faults.states[number];
+        if fault.stage != FaultStage::Active {
+            return;
+        }
+        let step = fault.steps;
+        fault.steps += 1;
+        match fault.plan.kind {
+            Kind::Flap(shape, direction, period_ns) => {
+                if step.is_multiple_of(2) {
+                    self.partition(number, shape, direction);
+                    self.drop_unhealthy_voters();
+                } else {
+                    self.heal_links(number);
+                }
+                self.schedule_after(period_ns, Event::FaultSteps(number));
+            }
+            Kind::RollingRestart => {
+                let members = self.machines.members();
+                let count = members.len() as u64;
+                let period_ns = fault.plan.until.latest_ns() / count;
+                let member = members[(step % count) as usize];
+                if self.machines.is_running(member) {
+                    self.crash(member);
+                    self.schedule_boot(period_ns / 3, member);
+                }
+                if step + 1 < count {
+                    self.schedule_after(period_ns, Event::FaultSteps(number));
+                }
+            }
+            _ => unreachable!("only flapping partitions and rolling restarts have steps"),
+        }
+    }
+
+    pub(super) fn lose_all_power(&mut self) -> Result<(), Violation> {
+        let mut members = self.machines.members().into_iter();
+        members.try_for_each(|member| self.lose_power(member))
+    }
+
+    /// Ends fault `number` and undoes its effect, if the fault is active.
+    pub(super) fn end_fault(&mut self, number: usize) {
+        if !self.faults.leave_stage(number, FaultStage::Active) {
+            return;
+        }
+        let fault = &self.faults.states[number];
+        let (member, incarnation) = (fault.member(), fault.incarnation);
+        self.recorder
+            .member_event("is rid of", member, number as u64);
+        let now_ns = self.now_ns;
+        let machine = &mut self.machines[&member];
+        let kind = match &fault.action {
+            Action::Basic(kind) => kind,
+            Action::OldDisk | Action::PartialRestore | Action::Unmount => {
+                return self.restore_disk(number, member);
+            }
+            Action::OtherFlags => return self.set_other_flags(member, false),
+            Action::OldVersion if self.setup.auto_rejoin => {
+                return self.site_mut(member).lacks_protocol = false;
+            }
+            _ => return,
+        };
+        match kind {
+            Kind::Crash | Kind::PowerLoss => {
+                self.schedule(now_ns, Event::Boot(member, incarnation))
+            }
+            Kind::Pause | Kind::Suspend => {
+                machine.clock.thaw(now_ns);
+                if machine.incarnation == incarnation && machine.is_paused {
+                    self.resume(member);
+                }
+            }
+            Kind::ClockRate(_) => {
+                machine.clock.set_rate(now_ns, 1_000_000);
+                self.wake(member);
+            }
+            Kind::SlowDisk(_) => machine.disk_delay_factor = 1,
+            Kind::StalledDisk => machine.stalled_until_ns = now_ns,
+            Kind::FullDisk(_) => machine.disk.set_capacity(None),
+            Kind::Partition(..)
+            | Kind::Flap(..)
+            | Kind::SlowLinks(_)
+            | Kind::LossyLinks(_)
+            | Kind::NarrowLinks(_) => self.heal_links(number),
+            _ => {}
+        }
+    }
+
+    /// Ends all active faults and cancels those that have not started.
+    pub(super) fn end_all_faults(&mut self) {
+        for number in 0..self.faults.states.len() {
+            self.end_fault(number);
+            self.faults.leave_stage(number, FaultStage::Pending);
+        }
+    }
+
+    /// Starts or ends each fault whose trigger condition now holds.
+    pub(super) fn poll_triggers(&mut self) {
+        if self.healing.is_injecting_faults() {
+            for event in self.faults.take_triggered(&self.machines, &self.checks) {
+                self.count("condition met");
+                self.schedule(self.now_ns, event);
+            }
+        }
+    }
+}

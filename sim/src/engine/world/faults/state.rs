@@ -1,0 +1,151 @@
+//! Tracks the state of each fault that is scheduled for a run, and chooses the member that each
+//! fault targets.
+
+use quorate_core::types::MemberId;
+
+use crate::case::plan::action::Action;
+use crate::case::plan::extensions::AfterEvent;
+use crate::case::plan::{Fault, Target, Trigger};
+use crate::engine::world::machine::Machines;
+use crate::runtime::random::{Purpose, Stream};
+
+/// The runtime state of all faults that were planned for the run, in the planned order.
+pub(crate) struct Faults {
+    pub(super) states: Vec<FaultState>,
+    /// The indexes in `states` of the faults that will start or end when a condition on the
+    /// cluster's state becomes true.
+    pub(super) conditional: Vec<usize>,
+    /// The faults that will start after an event, each with its index in `states`.
+    pub(super) awaiting_events: Vec<(usize, AfterEvent)>,
+}
+
+/// The runtime state of one planned fault.
+pub(crate) struct FaultState {
+    pub(super) plan: Fault,
+    pub(super) action: Action,
+    /// Randomness for choices that are made when the fault is injected.
+    pub(super) stream: Stream,
+    /// The member that the fault was injected into.
+    pub(super) target: Option<MemberId>,
+    /// The `incarnation` of the target's machine right after the fault was injected. That counter
+    /// increases whenever the member's process exits, so it identifies one process. Ending the
+    /// fault must not affect a process that was started later.
+    pub(super) incarnation: u64,
+    pub(super) stage: FaultStage,
+    /// The number of steps taken by a multi-step fault.
+    pub(super) steps: u64,
+    pub(super) saved_disk: Option<super::data_loss::SavedDisk>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FaultStage {
+    Pending,
+    Active,
+    Ended,
+}
+
+impl FaultState {
+    /// Returns the target of a fault that has started.
+    pub(super) fn member(&self) -> MemberId {
+        self.target.expect("a started fault has a target")
+    }
+}
+
+impl Faults {
+    pub(crate) fn new(seed: u64, plan: &[Fault]) -> Self {
+        let state = |(number, fault): (usize, &Fault)| FaultState {
+            plan: fault.clone(),
+            action: fault.action(),
+            stream: Stream::new(seed, Purpose::Faults, number as u64 + 1),
+            target: None,
+            incarnation: 0,
+            stage: match fault.is_setting() {
+                true => FaultStage::Ended,
+                false => FaultStage::Pending,
+            },
+            steps: 0,
+            saved_disk: None,
+        };
+        let event = |number: usize| Some((number, AfterEvent::of(&plan[number].from)?));
+        let is_conditional = |number: &usize| {
+            matches!(plan[*number].from, Trigger::When { .. }) && event(*number).is_none()
+        };
+        Self {
+            states: plan.iter().enumerate().map(state).collect(),
+            conditional: (0..plan.len()).filter(is_conditional).collect(),
+            awaiting_events: (0..plan.len()).filter_map(event).collect(),
+        }
+    }
+
+    /// Returns, for each fault, the time by which it must start. A fault that has a start condition
+    /// starts earlier if the condition becomes true before that time.
+    pub(crate) fn start_times(&self) -> Vec<u64> {
+        let faults = self.states.iter();
+        faults.map(|fault| fault.plan.from.latest_ns()).collect()
+    }
+
+    /// Returns whether at least one fault other than a membership change has started.
+    pub(crate) fn has_injected_failure(&self) -> bool {
+        let mut faults = self.states.iter();
+        let is_failure = |it: &Fault| !it.is_setting() && !it.spec().changes_members;
+        faults.any(|it| it.stage != FaultStage::Pending && is_failure(&it.plan))
+    }
+
+    /// Marks fault `number` as ended, and stops evaluating its start or end condition. Returns
+    /// `false` and changes nothing if the fault is not in `stage`.
+    ///
+    /// This method is also called when a fault starts. An instantaneous fault then stays marked as
+    /// ended. For a fault with a duration, the caller next calls `activate`, which marks the fault
+    /// as active.
+    pub(super) fn leave_stage(&mut self, number: usize, stage: FaultStage) -> bool {
+        if self.states[number].stage != stage {
+            return false;
+        }
+        self.conditional.retain(|waiting| *waiting != number);
+        self.states[number].stage = FaultStage::Ended;
+        true
+    }
+
+    /// Makes the faults on `old` follow its machine, which now runs as `new`.
+    pub(crate) fn retarget(&mut self, old: MemberId, new: MemberId) {
+        for fault in self.states.iter_mut().filter(|it| it.target == Some(old)) {
+            fault.target = Some(new);
+        }
+    }
+
+    /// Makes fault `number` active, and returns its maximum duration.
+    pub(super) fn activate(&mut self, number: usize) -> u64 {
+        let fault = &mut self.states[number];
+        fault.stage = FaultStage::Active;
+        if matches!(fault.plan.until, Trigger::When { .. }) {
+            self.conditional.push(number);
+        }
+        fault.plan.until.latest_ns()
+    }
+
+    pub(super) fn choose_target(
+        &mut self,
+        number: usize,
+        machines: &Machines,
+        leader: Option<MemberId>,
+    ) -> Option<MemberId> {
+        let target = self.states[number].plan.target.clone();
+        let earlier_target = match target {
+            Target::SameAs(other) | Target::NotSameAs(other) => self.states[other].target,
+            _ => None,
+        };
+        let stream = &mut self.states[number].stream;
+        let mut others_than = |excluded: Option<MemberId>| {
+            let others = machines.members_where(|member, _| Some(member) != excluded);
+            (!others.is_empty()).then(|| *stream.pick(&others))
+        };
+        match target {
+            Target::Any => others_than(None),
+            Target::Leader => leader.or_else(|| others_than(None)),
+            Target::Follower => others_than(leader),
+            Target::Member(member_number) => machines.by_number(member_number),
+            Target::SameAs(_) => earlier_target,
+            Target::NotSameAs(_) => others_than(earlier_target),
+        }
+    }
+}

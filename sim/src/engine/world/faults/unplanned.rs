@@ -1,0 +1,64 @@
+//! Faults that are chosen during the run. An application's test has no known length, so its faults
+//! cannot be planned in advance.
+
+use quorate_core::types::MemberId;
+
+use super::state::{FaultStage, Faults};
+use crate::case::plan::{Fault, Kind, Target, Trigger};
+use crate::check::Violation;
+use crate::engine::world::World;
+
+impl World {
+    /// Injects a fault now, unless `member` is already faulty or the healthy majority needs it.
+    /// Returns whether the fault was injected.
+    pub(crate) fn inject_unplanned(
+        &mut self,
+        kind: Kind,
+        member: MemberId,
+        duration_ns: u64,
+    ) -> Result<bool, Violation> {
+        let faulty = self.fault_targets();
+        let healthy = self
+            .machines
+            .members_where(|id, it| it.is_up() && !it.is_paused && !faulty.contains(&id));
+        if !healthy.contains(&member) || (healthy.len() - 1) * 2 <= self.members().len() {
+            return Ok(false);
+        }
+        let fault = Fault {
+            name: kind.name().to_owned(),
+            kind,
+            target: Target::Member(self.machines[&member].number),
+            from: Trigger::At(self.now_ns),
+            until: Trigger::At(duration_ns),
+        };
+        let number = self.faults.states.len();
+        self.faults
+            .states
+            .extend(Faults::new(self.setup.seed, &[fault]).states);
+        self.disturb().begin_fault(number)?;
+        Ok(true)
+    }
+
+    /// Ends all active faults, and restarts the members that they stopped.
+    pub(crate) fn end_unplanned(&mut self) -> Result<(), Violation> {
+        let active = self
+            .faults
+            .states
+            .iter()
+            .filter(|it| it.stage == FaultStage::Active);
+        let processes: Vec<_> = active.map(|it| (it.member(), it.incarnation)).collect();
+        self.disturb().end_all_faults();
+        processes
+            .into_iter()
+            .try_for_each(|(member, incarnation)| self.boot(member, incarnation))
+    }
+
+    fn fault_targets(&self) -> Vec<MemberId> {
+        let active = self
+            .faults
+            .states
+            .iter()
+            .filter(|it| it.stage == FaultStage::Active);
+        active.map(|it| it.member()).collect()
+    }
+}

@@ -1,0 +1,400 @@
+//! Simulates the `HashKV` requests that a member sends to its peers to check for corruption, both
+//! at startup and periodically.
+//!
+//! A *query* is one such check: the member sends a request to every peer, and compares the hashes
+//! once all have responded or the query has timed out.
+//!
+//! As in the server, these requests travel outside the Raft message stream. A link fault can drop
+//! or delay a request or its response. Each peer hashes the data that it holds when it serves the
+//! request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::boundary::{GatheredHashes, Input};
+use quorate_core::corruption::{
+    MemberHash, PeerHash, PeerHashError, compare_at_start, find_divergence,
+};
+use quorate_core::error::RequestError;
+use quorate_core::mvcc::View;
+use quorate_core::types::{MemberId, Revision};
+
+use super::World;
+use super::event::{Event, ProcessEvent};
+use crate::check::{Violation, show};
+use crate::engine::machine::StartupState;
+use crate::runtime::random::{Purpose, Stream};
+
+/// The typical simulated time that a member takes to hash its key-value data, in nanoseconds.
+const HASH_NS: u64 = 200_000;
+
+/// The pending hash queries of all members.
+pub(crate) struct HashQueries {
+    pending: BTreeMap<u64, HashQuery>,
+    /// The ID of the latest query. IDs are the keys of `pending`.
+    last_id: u64,
+    /// The random stream that decides how long a member takes to compute a hash, and whether each
+    /// request or response is delayed or lost.
+    stream: Stream,
+}
+
+impl HashQueries {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            pending: BTreeMap::new(),
+            last_id: 0,
+            stream: Stream::new(seed, Purpose::Compare, 1),
+        }
+    }
+
+    fn insert(&mut self, query: HashQuery) -> u64 {
+        self.last_id += 1;
+        self.pending.insert(self.last_id, query);
+        self.last_id
+    }
+
+    /// Adds a peer's response to a query. Returns `true` if this response completes the query.
+    fn on_response(&mut self, query_id: u64, response: PeerHash) -> bool {
+        let Some(query) = self.pending.get_mut(&query_id) else {
+            return false;
+        };
+        let is_new = query.pending.remove(&response.member);
+        query.peers.extend(is_new.then_some(response));
+        is_new && query.pending.is_empty()
+    }
+
+    /// Removes and returns a query. Each peer that has not responded is recorded in the query as
+    /// having timed out.
+    fn finish(&mut self, query_id: u64) -> Option<HashQuery> {
+        let mut query = self.pending.remove(&query_id)?;
+        for member in std::mem::take(&mut query.pending) {
+            let answer = Err(PeerHashError::NoAnswer("context deadline exceeded".into()));
+            query.peers.push(PeerHash { member, answer });
+        }
+        query.peers.sort_unstable_by_key(|peer| peer.member);
+        Some(query)
+    }
+}
+
+/// A member's pending query for its peers' hashes.
+struct HashQuery {
+    requester: MemberId,
+    incarnation: u64,
+    /// The ID that the requester's node gave this query. It is `None` for the corruption check at
+    /// startup, which runs before the node exists.
+    node_query_id: Option<u64>,
+    /// The requester's own hash, once computed.
+    own_hash: Option<Result<MemberHash, RequestError>>,
+    /// The revision that the peers must hash, or `None` until the requester's own hash determines
+    /// it.
+    revision: Option<Revision>,
+    /// The peers that have not responded yet.
+    pending: BTreeSet<MemberId>,
+    /// The responses received so far.
+    peers: Vec<PeerHash>,
+}
+
+/// One step of a query in which a member fetches its peers' hashes. In every variant, the first
+/// field is the query's ID in [`HashQueries`].
+#[derive(Clone, Debug)]
+pub(crate) enum HashQueryStep {
+    /// The requester sends the query to its peers.
+    Send(u64),
+    /// The request arrives at a peer.
+    Arrive(u64, MemberId),
+    /// The peer computes its hash.
+    ComputeHash(u64, MemberId),
+    /// The peer's response arrives at the requester.
+    Respond(u64, MemberId, Result<MemberHash, PeerHashError>),
+    /// The requester stops waiting for responses.
+    TimeOut(u64),
+}
+
+impl World {
+    /// Starts collecting `HashKV` results from the peers of `requester`, for a corruption check.
+    /// The requester's Raft node asked for the results with `Output::GatherHashes`.
+    pub(super) fn gather_hashes(
+        &mut self,
+        requester: MemberId,
+        node_query_id: u64,
+        revision: Option<Revision>,
+        peers: Vec<MemberId>,
+    ) -> Result<(), Violation> {
+        if revision.is_none() && !peers.is_empty() {
+            let process = self.machines.process(requester);
+            let leads = process.was_leader || self.checks.raft.position(requester).leads;
+            let is_allowed = leads || self.checks.timeliness.is_repairing(requester);
+            self.checks.expect("corruption.asked", is_allowed, || {
+                let member = show::member(requester);
+                format!("{member} started the full corruption check, but it is not the leader")
+            })?;
+            self.healing.awaits_corruption_check = false;
+        }
+        let query_id = self.register_hash_query(HashQuery {
+            requester,
+            incarnation: self.machines[&requester].incarnation,
+            node_query_id: Some(node_query_id),
+            own_hash: None,
+            revision,
+            pending: peers.into_iter().collect(),
+            peers: Vec::new(),
+        });
+        self.schedule_hashing(requester, HashQueryStep::Send(query_id));
+        Ok(())
+    }
+
+    /// Starts the initial corruption check, in which a restarting member compares its hash with its
+    /// peers' hashes before it joins Raft.
+    pub(super) fn start_initial_corruption_check(
+        &mut self,
+        requester: MemberId,
+        startup: Box<StartupState>,
+    ) {
+        let view = startup.recovered.view();
+        let own_hash = hash(&view, Revision(0)).expect("the current revision can be hashed");
+        self.trace_hash(requester, own_hash);
+        let others = startup.recovered.members().into_iter();
+        let others = others.map(|member| member.id).filter(|id| *id != requester);
+        let query_id = self.register_hash_query(HashQuery {
+            requester,
+            incarnation: self.machines[&requester].incarnation,
+            node_query_id: None,
+            own_hash: Some(Ok(own_hash)),
+            revision: Some(own_hash.hash.hash_revision),
+            pending: others.collect(),
+            peers: Vec::new(),
+        });
+        self.machines[&requester].startup = Some(startup);
+        let send = Event::HashQuery(Box::new(HashQueryStep::Send(query_id)));
+        self.schedule_after(0, send);
+    }
+
+    /// Schedules `step` to run once `member` has computed a hash, which takes a random amount of
+    /// simulated time. The step is dropped if the member's process exits first.
+    fn schedule_hashing(&mut self, member: MemberId, step: HashQueryStep) {
+        let at_ns = self.now_ns + self.hash_queries.stream.with_tail(HASH_NS);
+        self.schedule_in_process(at_ns, member, ProcessEvent::HashQuery(Box::new(step)));
+    }
+
+    fn trace_hash(&mut self, member: MemberId, hashed: MemberHash) {
+        self.recorder
+            .trace_hash(13, member, "hashes for comparison", hashed.hash);
+    }
+
+    fn register_hash_query(&mut self, query: HashQuery) -> u64 {
+        self.count("hashes asked for");
+        let query_id = self.hash_queries.insert(query);
+        let timeout = Event::HashQuery(Box::new(HashQueryStep::TimeOut(query_id)));
+        self.schedule_after(self.setup.request_timeout_ns(), timeout);
+        query_id
+    }
+
+    /// Executes one step of a hash query. In such a query, a member asks its peers for their
+    /// `HashKV` results in order to detect corruption.
+    pub(super) fn advance_hash_query(&mut self, step: HashQueryStep) -> Result<(), Violation> {
+        match step {
+            HashQueryStep::Send(query_id) => self.send_hash_query(query_id),
+            HashQueryStep::Arrive(query_id, member) => self.on_hash_query_arrival(query_id, member),
+            HashQueryStep::ComputeHash(query_id, member) => self.serve_hash_query(query_id, member),
+            HashQueryStep::Respond(query_id, member, answer) => {
+                let response = PeerHash { member, answer };
+                match self.hash_queries.on_response(query_id, response) {
+                    true => self.finish_hash_query(query_id),
+                    false => Ok(()),
+                }
+            }
+            HashQueryStep::TimeOut(query_id) => self.finish_hash_query(query_id),
+        }
+    }
+
+    fn send_hash_query(&mut self, query_id: u64) -> Result<(), Violation> {
+        let Some(query) = self.hash_queries.pending.get(&query_id) else {
+            return Ok(());
+        };
+        let requester = query.requester;
+        if query.own_hash.is_none() && query.revision.is_none() {
+            let view = self.machines.process(requester).node.view();
+            let own_hash = hash(&view, Revision(0));
+            self.check_hash_error(requester, &own_hash)?;
+            if let Ok(own_hash) = own_hash {
+                self.trace_hash(requester, own_hash);
+                self.checks.check_hash(requester, own_hash)?;
+            }
+            let query = self.hash_queries.pending.get_mut(&query_id);
+            let query = query.expect("the query is pending");
+            query.revision = own_hash
+                .as_ref()
+                .ok()
+                .map(|own_hash| own_hash.hash.hash_revision);
+            query.own_hash = Some(own_hash);
+        }
+        let query = &self.hash_queries.pending[&query_id];
+        if query.pending.is_empty() || query.revision.is_none() {
+            return self.finish_hash_query(query_id);
+        }
+        for member in query.pending.clone() {
+            let arrives = Event::HashQuery(Box::new(HashQueryStep::Arrive(query_id, member)));
+            self.send_over_link(requester, member, arrives);
+        }
+        Ok(())
+    }
+
+    /// Schedules `arrival` after the link's latency, unless the link is cut or drops the message.
+    fn send_over_link(&mut self, from: MemberId, to: MemberId, arrival: Event) {
+        let link = self.network.link_status(from, to);
+        let is_lost = self.hash_queries.stream.chance(link.loss_ppm);
+        if link.is_cut || is_lost {
+            self.count("hash lost");
+            return;
+        }
+        let after_ns = self.hash_queries.stream.with_tail(link.delay_ns);
+        self.schedule_after(after_ns, arrival);
+    }
+
+    fn on_hash_query_arrival(&mut self, query_id: u64, member: MemberId) -> Result<(), Violation> {
+        let Some(query) = self.hash_queries.pending.get(&query_id) else {
+            return Ok(());
+        };
+        if self.network.link_status(query.requester, member).is_cut {
+            self.count("hash lost");
+            return Ok(());
+        }
+        if !self.machines.is_running(member) {
+            let refused = PeerHashError::NoAnswer("connection refused".to_owned());
+            return self.advance_hash_query(HashQueryStep::Respond(query_id, member, Err(refused)));
+        }
+        self.schedule_hashing(member, HashQueryStep::ComputeHash(query_id, member));
+        Ok(())
+    }
+
+    fn serve_hash_query(&mut self, query_id: u64, member: MemberId) -> Result<(), Violation> {
+        let Some(query) = self.hash_queries.pending.get(&query_id) else {
+            return Ok(());
+        };
+        let requester = query.requester;
+        let revision = query.revision.expect("a sent query has a revision");
+        let view = self.machines.process(member).node.view();
+        let response = hash(&view, revision);
+        self.check_hash_error(member, &response)?;
+        let response = response.map_err(|error| match error {
+            RequestError::Compacted => PeerHashError::Compacted,
+            RequestError::FutureRev => PeerHashError::FutureRevision,
+            error => PeerHashError::NoAnswer(error.to_string()),
+        });
+        if let Ok(hashed) = response {
+            self.count("hash given");
+            self.trace_hash(member, hashed);
+            self.checks.check_hash(member, hashed)?;
+        }
+        let respond = Box::new(HashQueryStep::Respond(query_id, member, response));
+        // The response is normally scheduled as an event of the requesting member's process, so
+        // that delivery is deferred while that process is paused. During the corruption check at
+        // startup, the simulator has not created the process yet, so the response is scheduled as
+        // an ordinary event.
+        let incarnation = self.machines[&requester].incarnation;
+        let arrival = match self.machines[&requester].process {
+            Some(_) => Event::Process(requester, incarnation, ProcessEvent::HashQuery(respond)),
+            None => Event::HashQuery(respond),
+        };
+        self.send_over_link(member, requester, arrival);
+        Ok(())
+    }
+
+    /// Checks that hashing an available revision fails only if a file-backed value is damaged.
+    fn check_hash_error(
+        &mut self,
+        member: MemberId,
+        hashed: &Result<MemberHash, RequestError>,
+    ) -> Result<(), Violation> {
+        let Err(RequestError::Other(error)) = hashed else {
+            return Ok(());
+        };
+        let has_bit_rot = self.has_bit_rot(member);
+        self.checks.expect("state.content", has_bit_rot, || {
+            format!(
+                "{} cannot hash its intact data: {error}",
+                show::member(member)
+            )
+        })
+    }
+
+    /// Finishes a query for the peers' KV hashes, after the last peer has responded or the query
+    /// has timed out. Passes the collected hashes to the member that started the query.
+    fn finish_hash_query(&mut self, query_id: u64) -> Result<(), Violation> {
+        let Some(query) = self.hash_queries.finish(query_id) else {
+            return Ok(());
+        };
+        let requester = query.requester;
+        if self.machines[&requester].incarnation != query.incarnation {
+            return Ok(());
+        }
+        let HashQuery {
+            own_hash, peers, ..
+        } = query;
+        let Some(number) = query.node_query_id else {
+            return self.finish_initial_corruption_check(requester, own_hash, &peers);
+        };
+        let gathered = GatheredHashes {
+            number,
+            own: own_hash,
+            peers,
+        };
+        self.push_input(requester, Input::HashesGathered(gathered));
+        Ok(())
+    }
+
+    /// Completes the corruption check that `member` runs at startup. The member starts if no peer
+    /// reported a different hash. Otherwise the member exits, and the simulator restarts it later.
+    fn finish_initial_corruption_check(
+        &mut self,
+        member: MemberId,
+        own_hash: Option<Result<MemberHash, RequestError>>,
+        peers: &[PeerHash],
+    ) -> Result<(), Violation> {
+        let Some(startup) = self.machines[&member].startup.take() else {
+            return Ok(());
+        };
+        let own_hash = own_hash
+            .expect("the initial check computes its own hash first")
+            .expect("the current revision can be hashed");
+        let findings = compare_at_start(own_hash.hash, peers);
+        self.count("compared before the start");
+        let (checks, recorder) = (&mut self.checks, &mut self.recorder);
+        checks.check_corruption_findings(member, &findings, recorder)?;
+        let is_damaged = findings.iter().any(|finding| finding.kind.is_corruption());
+        checks.check_initial_hash_verdict(member, (own_hash, peers), !is_damaged, recorder)?;
+        let mismatch = findings.iter().find(|it| it.kind.is_corruption());
+        if let Some(mismatch) = mismatch.filter(|_| self.setup.auto_rejoin) {
+            let voters = startup
+                .recovered
+                .members()
+                .into_iter()
+                .filter(|it| !it.is_learner);
+            let voters: Vec<_> = voters.map(|it| it.id).collect();
+            if let Some(cause) = find_divergence(own_hash.hash, peers, &voters) {
+                return self.condemn(member, cause);
+            }
+            self.start(member, *startup)?;
+            self.machines
+                .process_mut(member)
+                .node
+                .on_hash_mismatch(mismatch.member);
+            return Ok(());
+        }
+        self.machines[&member].failed_initial_check = is_damaged;
+        if is_damaged {
+            self.count("start refused: other data");
+            self.recorder
+                .member_event("does not start: it holds other data", member, 0);
+            self.abort_startup(member);
+            return Ok(());
+        }
+        self.start(member, *startup)
+    }
+}
+
+fn hash(view: &View, revision: Revision) -> Result<MemberHash, RequestError> {
+    let newest = view.revision();
+    let hash = view.hash_kv(revision)?;
+    let newest = newest.max(hash.hash_revision);
+    Ok(MemberHash { hash, newest })
+}

@@ -1,0 +1,231 @@
+//! Checks that the cluster detects silent data corruption.
+//!
+//! A corrupted member can return wrong data, so its responses cannot be checked. A run with such a
+//! member therefore skips the usual convergence checks, and ends with these steps:
+//!
+//! - All faults end, and all members catch up.
+//! - The simulator restarts the corrupted members and requests a compaction, so that each of the
+//!   cluster's corruption checks can run.
+//! - If the members' hashes differ, the cluster must raise the CORRUPT alarm.
+//! - Once the alarm is raised, all members must reject writes.
+
+use std::collections::BTreeMap;
+
+use quorate_core::types::{MemberId, Revision};
+use quorate_proto::etcdserverpb as pb;
+
+use super::state::{DETECTION_STEPS, Detection, Phase};
+use crate::check::state::everything;
+use crate::check::{Violation, show};
+use crate::engine::world::World;
+use crate::engine::world::workload::call::{
+    Call, compact, delete_key, grant_lease, probe_key, probe_put,
+};
+
+/// `run_detection_step` takes a series of steps to expose the injected corruption. This is the
+/// number of the step that compacts the store. Unlike the earlier steps, compaction can remove the
+/// corrupted revision.
+const COMPACTION_STEP: u64 = 3;
+
+impl World {
+    /// Heals the network and disk faults. Then starts the phase of the run in which the cluster
+    /// must detect the data corruption that was injected earlier.
+    pub(super) fn begin_corruption_detection(&mut self) {
+        self.heal_network_and_disks();
+        self.healing.phase = Phase::DetectingCorruption(Detection::default());
+        self.checks.is_quota_bypassed = true;
+        self.reset_deadline();
+        self.schedule_poll();
+    }
+
+    /// Checks whether the cluster has detected the injected corruption. If not, this method takes
+    /// the next step that could expose the corruption. The four steps are a checkpoint, a restart,
+    /// a write and a compaction. Returns `false` when the run is over.
+    ///
+    /// `steps` is the number of steps taken so far. `compacted` is the revision at which the last
+    /// step compacted the store, or `None` until that compaction has happened.
+    pub(super) fn poll_corruption_detection(
+        &mut self,
+        steps: u64,
+        compacted: Option<Revision>,
+    ) -> Result<bool, Violation> {
+        self.schedule_poll();
+        if self.checks.ledger.model().has_alarm(pb::AlarmType::Corrupt) {
+            self.checks.expect("corruption.found", true, String::new)?;
+            return self.check_writes_rejected();
+        }
+        let is_late = self.now_ns > self.healing.deadline_ns;
+        let failed_start = self.machines.values().any(|it| it.failed_initial_check);
+        if let Some(missing) = self.checks.pending_activity(&self.machines) {
+            // If a member refused to start because its hash differed from its peers', the
+            // corruption has been detected. The remaining members are then not required to make
+            // progress.
+            let is_live = !is_late || failed_start;
+            self.checks.expect("converge.live", is_live, || missing)?;
+            return Ok(!is_late);
+        }
+        // The next step of this test compacts the store, which can remove the corrupted revision.
+        // So first wait for the leader's periodic `HashKV` comparison to find the corruption.
+        //
+        // The leader also periodically compares the hashes of past compactions, but that check
+        // might miss the corruption. It compares each hash only once, possibly before the
+        // corruption was injected.
+        if steps == COMPACTION_STEP && !failed_start {
+            let difference = self.checks.full_check_mismatch(&self.machines);
+            if self.await_corrupt_alarm(is_late, difference)? {
+                return Ok(true);
+            }
+        }
+        if steps < DETECTION_STEPS {
+            self.run_detection_step(steps)?;
+            return Ok(true);
+        }
+        if failed_start {
+            self.count("altered member did not start");
+            self.checks.expect("corruption.found", true, String::new)?;
+            return Ok(false);
+        }
+        let (checks, machines) = (&self.checks, &self.machines);
+        // A compaction that leaves no key has no comparable hash.
+        let is_hashed = compacted.is_none_or(|it| !checks.ledger.model().is_empty_at(it.0));
+        let by_compaction = || {
+            let mismatch = checks.compaction_check_mismatch(machines);
+            mismatch.or_else(|| checks.missing_compaction_hash(machines, compacted?))
+        };
+        let difference = checks
+            .full_check_mismatch(machines)
+            .or_else(|| is_hashed.then(by_compaction)?);
+        let waits = self.await_corrupt_alarm(is_late, difference)?;
+        if !waits {
+            self.count("altered data not to be seen");
+        }
+        Ok(waits)
+    }
+
+    /// Returns whether to keep waiting for the CORRUPT alarm.
+    ///
+    /// `difference` describes a hash mismatch between members, which should raise the alarm. If
+    /// `difference` is `None`, no alarm is expected and the result is `false`. If an alarm is
+    /// expected and its deadline has passed (`is_late`), returns a violation.
+    fn await_corrupt_alarm(
+        &mut self,
+        is_late: bool,
+        difference: Option<String>,
+    ) -> Result<bool, Violation> {
+        let Some(difference) = difference else {
+            return Ok(false);
+        };
+        self.checks.expect("corruption.found", !is_late, || {
+            format!("CORRUPT was not raised, although {difference}")
+        })?;
+        self.count("altered data waited for");
+        Ok(true)
+    }
+
+    /// Runs one of four steps that give the members' corruption checks a chance to find the
+    /// injected corruption. `steps` is the number of steps already taken.
+    ///
+    /// - Step 0 makes each corrupted member write a checkpoint.
+    /// - Step 1 restarts those members. Because of the checkpoint, the hash comparison at startup
+    ///   covers all of their data.
+    /// - Step 2 writes a new revision.
+    /// - Step 3 compacts at that revision. The compaction hash covers all data that the compaction
+    ///   keeps.
+    fn run_detection_step(&mut self, steps: u64) -> Result<(), Violation> {
+        let Some(leader) = self.leader().filter(|it| self.machines.can_be_probed(*it)) else {
+            return Ok(());
+        };
+        let has_initial_check = self.setup.options.comparisons.at_start;
+        let corrupted = self.machines.members_where(|member, machine| {
+            has_initial_check
+                && self.checks.corruption.is_altered(member)
+                && !machine.failed_initial_check
+        });
+        if !corrupted.iter().all(|it| self.machines.can_be_probed(*it)) {
+            return Ok(());
+        }
+        if let Phase::DetectingCorruption(detection) = &mut self.healing.phase {
+            detection.steps += 1;
+        }
+        match steps {
+            0 => {
+                for member in corrupted {
+                    self.probe(member, Call::Checkpoint)?;
+                }
+            }
+            1 => {
+                for member in corrupted {
+                    self.crash(member);
+                    self.boot_later(member);
+                }
+            }
+            2 => self.probe(leader, probe_put(self.now_ns))?,
+            _ => self.probe(leader, compact(self.checks.ledger.model().revision(), true))?,
+        }
+        Ok(())
+    }
+
+    /// Checks that every member reports the raised CORRUPT alarm, rejects writes and still serves
+    /// reads. Returns `true` if the simulation must keep running to finish this check, and `false`
+    /// if the check is finished.
+    fn check_writes_rejected(&mut self) -> Result<bool, Violation> {
+        let alarms = self.checks.ledger.model().alarms();
+        let last = self.checks.ledger.last();
+        let in_time = self.now_ns <= self.healing.deadline_ns + self.setup.convergence_timeout_ns();
+        let mut pending = None;
+        for member in self.machines.members() {
+            let Some(process) = &self.machines[&member].process else {
+                continue;
+            };
+            if self.checks.raft.position(member).applied == last {
+                let reported = process.node.status().alarms;
+                let facts = &mut self.checks.facts;
+                facts.expect("corruption.refusal", *reported == alarms, || {
+                    format!(
+                        "{} reports the alarms {}, but the committed log gives {}",
+                        show::member(member),
+                        show::alarms(&reported),
+                        show::alarms(&alarms)
+                    )
+                })?;
+            }
+            let Phase::DetectingCorruption(probes) = &self.healing.phase else {
+                return Ok(true);
+            };
+            let count = |of: &BTreeMap<_, _>| of.get(&member).copied().unwrap_or(0_u64);
+            if count(&probes.rejected_writes) < 4 || count(&probes.served_reads) == 0 {
+                pending = Some(member);
+                if self.machines.can_be_probed(member) {
+                    self.send_rejection_probes(member)?;
+                }
+            }
+        }
+        let Some(member) = pending else {
+            self.count("corrupt cluster refused everything");
+            return Ok(false);
+        };
+        if !in_time && self.checks.lost_quorum_to_initial_checks(&self.machines) {
+            self.count("corrupt cluster without a quorum");
+            return Ok(false);
+        }
+        self.checks.expect("converge.live", in_time, || {
+            let member = show::member(member);
+            format!("{member} did not both reject writes and serve reads while CORRUPT was raised")
+        })?;
+        Ok(true)
+    }
+
+    fn send_rejection_probes(&mut self, member: MemberId) -> Result<(), Violation> {
+        let calls = [
+            probe_put(self.now_ns),
+            delete_key(probe_key()),
+            compact(self.checks.ledger.model().revision(), false),
+            grant_lease(1 << 50, 1),
+            Call::Read(everything()),
+        ];
+        for call in calls {
+            self.probe(member, call)?;
+        }
+        Ok(())
+    }
+}

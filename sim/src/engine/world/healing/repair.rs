@@ -1,0 +1,174 @@
+//! The first phase after the faults in a run with `--auto-rejoin`. Nobody repairs a disk here. If a
+//! quorum of the voters has its data, the cluster must get back all of its members, clear its
+//! CORRUPT alarm, and stop using damaged files.
+
+use quorate_core::checkpoint::{self, DATABASE};
+use quorate_core::types::{MemberId, Revision};
+use quorate_core::wal::{self, WalError};
+use quorate_proto::etcdserverpb as pb;
+
+use super::state::Phase;
+use crate::check::{Violation, show};
+use crate::engine::world::World;
+use crate::engine::world::machine::Machine;
+use crate::engine::world::rejoin::Data;
+
+/// The extra time for the delays between repeated rejoins of one member, in election timeouts.
+const BACKOFF_ELECTIONS: u64 = 120;
+/// A cluster that cannot recover is observed for this long, which lets its joiners give up.
+const OBSERVATION_NS: u64 = 12_000_000_000;
+
+impl World {
+    pub(super) fn begin_self_repair(&mut self) {
+        for member in self.machines.members() {
+            self.schedule_boot(0, member);
+        }
+        self.healing.phase = Phase::Repairing {
+            possible_ns: self.now_ns,
+        };
+        self.reset_deadline();
+        self.schedule_poll();
+    }
+
+    pub(super) fn poll_self_repair(&mut self, possible_ns: u64) -> Result<(), Violation> {
+        let Some(missing) = self.unrepaired() else {
+            self.finish_self_repair();
+            return Ok(());
+        };
+        self.schedule_poll();
+        if let Some(obstacle) = self.permanent_obstacle() {
+            if self.now_ns > possible_ns + OBSERVATION_NS {
+                self.end_early(obstacle);
+            }
+            return Ok(());
+        }
+        self.healing.phase = Phase::Repairing {
+            possible_ns: self.now_ns,
+        };
+        let deadline_ns = self.healing.deadline_ns + BACKOFF_ELECTIONS * self.setup.election_ns();
+        self.checks
+            .expect("repair.completes", self.now_ns <= deadline_ns, || {
+                format!("{missing}, although a quorum has its data and the faults ended long ago")
+            })
+    }
+
+    fn finish_self_repair(&mut self) {
+        let members = self.machines.members();
+        if members
+            .iter()
+            .any(|it| self.checks.corruption.is_altered(*it))
+        {
+            return self
+                .end_early("exempt: convergence, with altered data that no hash check can see");
+        }
+        if members
+            .iter()
+            .any(|it| damaged_file(&self.machines[it]).is_some())
+        {
+            self.count("exempt: local repair, for damage in the active WAL segment");
+        }
+        self.count("cluster repaired itself");
+        self.heal_all();
+    }
+
+    /// Describes a repair that has not finished.
+    fn unrepaired(&self) -> Option<String> {
+        let members = self.machines.members();
+        if let Some(&member) = members.iter().find(|it| !self.machines.is_running(**it)) {
+            return Some(format!(
+                "{} has not rejoined ({})",
+                show::member(member),
+                self.site(member).obstacle
+            ));
+        }
+        if !self.is_formed() || !self.operator.replacements_done() {
+            return Some("a rejoin or a membership change has not finished".to_owned());
+        }
+        if self.checks.ledger.model().has_alarm(pb::AlarmType::Corrupt) {
+            return Some("the CORRUPT alarm is still raised".to_owned());
+        }
+        let damage = |member: &MemberId| {
+            let machine = &self.machines[member];
+            if machine.process().has_damaged_value() {
+                return Some(format!(
+                    "{} has not repaired a value",
+                    show::member(*member)
+                ));
+            }
+            let path =
+                damaged_file(machine).filter(|it| machine.files_in_use().last() != Some(it))?;
+            Some(format!(
+                "{} still uses the damaged file {path}",
+                show::member(*member)
+            ))
+        };
+        self.checks
+            .pending_activity(&self.machines)
+            .or_else(|| members.iter().find_map(damage))
+            .or_else(|| self.checks.full_check_mismatch(&self.machines))
+    }
+
+    /// Returns the reason why the cluster cannot be expected to recover, if there is one.
+    fn permanent_obstacle(&self) -> Option<&'static str> {
+        let (raft, corruption) = (&self.checks.raft, &self.checks.corruption);
+        // Once data has been lost, a voter that has not started may have to be replaced too.
+        let has_data = |id| {
+            !self.machines[&id].is_lost
+                && (self.site(id).data == Data::InUse || !self.rejoins.has_lost_data)
+        };
+        let running = self.machines.running();
+        // Raft uses a configuration once it is applied, and a member learns that from the leader.
+        let is_blocked = |it: &MemberId| !self.applied_membership(*it).have_quorum(has_data);
+        let model = self.checks.ledger.model();
+        let is_incomparable = |it: &MemberId| {
+            let view = self.machines.process(*it).node.view();
+            let revision = view.revision().0;
+            corruption.is_altered(*it)
+                && (revision > model.revision()
+                    || revision < model.compacted()
+                    || view.compact_revision() != Revision(model.compacted())
+                    || !view.is_hash_comparable_at(view.revision()))
+        };
+        // A disputed leader sends no snapshot, so only the members that have caught up can outvote it.
+        let is_disputed = running.iter().any(|it| corruption.is_altered(*it));
+        let is_current = |id| {
+            running.contains(&id)
+                && self.checks.ledger.revisions_at(raft.position(id).applied)
+                    == self.checks.ledger.revisions_at(self.checks.ledger.last())
+        };
+        if !raft.history.last().have_quorum(has_data) {
+            Some("exempt: convergence, after a majority lost its data")
+        } else if is_disputed
+            && !raft
+                .history
+                .last()
+                .have_quorum(|id| is_current(id) && !corruption.is_altered(id))
+        {
+            Some("exempt: convergence, with no quorum of unaltered members")
+        } else if !self.has_leader() && running.iter().any(is_blocked) {
+            Some("exempt: convergence, after the quorum was lost during a membership change")
+        } else if running.iter().any(is_incomparable) {
+            Some("exempt: convergence, with an altered member at revisions that no peer can hash")
+        } else {
+            None
+        }
+    }
+}
+
+/// Returns the path of the machine's first damaged file. This does not depend on the scrubber, and
+/// ignores changes to bytes that nothing reads.
+fn damaged_file(machine: &Machine) -> Option<String> {
+    let disk = machine
+        .may_see_corruption()
+        .then(|| machine.disk.copy_after_power_loss())?;
+    if disk
+        .read_file(DATABASE)
+        .is_some_and(|file| checkpoint::load(file).is_err())
+    {
+        return Some(DATABASE.to_owned());
+    }
+    match wal::recover(disk, machine.wal_options()) {
+        Err(WalError::Damaged(damage)) => Some(damage.path),
+        _ => None,
+    }
+}

@@ -1,0 +1,500 @@
+//! Writes simulation events to two destinations, neither of which affects the run:
+//!
+//! - The *trace* is a sequence of events that can be printed. Its hash is compared between runs to
+//!   verify determinism.
+//! - The [`Record`] is a structured history for reports and the debugger. It exists only if
+//!   recording is enabled.
+
+use prost::Message as _;
+use quorate_core::boundary::{Response, Write};
+use quorate_core::mvcc::HashKv;
+use quorate_core::types::{MemberId, Ticket};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::raftpb::Message;
+
+use super::checks::Checkers;
+use super::machine::Machine;
+use super::setup::Setup;
+use super::workload::call::{Call, Reply};
+use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
+use super::workload::watcher::Watcher;
+use crate::check::raft::Position;
+use crate::check::show;
+use crate::runtime::initial_members::name;
+use crate::runtime::labels::is_fault;
+use crate::runtime::network::{Network, NetworkCounts, Sent};
+use crate::runtime::record::history::{MemberState, WatcherState};
+use crate::runtime::record::summary::{self, KeyRange};
+use crate::runtime::record::{self, EventKind, EventLocation, Operation, Record};
+use crate::runtime::trace::{Trace, TraceHash, line};
+
+/// A failure report marks a message as late if its latency reaches this multiple of the typical
+/// latency. Random jitter alone never delays a message that much.
+const LATE_DELAY_FACTOR: u64 = 10;
+
+/// Writes a run's events to two destinations:
+///
+/// - The trace, which hashes every event so that runs can be checked for determinism.
+/// - The [`Record`], a structured history from which reports are built. It is written only if
+///   recording is enabled.
+pub(crate) struct Recorder {
+    trace: Trace,
+    /// The timestamp for new events.
+    now_ns: u64,
+}
+
+impl Recorder {
+    /// Creates a recorder that has traced no events yet. Some runs also collect data for reports,
+    /// in a separate `Record`. In such a run, this function adds the initial members to the
+    /// `Record`, along with the latency above which a message counts as late.
+    pub(super) fn new(setup: &Setup, verbose: bool) -> Self {
+        record::add(|record| {
+            let members = setup.initial_members.iter();
+            record.members = members.map(|it| (it.id, name(it.id))).collect();
+            record
+                .members
+                .sort_by_key(|(_, name)| (name.len(), name.clone()));
+            record.late_ns = LATE_DELAY_FACTOR * setup.options.network.delay_ns;
+        });
+        Self {
+            trace: Trace::new(verbose),
+            now_ns: 0,
+        }
+    }
+
+    pub(super) fn set_time(&mut self, now_ns: u64) {
+        self.now_ns = now_ns;
+    }
+
+    pub(super) fn events(&self) -> u64 {
+        self.trace.events()
+    }
+
+    pub(super) fn hash(&self) -> TraceHash {
+        self.trace.hash()
+    }
+
+    /// Adds an event to the trace, a rolling hash of all events. Trace hashes are compared to check
+    /// that runs are deterministic. See [`Trace::event`].
+    ///
+    /// Does not add the event to the [`Record`], the separate event log from which reports are
+    /// built.
+    pub(super) fn trace(&mut self, words: &[u64], bytes: &[u8], line: impl FnOnce() -> String) {
+        self.trace.event(self.now_ns, words, bytes, line);
+    }
+
+    /// Calls `add` with the run's [`Record`], the event log from which reports are built. Does
+    /// nothing unless recording is enabled.
+    fn record(&self, add: impl FnOnce(&mut Record)) {
+        if self.trace.is_recorded() {
+            record::add(add);
+        }
+    }
+
+    /// Adds an event to the [`Record`], the structured history from which reports are built. The
+    /// simulator also keeps a separate trace of events, which it hashes to check determinism. This
+    /// method does not add to that trace.
+    pub(super) fn event(&self, location: EventLocation, kind: impl FnOnce() -> EventKind) {
+        self.record(|record| {
+            record.push(self.new_event(location, kind()));
+        });
+    }
+
+    fn new_event(&self, location: EventLocation, kind: EventKind) -> record::Event {
+        record::Event {
+            number: self.trace.events(),
+            at_ns: self.now_ns,
+            place: location,
+            what: kind,
+        }
+    }
+
+    /// Adds a cluster-wide event to both outputs of the run. One output is the event log (the
+    /// trace), which is hashed to verify determinism. The other is the structured history from
+    /// which reports are built. `tag` is a number that represents the event's type in the hash.
+    pub(super) fn cluster_event(&mut self, tag: u64, description: &str, kind: &'static str) {
+        self.trace(&[tag], &[], || line("all", description, ""));
+        self.event(EventLocation::Everywhere, || EventKind::Happens(kind, 0));
+    }
+
+    /// Adds an event at `member` to both outputs: the trace, which is hashed to check determinism,
+    /// and the `Record`, from which reports are built.
+    pub(super) fn member_event(&mut self, kind: &'static str, member: MemberId, detail: u64) {
+        self.trace_member_event(kind, member, detail);
+        self.event(EventLocation::Member(member), || match kind {
+            "has written" => EventKind::Written(detail),
+            "is rid of" => EventKind::FaultEnds(detail as usize),
+            _ if is_fault(kind) => EventKind::FaultBegins(detail as usize, kind),
+            _ => EventKind::Happens(kind, detail),
+        });
+    }
+
+    fn trace_member_event(&mut self, kind: &'static str, member: MemberId, detail: u64) {
+        let add_byte = |sum: u64, byte| sum.wrapping_mul(31) + u64::from(byte);
+        let words = [kind.bytes().fold(0, add_byte), member.0, detail];
+        self.trace(&words, &[], || {
+            let (description, details) = summary::note(kind, detail);
+            line(&name(member), description, details)
+        });
+    }
+
+    /// Adds a WAL write that `member` has requested to the run's event trace. If recording is
+    /// enabled, also adds the write to the detailed run history, which the reports and the debugger
+    /// read.
+    pub(super) fn write(&mut self, member: MemberId, write: &Write) {
+        let entries: u64 = write.entries.iter().map(|entry| entry.index).sum();
+        self.trace_member_event("wants a write", member, write.number.0 << 32 | entries);
+        self.record(|record| {
+            let event = self.new_event(EventLocation::Member(member), EventKind::Written(0));
+            record.record_write(write, event);
+        });
+    }
+
+    /// Logs the sending of a Raft message in the run's trace. The trace is the sequence of events
+    /// that is hashed to verify that the run is deterministic.
+    pub(super) fn trace_send(
+        &mut self,
+        from: MemberId,
+        to: MemberId,
+        message: &Message,
+        sent: &Sent,
+    ) {
+        let count = u64::from(sent.first.is_some()) + u64::from(sent.again.is_some());
+        let words = [2, from.0, to.0, count];
+        let bytes = sent.first.as_ref().map_or(&[][..], |it| &it.bytes);
+        self.trace(&words, bytes, || {
+            let kind = message.kind().map(|kind| kind.as_str_name());
+            let rejected = if message.reject { " rejected" } else { "" };
+            let suffix = match count {
+                0 => " (dropped)",
+                1 => "",
+                _ => " (duplicated)",
+            };
+            let content = format!(
+                "{} term {} index {} commit {} entries {}{rejected}{suffix}",
+                kind.unwrap_or("?"),
+                message.term,
+                message.index,
+                message.commit,
+                message.entries.len(),
+            );
+            line(&name(from), format_args!("sends to {}", name(to)), content)
+        });
+    }
+
+    /// Records a sent message. `before` holds the network's counters from before the send.
+    /// Comparing them with the current counters shows whether the message was dropped.
+    pub(super) fn sent(
+        &self,
+        (from, to): (MemberId, MemberId),
+        message: &Message,
+        network: &Network,
+        before: NetworkCounts,
+    ) {
+        self.record(|record| {
+            let link = (from, to, network.sent(from, to));
+            let event = self.new_event(EventLocation::Member(from), EventKind::Sends(0));
+            record.record_sent(link, message, event, drop_reason(before, network.counts()));
+        });
+    }
+
+    /// Records that a message arrived or was dropped. `before` and `after` are the network's
+    /// counters around the delivery attempt, and their difference shows what happened to the
+    /// message.
+    pub(super) fn arrival(
+        &self,
+        (from, to, number): (MemberId, MemberId, u64),
+        (before, after): (NetworkCounts, NetworkCounts),
+        is_up: bool,
+    ) {
+        if after.held > before.held {
+            return;
+        }
+        self.record(|record| {
+            let lost = drop_reason(before, after).or((!is_up).then_some("the receiver is down"));
+            let event = self.new_event(EventLocation::Member(to), EventKind::Hears(0));
+            record.record_arrival((from, to, number), event, lost);
+        });
+    }
+
+    /// Adds one step of a Raft node to the trace. In a step, the node handles one batch of inputs.
+    /// The trace is the sequence of events that is hashed to verify determinism. `position` is the
+    /// node's Raft state after the step, and `outputs` is the number of outputs that the step
+    /// produced.
+    pub(super) fn trace_step(&mut self, member: MemberId, position: Position, outputs: usize) {
+        let Position {
+            term,
+            committed,
+            applied,
+            leads,
+        } = position;
+        let (role, outputs) = (u64::from(leads), outputs as u64);
+        let words = [1, member.0, term, committed, applied, role, outputs];
+        self.trace(&words, &[], || {
+            let role = if leads { " (leader)" } else { "" };
+            let state = format!("term {term} commit {committed} applied {applied}{role}");
+            line(&name(member), "step", state)
+        });
+    }
+
+    /// Records the state of the member and of the cluster, after the member's Raft node has
+    /// processed a batch of inputs.
+    pub(super) fn node_step(
+        &self,
+        machine: &Machine,
+        checks: &Checkers,
+        before: Position,
+        has_bit_rot: bool,
+    ) {
+        if !self.trace.is_recorded() {
+            return;
+        }
+        let process = machine.process();
+        let member = process.member;
+        let position = checks.raft.position(member);
+        if position != before {
+            let position = record::Position {
+                term: position.term,
+                committed: position.committed,
+                applied: position.applied,
+                leads: position.leads,
+            };
+            self.event(EventLocation::Member(member), || EventKind::Moves(position));
+        }
+
+        let (status, view) = (process.node.status(), process.node.view());
+        let shadow = checks.raft.shadow(member);
+        let state = MemberState {
+            term: position.term,
+            vote: Some(MemberId(shadow.hard_state.vote)).filter(|it| it.0 != 0),
+            leads: position.leads,
+            is_learner: status.is_learner,
+            leader: status.leader,
+            committed: position.committed,
+            applied: position.applied,
+            last: shadow.memory.last(),
+            durable: shadow.durable.last(),
+            image: machine.checkpoint_index,
+            checkpoints: machine.checkpoints,
+            snapshots: machine.snapshots,
+            revision: view.revision().0,
+            compacted: view.compact_revision().0,
+            voters: process.node.conf_state().voters.len() as u64,
+        };
+        record::add(|record| {
+            let now = record.now();
+            record.add_member(member, || name(member));
+            for index in before.committed + 1..=position.committed {
+                if let Some((revision, _)) = checks.ledger.revisions_at(index) {
+                    record.revisions.entry(revision).or_insert(index);
+                }
+            }
+            let model = checks.ledger.model();
+            let cluster = MemberState {
+                committed: checks.ledger.last(),
+                revision: model.revision(),
+                compacted: model.compacted(),
+                voters: checks.raft.history.last().voters.len() as u64,
+                ..MemberState::default()
+            };
+            record.histories.cluster.set(now, (), Some(cluster));
+            let is_new = record.histories.members.at(&member, now).is_none();
+            // Record the store's contents, unless bit rot was injected into this member. Recording
+            // reads the values, and reading a corrupted value makes the member exit. Recording
+            // would therefore change the outcome of the run.
+            if (is_new || position.applied != before.applied) && !has_bit_rot {
+                record.record_content(member, &process.node);
+            }
+            record.histories.members.set(now, member, Some(state));
+        });
+    }
+
+    /// Records that the member's process has exited.
+    pub(super) fn exit(&self, member: MemberId) {
+        self.record(|record| record.histories.members.set(record.now(), member, None));
+    }
+
+    /// Records that a client has started an operation.
+    pub(super) fn operation_start(&self, id: OperationId, member: MemberId, call: &Call) {
+        self.record(|record| {
+            self.begin_operation(record, id, member, call);
+        });
+    }
+
+    fn begin_operation(
+        &self,
+        record: &mut Record,
+        id: OperationId,
+        member: MemberId,
+        call: &Call,
+    ) -> usize {
+        let origin = client_location(id.client);
+        let event = self.new_event(origin, EventKind::Begins(0));
+        let operation = Operation::new(origin, member, call.describe());
+        record.begin_operation(id.number, event, operation)
+    }
+
+    /// Logs the arrival of a request at `member` in the event trace. If the run also collects data
+    /// for reports, adds the arrival to that data too.
+    ///
+    /// A workload client's request is already in the report data when it arrives. A request from
+    /// the simulator itself or from the simulated operator is not, so this function first adds an
+    /// event for its start.
+    pub(super) fn request(
+        &mut self,
+        id: OperationId,
+        member: MemberId,
+        call: &Call,
+        digest: &[u8],
+    ) {
+        self.trace(&[4, member.0, id.client as u64, id.number], digest, || {
+            let event = format!("request from {}", client_name(id.client));
+            line(&name(member), event, call)
+        });
+        self.record(|record| {
+            let known = match client_location(id.client) {
+                origin @ EventLocation::Client(_) => record.operation(origin, id.number),
+                _ => None,
+            };
+            let index = known.unwrap_or_else(|| self.begin_operation(record, id, member, call));
+            let event = self.new_event(EventLocation::Member(member), EventKind::Asked(index));
+            record.operations[index].asked = Some(record.push(event));
+            record.operations[index].member = member;
+        });
+    }
+
+    /// Records an operation's request ID, which identifies it in the Raft log.
+    pub(super) fn ticket(&self, id: OperationId, ticket: Ticket) {
+        self.record(|record| record.set_ticket(client_location(id.client), id.number, ticket.0));
+    }
+
+    /// Adds a member's response to the trace, which is the simulator's log of events. If recording
+    /// is enabled, also adds the response to the run's `Record`, a structured history that failure
+    /// reports and the debugger read.
+    pub(super) fn response(&mut self, member: MemberId, ticket: Ticket, result: &Reply) {
+        let words = [5, member.0, ticket.0, u64::from(result.is_ok())];
+        self.trace(&words, &digest(result), || {
+            let details = format!("request {:x}: {}", ticket.0, show::outcome(result));
+            line(&name(member), "responds", details)
+        });
+        self.record(|record| {
+            if let Some(index) = record.by_ticket(ticket.0) {
+                let event =
+                    self.new_event(EventLocation::Member(member), EventKind::Answers(index));
+                record.operations[index].answered = Some(record.push(event));
+                record.operations[index].said = Some(match result {
+                    Ok(response) => summary::response(response),
+                    Err(error) => format!("error: {error}"),
+                });
+            }
+        });
+    }
+
+    /// Records that a client has received a result or timed out.
+    pub(super) fn operation_end(&self, id: OperationId, outcome: &ClientResult<'_>) {
+        self.record(|record| {
+            let origin = client_location(id.client);
+            if let Some(index) = record.operation(origin, id.number) {
+                let event = self.new_event(origin, EventKind::Ends(index));
+                record.operations[index].ended = Some(record.push(event));
+                record.operations[index].answer = match outcome {
+                    ClientResult::Response(response) => Some(summary::response(response)),
+                    ClientResult::Read(response) => Some(summary::range_response(response)),
+                    ClientResult::Failed => None,
+                };
+            }
+        });
+    }
+
+    /// Records a watch response that `member` has sent to a watcher. The response is added to two
+    /// logs:
+    ///
+    /// - The trace, whose hash is used to verify that the run is deterministic.
+    /// - The `Record`, from which reports are built.
+    pub(super) fn watch_response(
+        &mut self,
+        member: MemberId,
+        number: usize,
+        response: &pb::WatchResponse,
+    ) {
+        let words = [6, member.0, number as u64];
+        self.trace(&words, &response.encode_to_vec(), || {
+            let (id, text) = (response.watch_id, summary::watch(response).text);
+            let event = format!("notifies watcher {number}");
+            line(&name(member), event, format!("watch {id}: {text}"))
+        });
+        self.event(EventLocation::Watcher(number), || {
+            EventKind::Told(record::WatchDelivery::new(number, response))
+        });
+    }
+
+    /// Records a watcher's current member and the next revision of each of its watches.
+    pub(super) fn watcher_state(&self, number: usize, watcher: &Watcher) {
+        self.record(|record| {
+            let state = watcher.connection.map(|(member, _)| {
+                let watches = watcher.watches.iter().map(|watch| {
+                    let span = KeyRange::new(&watch.key, &watch.range_end);
+                    format!("{span} from revision {}", watch.next)
+                });
+                let follows = watches.collect();
+                WatcherState { member, follows }
+            });
+            record.histories.watchers.set(record.now(), number, state);
+        });
+    }
+
+    /// Logs that `member` has computed the `HashKV` result `hash`. The event goes into the run's
+    /// trace, the event sequence that is compared between runs to verify determinism. `tag` is a
+    /// number that identifies the type of event.
+    pub(super) fn trace_hash(&mut self, tag: u64, member: MemberId, event: &str, hash: HashKv) {
+        let words = [tag, member.0, u64::from(hash.hash)];
+        self.trace(&words, &[], || line(&name(member), event, show::hash(hash)));
+    }
+}
+
+/// Returns why a message was dropped. `before` and `now` are the network's counters before and
+/// after the message was handled, and the counter that increased gives the reason.
+fn drop_reason(before: NetworkCounts, now: NetworkCounts) -> Option<&'static str> {
+    let reasons = [
+        (before.lost, now.lost, "dropped by the network"),
+        (
+            before.lost_on_bad_link,
+            now.lost_on_bad_link,
+            "dropped by a lossy link",
+        ),
+        (before.cut, now.cut, "dropped by a partition"),
+        (before.refused, now.refused, "the send queue is full"),
+        (before.reset, now.reset, "the connection was reset"),
+    ];
+    let grown = reasons.into_iter().find(|(before, now, _)| now > before);
+    grown.map(|(.., reason)| reason)
+}
+
+fn client_location(client: usize) -> EventLocation {
+    match client {
+        PROBE => EventLocation::Judge,
+        OPERATOR => EventLocation::Operator,
+        _ => EventLocation::Client(client),
+    }
+}
+
+/// Returns the client's name in the trace.
+fn client_name(client: usize) -> String {
+    match client {
+        PROBE => "checker".to_owned(),
+        OPERATOR => "the operator".to_owned(),
+        _ => format!("client {client}"),
+    }
+}
+
+/// Encodes a response as bytes, to be added to the hash of all events in the run.
+fn digest(result: &Reply) -> Vec<u8> {
+    match result {
+        Ok(Response::Put(response)) => response.encode_to_vec(),
+        Ok(Response::DeleteRange(response)) => response.encode_to_vec(),
+        Ok(Response::Txn(response)) => response.encode_to_vec(),
+        Ok(Response::ReadReady) => Vec::new(),
+        Ok(Response::Image(job)) => job.index().0.to_be_bytes().to_vec(),
+        rest => format!("{rest:?}").into_bytes(),
+    }
+}

@@ -1,0 +1,112 @@
+//! Runs a *fork*: a second cluster with the same ID. The first member of a grown cluster bootstraps
+//! one if it loses its disk while no peer reaches it, because its flags list no other member.
+//! An operator creates one by restoring a backup on only one member.
+//!
+//! The checkers model one cluster, so they see the member as down. The fork receives the messages
+//! for that member, and must stop. It knows no peer to respond to, and no client uses it.
+
+use quorate_core::boundary::Input;
+use quorate_core::types::{MemberId, Term};
+use quorate_proto::raftpb::{Message, MessageType};
+
+use super::{Data, RejoinEvent};
+use crate::check::{Violation, show};
+use crate::engine::machine::{Machine, StartupState, Task};
+use crate::engine::world::World;
+
+/// A fork must stop once it has received heartbeats for this many election timeouts. It may first
+/// have to elect itself.
+const ELECTIONS_MAX: u32 = 10;
+
+pub(super) struct Fork {
+    /// A machine that shares the disk and the incarnation of the site's machine.
+    machine: Machine<(), Task>,
+    heartbeats: u32,
+}
+
+impl World {
+    pub(super) fn fork(&mut self, member: MemberId) -> Option<&mut Fork> {
+        let host = &self.machines[&member];
+        let fork = self
+            .rejoins
+            .sites
+            .get_mut(&host.number)?
+            .fork
+            .as_deref_mut();
+        fork.filter(|it| !host.is_lost && it.machine.incarnation == host.incarnation)
+    }
+
+    pub(super) fn start_fork(&mut self, member: MemberId, startup: StartupState) {
+        self.note(member, "runs a second cluster", "");
+        let host = &self.machines[&member];
+        let (mut settings, stream) = (host.settings.clone(), host.choices.clone());
+        settings.disk.stall_ppm = 0;
+        let mut machine = Machine::new(startup.member(), host.number, settings, stream);
+        (machine.disk, machine.incarnation) = (host.disk.clone(), host.incarnation);
+        machine.start(self.now_ns, startup, ());
+        self.site_mut(member).fork = Some(Box::new(Fork {
+            machine,
+            heartbeats: 0,
+        }));
+        self.queue_fork_tasks(member);
+    }
+
+    /// Passes a message for a member that is not running to its fork, if it has one.
+    pub(in crate::engine::world) fn deliver_to_fork(&mut self, member: MemberId, message: Message) {
+        let (now_ns, from) = (self.now_ns, MemberId(message.from));
+        if let Some(fork) = self.fork(member) {
+            // A heartbeat with a context belongs to a read, and is no measure of time.
+            fork.heartbeats += u32::from(
+                message.kind() == Ok(MessageType::MsgHeartbeat) && message.context.is_empty(),
+            );
+            fork.machine
+                .push_input(now_ns, Input::Receive { from, message });
+            self.queue_fork_tasks(member);
+        }
+    }
+
+    pub(super) fn run_fork_task(&mut self, member: MemberId, task: Task) -> Result<(), Violation> {
+        let (now_ns, election_ticks) = (self.now_ns, self.setup.options.election_ticks);
+        let Fork {
+            machine,
+            heartbeats,
+        } = self.fork(member).expect("the process has not exited");
+        if machine.run_alone(now_ns, task).is_err() || machine.disk.is_powered_off() {
+            return self.exit_on_disk_error(member);
+        }
+        let (heartbeats, process) = (*heartbeats, machine.process());
+        let (cause, has_stopped) = (process.node.lost_state().cloned(), process.has_stopped);
+        let is_unchanged = process.node.status().last.1 == Term(1);
+        let is_restored = self.site(member).data == Data::Restored;
+        if is_restored && has_stopped {
+            self.note(member, "exits after a partial restore", "");
+            self.abort_startup(member);
+            return self.checks.expect(
+                "repair.justified",
+                cause.is_none() || !is_unchanged,
+                || {
+                    format!(
+                        "{} gave up the data that an operator had restored",
+                        show::member(member)
+                    )
+                },
+            );
+        }
+        if let Some(cause) = cause {
+            self.count("second cluster stopped");
+            return self.condemn(member, cause);
+        }
+        self.queue_fork_tasks(member);
+        self.checks.expect("repair.one-cluster", // Only a leader that knew its old log can tell that a member was restored.
+is_restored || heartbeats <= ELECTIONS_MAX * election_ticks, || {
+            format!("{} still runs a second cluster after {heartbeats} heartbeats from the leader of the first", show::member(member))
+        })
+    }
+
+    fn queue_fork_tasks(&mut self, member: MemberId) {
+        while let Some((at_ns, task)) = self.fork(member).and_then(|it| it.machine.next_scheduled())
+        {
+            self.schedule_at_site(at_ns, member, RejoinEvent::ForkTask(task));
+        }
+    }
+}

@@ -1,0 +1,417 @@
+//! Carries a simulated client's request to a member's node, and carries the response back.
+//!
+//! A client that times out does not learn the outcome of its operation, but the checkers still
+//! verify the member's response.
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_core::apply::entry;
+use quorate_core::auth::{Identity, permit_read_txn};
+use quorate_core::boundary::{Input, Request, Response};
+use quorate_core::error::RequestError;
+use quorate_core::request::{self, LEASE_GRANT_BYTES, fits_quota, put_cost_bytes, txn_cost_bytes};
+use quorate_core::types::{LeaseId, MemberId, Ticket, Time};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+
+use super::World;
+use super::event::Event;
+use super::machine::PendingRequest;
+use super::workload::call::{Call, Reply, alarm_call};
+use super::workload::client::{ClientResult, OPERATOR, OperationId, PROBE};
+use crate::case::load::Work;
+use crate::check::{Violation, contract, show};
+
+/// The panic message for `expect` calls on the result of submitting a probe. A probe is a request
+/// from the simulator itself, not from a client. Use this message only where the submission runs no
+/// check that can fail.
+pub(super) const PROBES_PASS: &str = "submitting a probe cannot violate a property";
+
+impl World {
+    pub(super) fn start_client_operation(&mut self, number: usize) {
+        if !self.healing.is_injecting_faults() {
+            return;
+        }
+        self.count("operation");
+        let (members, leader) = (self.machines.members(), self.leader());
+        let client = &mut self.workload.clients[number];
+        let (member, call) = client.start_operation(self.now_ns, members, leader);
+        let operation = client.operation;
+        let timeout_ns = client.stream.with_tail(self.setup.request_timeout_ns());
+        let latency_ns = client.stream.with_tail(200_000);
+        if client.group.work == Work::Register {
+            self.checks
+                .history_invoke(self.now_ns, client.number, &call);
+        }
+        self.recorder
+            .operation_start(client.operation_id(), member, &call);
+        self.schedule_after(latency_ns, Event::RequestArrives(number, operation));
+        self.schedule_after(timeout_ns, Event::ClientTimesOut(number, operation));
+    }
+
+    /// Delivers a client's request to its member. The operation fails if the member is not running.
+    pub(super) fn on_request_arrival(
+        &mut self,
+        number: usize,
+        operation: u64,
+    ) -> Result<(), Violation> {
+        let client = &self.workload.clients[number];
+        let Some((member, call)) = client.awaited(operation).cloned() else {
+            return Ok(());
+        };
+        let member = match call {
+            Call::Renew(_) | Call::TimeToLive(_) => self.forward_to_leader(member),
+            _ => Some(member),
+        };
+        let member = member.filter(|member| self.machines.is_running(*member));
+        match member {
+            Some(member) => self.submit(member, client.operation_id(), call),
+            None => self.finish_client_operation(number, &call, &ClientResult::Failed),
+        }
+    }
+
+    /// Returns the leader, so that `member` can forward a request that only the leader can serve,
+    /// as the real server does. Returns `None` if `member` is down, knows no leader or cannot reach
+    /// the leader.
+    pub(crate) fn forward_to_leader(&self, member: MemberId) -> Option<MemberId> {
+        let process = self.machines[&member].process.as_ref()?;
+        let leader = process.node.status().leader?;
+        self.network.is_linked(member, leader).then_some(leader)
+    }
+
+    pub(super) fn on_client_timeout(
+        &mut self,
+        number: usize,
+        operation: u64,
+    ) -> Result<(), Violation> {
+        let Some((_, call)) = self.workload.clients[number].awaited(operation).cloned() else {
+            return Ok(());
+        };
+        self.count("operation abandoned");
+        self.finish_client_operation(number, &call, &ClientResult::Failed)
+    }
+
+    /// Passes an operation's result to the simulated client, and schedules that client's next
+    /// operation.
+    fn finish_client_operation(
+        &mut self,
+        number: usize,
+        call: &Call,
+        result: &ClientResult<'_>,
+    ) -> Result<(), Violation> {
+        let Some(client) = self.workload.clients.get_mut(number) else {
+            return Ok(()); // The simulator's own requests and those of the simulated operator have no `Client` to update.
+        };
+        // A wrong response from an altered member would spread to the checks of histories and locks.
+        let server = client.current.take().map(|(member, _)| member);
+        let is_altered = server.is_some_and(|it| self.checks.corruption.is_altered(it));
+        let result = if is_altered {
+            &ClientResult::Failed
+        } else {
+            result
+        };
+        self.checks
+            .history_complete(self.now_ns, client.number, result);
+        self.recorder.operation_end(client.operation_id(), result);
+        let claim = client.on_result(self.now_ns, call, result);
+        let think_time_ns = client.think_time_ns();
+        self.schedule_after(think_time_ns, Event::ClientStarts(number));
+        if let Some(claim) = claim {
+            let client = number as u64;
+            self.checks
+                .on_lock_acquired(&self.machines, client, &claim)?;
+        }
+        Ok(())
+    }
+
+    /// Submits a request to a running member on behalf of the simulator itself, and not of a
+    /// simulated client.
+    pub(super) fn probe(&mut self, member: MemberId, call: Call) -> Result<(), Violation> {
+        self.submit_as(PROBE, member, call)
+    }
+
+    /// Submits a request to a running member. `client` is `PROBE` for the simulator's own requests,
+    /// or `OPERATOR` for those of the simulated operator.
+    pub(super) fn submit_as(
+        &mut self,
+        client: usize,
+        member: MemberId,
+        call: Call,
+    ) -> Result<(), Violation> {
+        let number = self.now_ns;
+        self.submit(member, OperationId { client, number }, call)
+    }
+
+    /// Submits a request to a running member. A serializable read is served immediately. Any other
+    /// request is queued as an input for the member's node, unless the quota check rejects it
+    /// first.
+    pub(super) fn submit(
+        &mut self,
+        member: MemberId,
+        id: OperationId,
+        call: Call,
+    ) -> Result<(), Violation> {
+        let (client, operation) = (id.client, id.number);
+        let mut encoded = call.digest();
+        self.recorder.request(id, member, &call, &encoded);
+        if self.application.is_none() {
+            self.expect_valid(&call, validate(&call))?;
+        }
+        if call.is_serializable_read() {
+            return self.local_read(member, client, &call);
+        }
+        if client != OPERATOR && self.reject_over_quota(member, &call)? {
+            return self.finish_client_operation(client, &call, &ClientResult::Failed);
+        }
+        let identity = self.identity(member, client);
+        self.checks.track_lease_call(self.now_ns, &call);
+        let leader = self.leader();
+        let process = self.machines.process_mut(member);
+        let size_bytes = match self.setup.has_quota() {
+            true => process.node.view().size_bytes(),
+            false => 0,
+        };
+        let ticket = Ticket(process.ids.take());
+        let (facts, ledger) = (&mut self.checks.facts, &self.checks.ledger);
+        contract::check_id(facts, ledger, member, ticket.0, &process.recovered_entries)?;
+        let request = match &call {
+            Call::Propose(_) => {
+                // `encoded` already holds the request without its header. Concatenated protobuf
+                // messages merge, and the header is the last field, so appending the header gives
+                // the same bytes as encoding the whole request.
+                let header = pb::RequestHeader {
+                    id: ticket.0,
+                    username: identity.user.clone(),
+                    auth_revision: identity.revision,
+                };
+                let rest = pb::InternalRaftRequest {
+                    header: Some(header),
+                    ..pb::InternalRaftRequest::default()
+                };
+                rest.encode(&mut encoded)
+                    .expect("encoding into a Vec cannot fail");
+                Request::Propose(Bytes::from(encoded))
+            }
+            Call::Read(_) | Call::SerializableRead(_) | Call::ReadTxn(_) => Request::ReadIndex,
+            Call::Renew(id) => Request::LeaseRenew(LeaseId(*id)),
+            Call::TimeToLive(id) => Request::LeaseTimeToLive {
+                id: LeaseId(*id),
+                keys: true,
+            },
+            Call::Leases => Request::LeaseLeases,
+            Call::Permit(lease, writes) => Request::PermitLease {
+                who: identity.clone(),
+                id: lease.map(LeaseId),
+                writes: *writes,
+            },
+            Call::Checkpoint => Request::Checkpoint,
+            Call::Backup => Request::Image,
+            Call::ChangeMembers(change) => Request::ChangeMembers(change.clone()),
+            Call::Transfer => {
+                Request::TransferLeader(leader.filter(|_| operation.is_multiple_of(2)))
+            }
+        };
+        if let Request::Propose(entry) = &request
+            && matches!(&call, Call::Propose(it) if it.auth_user_add.is_some() || it.auth_role_add.is_some())
+        {
+            self.expect_valid(&call, entry::check(entry))?;
+        }
+        let position = self.checks.raft.position(member);
+        let pending = PendingRequest {
+            client,
+            operation,
+            call,
+            commit_at_arrival: self.checks.ledger.last(),
+            identity,
+            latest_leader_term: self.checks.raft.newest_leader_term(),
+            own_leader_term: position.leads.then_some(position.term),
+            arrived_ns: self.now_ns,
+            handled_at: Time(0),
+            size_bytes,
+            expected_rejection: None,
+        };
+        let process = self.machines.process_mut(member);
+        process.pending.insert(ticket, pending);
+        self.recorder.ticket(id, ticket);
+        self.push_input(member, Input::Request { ticket, request });
+        Ok(())
+    }
+
+    /// Checks that the server's validation accepts `call`, because the workloads send only valid
+    /// requests.
+    fn expect_valid(
+        &mut self,
+        call: &Call,
+        result: Result<(), RequestError>,
+    ) -> Result<(), Violation> {
+        result.or_else(|error| {
+            self.checks.expect("contract.error", false, || {
+                format!(
+                    "validation rejected a valid request ({call}): {}",
+                    show::error(&error)
+                )
+            })
+        })
+    }
+
+    /// Returns whether the member allows `identity` to make the read `call`.
+    fn may_read(
+        &mut self,
+        member: MemberId,
+        identity: &Identity,
+        call: &Call,
+    ) -> Result<bool, Violation> {
+        let process = self.machines.process(member);
+        let is_allowed = self.checks.may_read(process, identity, call)?;
+        if let Call::ReadTxn(txn) = call
+            && self.setup.options.load.has_auth()
+        {
+            let decision = permit_read_txn(&process.node.auth().rules(), identity, txn);
+            self.checks
+                .expect("auth.decision", decision.is_ok() == is_allowed, || {
+                    format!(
+                        "{} made the wrong decision on a read-only transaction ({call}) by {:?}: \
+                     {decision:?}",
+                        show::member(member),
+                        identity.user
+                    )
+                })?;
+        }
+        Ok(is_allowed)
+    }
+
+    /// Returns the identity that `member` attaches to a request from `client`: the authenticated
+    /// user and the auth revision.
+    fn identity(&self, member: MemberId, client: usize) -> Identity {
+        if !self.setup.options.load.has_auth() {
+            return Identity::default();
+        }
+        let process = self.machines.process(member);
+        self.workload.identity(process, client)
+    }
+
+    /// Serves a serializable read from the member's store, and passes the result to the client.
+    fn local_read(
+        &mut self,
+        member: MemberId,
+        client: usize,
+        call: &Call,
+    ) -> Result<(), Violation> {
+        let identity = self.identity(member, client);
+        let mut result = None;
+        if !self.machines[&member].is_paused && self.may_read(member, &identity, call)? {
+            let process = self.machines.process_mut(member);
+            let revision = process.node.view().revision().0;
+            let last_read_revision = std::mem::replace(&mut process.last_read_revision, revision);
+            result = self.checks.local_read(process, call, last_read_revision)?;
+            self.maybe_start_slow_read(member, call)?;
+        }
+        self.finish_client_operation(client, call, &result.as_ref().into())
+    }
+
+    /// Checks the storage quota before a request is proposed, as the real server does. If the
+    /// request would exceed the quota, raises the NOSPACE alarm and returns `true`.
+    fn reject_over_quota(&mut self, member: MemberId, call: &Call) -> Result<bool, Violation> {
+        let Call::Propose(request) = call else {
+            return Ok(false);
+        };
+        if !self.setup.has_quota() || self.checks.is_quota_bypassed {
+            return Ok(false);
+        }
+        let size_bytes = self.machines.process(member).node.view().size_bytes();
+        if fits_quota(size_bytes, cost_bytes(request), self.setup.quota_bytes()) {
+            return Ok(false);
+        }
+        self.count("refused: over the quota");
+        let raise = alarm_call(AlarmAction::Activate, member.0, pb::AlarmType::Nospace);
+        self.submit_as(OPERATOR, member, raise)?;
+        Ok(true)
+    }
+
+    /// Checks a member's response and delivers it to the client, if the client is still waiting.
+    pub(super) fn on_reply(
+        &mut self,
+        member: MemberId,
+        ticket: Ticket,
+        result: Reply,
+    ) -> Result<(), Violation> {
+        self.recorder.response(member, ticket, &result);
+        let pending = self.machines.process_mut(member).pending.remove(&ticket);
+        let pending = self
+            .checks
+            .match_response(member, ticket, pending, &result)?;
+        let is_fault_free = self.healing.is_injecting_faults()
+            && self.setup.options.is_fault_free()
+            && self.application.is_none();
+        let (checks, machine) = (&mut self.checks, &self.machines[&member]);
+        checks.check_response(self.now_ns, machine, &pending, &result, is_fault_free)?;
+        self.healing
+            .track_corruption_probe(member, &pending.call, &result);
+        let process = machine.process();
+        let mut client_result = result
+            .as_ref()
+            .map_or(ClientResult::Failed, ClientResult::Response);
+        let mut read_result = None;
+        match (&pending.call, &result) {
+            (Call::Propose(request), _) => {
+                checks.check_write_result(process, ticket, &pending, request, &result)?;
+                if result.is_ok() {
+                    self.healing.count_served(member, true);
+                }
+                if request.compaction.is_some() {
+                    self.on_compaction_reply(member, &pending, &result);
+                }
+            }
+            (Call::Read(_) | Call::ReadTxn(_), Ok(_)) => {
+                if self.may_read(member, &pending.identity, &pending.call)? {
+                    let process = self.machines.process(member);
+                    read_result = self.checks.linearizable_read(process, &pending)?;
+                    self.maybe_start_slow_read(member, &pending.call)?;
+                    self.healing.count_served(member, false);
+                }
+                client_result = read_result.as_ref().into();
+            }
+            (Call::Leases | Call::TimeToLive(_), _) => {
+                checks.check_lease_query(self.now_ns, process, &pending, &result)?
+            }
+            (&Call::Permit(lease, writes), _) => checks.check_lease_permission(
+                process,
+                &pending.identity,
+                (lease, writes),
+                &result,
+            )?,
+            (_, Ok(Response::Image(job))) => self.begin_backup(member, job.clone()),
+            _ => {}
+        }
+        self.reply_to_application(member, pending.operation, &pending.call, &result);
+        let client = self.workload.clients.get(pending.client);
+        if client.is_some_and(|client| client.awaited(pending.operation).is_some()) {
+            return self.finish_client_operation(pending.client, &pending.call, &client_result);
+        }
+        Ok(())
+    }
+}
+
+/// Validates `call` as the server's KV service does.
+fn validate(call: &Call) -> Result<(), RequestError> {
+    match call {
+        Call::Read(range) | Call::SerializableRead(range) => request::check_range(range),
+        Call::ReadTxn(txn) => request::check_txn(txn, usize::MAX),
+        Call::Propose(it) => match (&it.put, &it.delete_range, &it.txn) {
+            (Some(put), ..) => request::check_put(put),
+            (_, Some(delete), _) => request::check_delete_range(delete),
+            (.., Some(txn)) => request::check_txn(txn, usize::MAX),
+            _ => Ok(()),
+        },
+        _ => Ok(()),
+    }
+}
+
+/// Returns the number of bytes that the server's quota check charges for `request`.
+fn cost_bytes(request: &pb::InternalRaftRequest) -> u64 {
+    if request.lease_grant.is_some() {
+        return LEASE_GRANT_BYTES;
+    }
+    let put = request.put.as_ref().map_or(0, put_cost_bytes);
+    put + request.txn.as_ref().map_or(0, txn_cost_bytes)
+}

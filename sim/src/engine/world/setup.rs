@@ -1,0 +1,176 @@
+//! The settings of a run, and the member configuration that follows from them.
+
+use std::num::NonZeroUsize;
+
+use quorate_core::boundary::{Config, RequestIds};
+use quorate_core::checkpoint::MemberRecord;
+use quorate_core::member::cluster_id;
+use quorate_core::mvcc::Store;
+use quorate_core::policy::Policies;
+use quorate_core::types::{ClusterId, MemberId};
+use quorate_core::{lease, sizes, wal};
+
+use super::machine::Machine;
+use crate::case::options::Options;
+use crate::case::plan::action::Action;
+use crate::check::rejected_changes::LEARNERS_MAX;
+use crate::runtime::random::{Purpose, Stream, mix};
+
+/// The fraction of runs that enable `--strict-reconfig-check`, in parts per million. The real
+/// server enables it by default.
+const STRICT_RECONFIG_PPM: u32 = 600_000;
+/// The same fraction for runs that resize the cluster. It is lower because the check rejects most
+/// changes until the members have been connected for 5 s, which is longer than most faults last.
+const STRICT_RESIZE_PPM: u32 = 250_000;
+
+/// The settings of a run.
+#[derive(Clone)]
+pub(crate) struct Setup {
+    pub(super) seed: u64,
+    /// The seed that lowers the batch sizes of the core, or 0.
+    sizes_seed: u64,
+    pub(super) options: Options,
+    pub(super) policies: Policies,
+    /// Whether the members run with `--auto-rejoin`.
+    pub(super) auto_rejoin: bool,
+    pub(super) cluster: ClusterId,
+    pub(super) learners_max: usize,
+    /// The initial cluster configuration, which every initial member starts with.
+    pub(super) initial_members: Vec<MemberRecord>,
+    /// Whether the leader periodically records the remaining TTLs of long-lived leases in the Raft
+    /// log (etcd's lease checkpoints).
+    pub(super) lease_checkpoints: bool,
+    /// Whether members reject a membership change if too few members are connected.
+    pub(super) strict_reconfig_check: bool,
+}
+
+impl Setup {
+    pub(super) fn new(
+        seed: u64,
+        options: Options,
+        initial_members: Vec<MemberRecord>,
+        lease_checkpoints: bool,
+    ) -> Self {
+        let ids: Vec<_> = initial_members.iter().map(|member| member.id).collect();
+        let strict_ppm = match options.has_resizes() {
+            true => STRICT_RESIZE_PPM,
+            false => STRICT_RECONFIG_PPM,
+        };
+        let strict_reconfig_check = Stream::new(seed, Purpose::Options, 3).chance(strict_ppm);
+        let has_small_batches = options.actions().any(|it| it == Action::SmallBatches);
+        let auto_rejoin = options.actions().any(|it| it == Action::AutoRejoin);
+        Self {
+            seed,
+            auto_rejoin,
+            sizes_seed: if has_small_batches { mix(seed) | 1 } else { 0 },
+            options,
+            policies: Policies::default(),
+            cluster: cluster_id(&ids),
+            learners_max: LEARNERS_MAX,
+            initial_members,
+            lease_checkpoints,
+            strict_reconfig_check,
+        }
+    }
+
+    pub(super) fn policies_of(&self, machine: &Machine) -> Policies {
+        match machine.has_other_flags {
+            true => Policies::default(),
+            false => self.policies,
+        }
+    }
+
+    pub(super) fn election_ns(&self) -> u64 {
+        self.options.election().as_nanos() as u64
+    }
+
+    pub(super) fn request_timeout_ns(&self) -> u64 {
+        self.options.request_timeout.as_nanos() as u64
+    }
+
+    /// Returns the time limit for each phase of the cluster's recovery after the faults have ended.
+    pub(super) fn convergence_timeout_ns(&self) -> u64 {
+        30_000_000_000 + 30 * self.election_ns() + 4 * self.request_timeout_ns()
+    }
+
+    /// Returns whether the Raft log up to `index` includes all bootstrap entries. A new cluster's
+    /// log starts with one such entry per initial member.
+    pub(super) fn is_bootstrapped_at(&self, index: u64) -> bool {
+        index >= self.options.members
+    }
+
+    /// Applies the run's batch sizes to the core until the result is dropped.
+    pub(super) fn vary_sizes(&self) -> sizes::Varied {
+        sizes::vary(self.sizes_seed)
+    }
+
+    pub(super) fn has_quota(&self) -> bool {
+        self.options.quota_room_bytes.is_some()
+    }
+
+    /// Returns a limit on the keys that a member scans or deletes in one step, so small that most
+    /// requests are applied in several steps. One in four members has such a limit.
+    ///
+    /// Runs with a quota have none, because the quota checker expects a request to be applied in
+    /// the step that checks the quota.
+    pub(super) fn rows_per_flush(&self, member: MemberId) -> Option<NonZeroUsize> {
+        let sample = mix(self.seed ^ mix(member.0));
+        let is_limited = sample.is_multiple_of(4) && !self.has_quota();
+        NonZeroUsize::new(1 + (sample >> 8) as usize % 4).filter(|_| is_limited)
+    }
+
+    /// Returns the quota that members are configured with, in bytes, or -1 for no quota.
+    pub(super) fn quota_bytes(&self) -> i64 {
+        let empty_bytes = Store::new().size_bytes();
+        let free_bytes = self.options.quota_room_bytes;
+        free_bytes.map_or(-1, |free_bytes| (empty_bytes + free_bytes) as i64)
+    }
+
+    pub(super) fn wal_options(&self) -> wal::Options {
+        wal::Options {
+            segment_bytes: self.options.storage.segment_bytes,
+            ..wal::Options::default()
+        }
+    }
+
+    pub(super) fn lease_config(&self) -> lease::Config {
+        let options = &self.options;
+        lease::Config::new(options.tick, options.election_ticks, self.lease_checkpoints)
+    }
+
+    pub(super) fn node_config(
+        &self,
+        member: MemberId,
+        machine: &Machine,
+        ids_begin_ms: u64,
+    ) -> Config {
+        let storage = &self.options.storage;
+        Config {
+            member,
+            cluster: self.cluster,
+            seed: mix(self.seed ^ mix(machine.number ^ machine.incarnation << 8)),
+            tick: self.options.tick,
+            election_ticks: self.options.election_ticks,
+            pre_vote: self.options.pre_vote != machine.has_other_flags,
+            request_bytes_max: 1 << 20,
+            quota_bytes: self.quota_bytes(),
+            learners_max: self.learners_max,
+            corrupt_check_interval: self.options.comparisons.everything,
+            compact_hash_check_interval: self.options.comparisons.compactions,
+            strict_reconfig_check: self.strict_reconfig_check,
+            lease_checkpoint: self.lease_checkpoints,
+            checkpoint_bytes_min: storage.checkpoint_bytes_min,
+            log_bytes_in_memory_max: storage.log_bytes_in_memory_max,
+            append_bytes_max: storage.append_bytes_max,
+            request_timeout: self.options.request_timeout,
+            name: format!("m{}", machine.number),
+            client_urls: vec![format!("http://10.0.0.{}:2379", machine.number)],
+            request_ids: RequestIds::new(member, ids_begin_ms, 0, 2),
+        }
+    }
+}
+
+/// Returns the interval of periodic watch progress notifications.
+pub(super) fn progress_interval(options: &Options) -> std::time::Duration {
+    (options.tick * 20).max(quorate_core::watch::PROGRESS_INTERVAL_MIN)
+}

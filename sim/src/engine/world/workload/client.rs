@@ -1,0 +1,198 @@
+//! Simulated closed-loop clients: each sends one request at a time to some member and waits for the
+//! response or a timeout.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_core::boundary::Response;
+use quorate_core::types::MemberId;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::mvccpb::KeyValue;
+
+use super::call::Call;
+use super::sessions::Session;
+use crate::case::load::Group;
+use crate::check::lock::LockAcquisition;
+use crate::runtime::random::{Purpose, Stream};
+
+/// The reserved client index for the simulator's own requests, such as those that test liveness.
+pub(crate) const PROBE: usize = usize::MAX;
+/// The reserved client index for the requests of the simulated operator.
+pub(crate) const OPERATOR: usize = usize::MAX - 1;
+
+/// Identifies an operation by its client's index and the client's sequence number.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OperationId {
+    pub(crate) client: usize,
+    pub(crate) number: u64,
+}
+
+/// The state of one simulated client.
+pub(crate) struct Client {
+    pub(crate) number: u64,
+    pub(crate) stream: Stream,
+    /// The settings that this client shares with the other clients of its group, such as the type
+    /// of requests and the number of keys.
+    pub(crate) group: Group,
+    /// The sequence number of the client's latest operation.
+    pub(crate) operation: u64,
+    /// The operation in progress and the member that it was sent to.
+    pub(crate) current: Option<(MemberId, Call)>,
+    /// The highest revision that the client has seen.
+    pub(crate) revision_seen: i64,
+    /// The last mod revision that the client saw for each key.
+    pub(crate) mod_revisions: BTreeMap<Bytes, i64>,
+    /// The last key-value pair that the client has read.
+    pub(super) last_read: KeyValue,
+    /// The last lease that the client has revoked.
+    pub(super) revoked: Option<i64>,
+    /// The TTL that the client requested for each lease.
+    pub(super) ttls: BTreeMap<i64, i64>,
+    /// The IDs of all leases that the client has requested, whether or not they were granted or
+    /// still exist.
+    pub(crate) leases: Vec<i64>,
+    /// The key that the client has just read and will compare-and-swap next.
+    pub(crate) cas_key: Option<Bytes>,
+    /// The user that the client acts as in an auth workload.
+    pub(crate) user: &'static str,
+    /// The client's session, in a lease, lock or election workload.
+    pub(crate) session: Option<Session>,
+}
+
+/// The result of an operation, as the client sees it.
+#[derive(Debug)]
+pub(crate) enum ClientResult<'a> {
+    /// A successful response to any request other than a range read.
+    Response(&'a Response),
+    /// A successful response to a range read.
+    Read(&'a pb::RangeResponse),
+    /// The operation failed or timed out.
+    Failed,
+}
+
+/// The response to a successful range read or read-only transaction.
+#[derive(Debug)]
+pub(crate) enum ReadResult {
+    Range(pb::RangeResponse),
+    Txn(Response),
+}
+
+impl<'a> From<Option<&'a ReadResult>> for ClientResult<'a> {
+    fn from(result: Option<&'a ReadResult>) -> Self {
+        match result {
+            Some(ReadResult::Range(response)) => Self::Read(response),
+            Some(ReadResult::Txn(response)) => Self::Response(response),
+            None => Self::Failed,
+        }
+    }
+}
+
+impl Client {
+    pub(crate) fn new(seed: u64, number: u64, group: &Group) -> Self {
+        Self {
+            number,
+            stream: Stream::new(seed, Purpose::Client, number),
+            group: group.clone(),
+            operation: 0,
+            current: None,
+            revision_seen: 1,
+            mod_revisions: BTreeMap::new(),
+            last_read: KeyValue::default(),
+            revoked: None,
+            ttls: BTreeMap::new(),
+            leases: Vec::new(),
+            cas_key: None,
+            user: "",
+            session: Session::new(number, &group.work),
+        }
+    }
+
+    pub(crate) fn think_time_ns(&mut self) -> u64 {
+        self.stream.with_tail(self.group.think_ns)
+    }
+
+    /// Starts the next operation. Returns the member that it is sent to, and the call.
+    pub(crate) fn start_operation(
+        &mut self,
+        now_ns: u64,
+        members: Vec<MemberId>,
+        leader: Option<MemberId>,
+    ) -> (MemberId, Call) {
+        let (target, number) = (self.group.target, self.number as usize);
+        let member = super::choose_member(target, number, members, leader, &mut self.stream);
+        self.operation += 1;
+        let call = self.next_call(now_ns);
+        self.current = Some((member, call.clone()));
+        (member, call)
+    }
+
+    /// Returns the ID of the client's latest operation.
+    pub(crate) fn operation_id(&self) -> OperationId {
+        OperationId {
+            client: self.number as usize,
+            number: self.operation,
+        }
+    }
+
+    /// If the client is still waiting for the response to operation number `operation`, returns the
+    /// target member and the request.
+    pub(crate) fn awaited(&self, operation: u64) -> Option<&(MemberId, Call)> {
+        self.current
+            .as_ref()
+            .filter(|_| self.operation == operation)
+    }
+
+    /// Updates the client's state with an operation's result. If the result says that the client
+    /// acquired a lock or won an election, returns a description of that acquisition, which the
+    /// checkers then verify.
+    pub(crate) fn on_result(
+        &mut self,
+        now_ns: u64,
+        call: &Call,
+        client_result: &ClientResult<'_>,
+    ) -> Option<LockAcquisition> {
+        match client_result {
+            ClientResult::Response(Response::LeaseRevoke(_)) => {
+                if let Call::Propose(request) = call {
+                    self.revoked = request.lease_revoke.as_ref().map(|it| it.id);
+                }
+            }
+            ClientResult::Response(response) => self.track_revision(response),
+            ClientResult::Read(response) => {
+                if let Call::Read(request) = call
+                    && request.revision == 0
+                {
+                    // Assume that the key is absent (mod revision 0). If the response contains the
+                    // key, `track_range_revisions` overwrites this.
+                    self.mod_revisions.insert(request.key.clone(), 0);
+                }
+                self.track_range_revisions(response);
+            }
+            ClientResult::Failed => {}
+        }
+        let session = self.session.as_mut()?;
+        session.on_result(now_ns, call, client_result, &mut self.stream)
+    }
+
+    fn track_revision(&mut self, response: &Response) {
+        let revision = match response {
+            Response::Put(response) => response.header.as_ref(),
+            Response::DeleteRange(response) => response.header.as_ref(),
+            Response::Txn(response) => response.header.as_ref(),
+            Response::Compact(response) => response.header.as_ref(),
+            _ => None,
+        };
+        let revision = revision.map_or(0, |header| header.revision);
+        self.revision_seen = self.revision_seen.max(revision);
+    }
+
+    fn track_range_revisions(&mut self, response: &pb::RangeResponse) {
+        if let Some(kv) = response.kvs.first() {
+            self.last_read = kv.clone();
+        }
+        for kv in &response.kvs {
+            self.revision_seen = self.revision_seen.max(kv.mod_revision);
+            self.mod_revisions.insert(kv.key.clone(), kv.mod_revision);
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! What a correct cluster does: the reference model of etcd, and the linearizability checker.
+
+pub mod history;
+#[doc(hidden)]
+pub mod model;

@@ -1,0 +1,8 @@
+//! Presents a recorded run: as evidence, as an HTML report and in the debugger.
+
+#[doc(hidden)]
+pub mod debug;
+#[doc(hidden)]
+pub mod evidence;
+#[doc(hidden)]
+pub mod page;

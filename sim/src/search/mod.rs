@@ -1,0 +1,15 @@
+//! Runs many cases: to find a failure, to shrink it and to locate its cause.
+
+#[doc(hidden)]
+pub mod cause;
+#[doc(hidden)]
+pub mod crash_points;
+#[doc(hidden)]
+pub mod disaster;
+#[cfg(feature = "museum")]
+#[doc(hidden)]
+pub mod museum;
+#[doc(hidden)]
+pub mod parallel;
+#[doc(hidden)]
+pub mod shrink;

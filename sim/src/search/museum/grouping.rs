@@ -1,0 +1,81 @@
+//! Measures how accurately failures are grouped by cause. Ideally, all failures from one injected
+//! bug form one group, and no group mixes failures from different bugs.
+
+use quorate_core::museum::BugInfo;
+
+use super::{BugTarget, parallel_for_each};
+use crate::search::cause::{Group, Origin, group};
+
+/// Failures of several injected bugs, grouped by their diagnosed cause.
+#[derive(Debug)]
+pub struct Grouping {
+    /// The groups. Each group identifies its failures by their indexes in `bugs`.
+    pub groups: Vec<Group>,
+    /// For each failure, the injected bug that caused it.
+    pub bugs: Vec<&'static BugInfo>,
+}
+
+impl Grouping {
+    /// Finds failing runs for the injected bugs in `targets`, at most `failures` runs per bug. Then
+    /// groups the runs of all bugs together by their diagnosed cause. Calls `on_progress` with the
+    /// number of failing runs found so far.
+    pub fn find(
+        targets: &[BugTarget],
+        failures: u64,
+        from: u64,
+        seeds_max: u64,
+        jobs: usize,
+        mut on_progress: impl FnMut(usize),
+    ) -> Self {
+        let find = |index: usize| {
+            let target = &targets[index];
+            let seeds = from..from + failures * seeds_max;
+            let origins = seeds.filter_map(|seed| Origin::find(&target.case(seed)));
+            target.with_bug(|| origins.take(failures as usize).collect::<Vec<_>>())
+        };
+        let mut found = Vec::new();
+        parallel_for_each(jobs, targets.len(), find, |index, origins| {
+            found.extend(origins.into_iter().map(|it| (targets[index].exhibit, it)));
+            on_progress(found.len());
+        });
+        found.sort_by_key(|(bug_info, _)| bug_info.id);
+        let (bugs, origins): (_, Vec<_>) = found.into_iter().unzip();
+        let groups = group(origins.into_iter().enumerate());
+        Self { groups, bugs }
+    }
+
+    /// Returns the ID of each injected bug that caused failures in `group`, with the number of
+    /// those failures. The bug with the most failures comes first.
+    pub fn bugs_of(&self, group: usize) -> Vec<(&'static str, usize)> {
+        let mut counts: Vec<(&'static str, usize)> = Vec::new();
+        for failure in &self.groups[group].failures {
+            let id = self.bugs[*failure].id;
+            match counts.iter_mut().find(|(known, _)| *known == id) {
+                Some((_, count)) => *count += 1,
+                None => counts.push((id, 1)),
+            }
+        }
+        counts.sort_by_key(|(id, count)| (usize::MAX - count, *id));
+        counts
+    }
+
+    /// Returns the number of failures that were put in the correct group.
+    ///
+    /// Each group is labeled with the injected bug that caused the largest number of its failures.
+    /// If several groups have the same label, only the group with the most failures from that bug
+    /// keeps it. A failure is in the correct group if the group's label is the bug that caused the
+    /// failure.
+    pub fn correct_count(&self) -> usize {
+        let mut assigned = Vec::new();
+        let mut groups: Vec<_> = (0..self.groups.len())
+            .filter_map(|group| self.bugs_of(group).first().copied())
+            .collect();
+        groups.sort_by_key(|(id, count)| (usize::MAX - count, *id));
+        let counts = groups.into_iter().map(|(id, count)| {
+            let is_first = !assigned.contains(&id);
+            assigned.push(id);
+            if is_first { count } else { 0 }
+        });
+        counts.sum()
+    }
+}

@@ -1,0 +1,175 @@
+//! Runs seeds in parallel to find the ones that expose injected bugs.
+
+use std::time::{Duration, Instant};
+
+use quorate_core::museum::{Bug, BugInfo};
+
+use crate::case::options::Case;
+use crate::engine::run::{SeedReport, run_at_most};
+use crate::scenario::{self, Scenario, ScenarioError};
+use crate::search::parallel::parallel_for_each;
+
+/// The spacing of starting seeds when several independent searches look for the same injected bug.
+/// Each search tries consecutive seeds, beginning with its starting seed.
+pub const SEARCH_SEED_STRIDE: u64 = 1_000_000;
+
+/// The injected bugs that randomly generated runs rarely trigger, each with the name of a scenario
+/// file that does trigger it. To detect such a bug, the simulator runs that scenario instead.
+const SCENARIOS: &[(Bug, &str)] = &[
+    (Bug::SingleVoterCommitsUnsynced, "single-member-power-loss"),
+    (Bug::ReadContextUsedAgain, "reads-over-long-ways"),
+    (Bug::ReadBeforeFirstCommit, "reads-under-new-leaders"),
+    (Bug::VoteByLengthFirst, "long-log-of-an-old-leader"),
+    (Bug::ChangeBeforeCommit, "replaced-under-everything"),
+    (Bug::NewVoterNotCounted, "even-members"),
+    (Bug::SnapshotWithLiveMembers, "learner-by-snapshot"),
+    (Bug::FailedSyncRepeated, "failed-sync"),
+    (Bug::ImageOverwritten, "crash-during-checkpoint"),
+    (Bug::SnapshotsShareFile, "snapshot-to-a-slow-disk"),
+    (Bug::CheckpointDuringInstall, "snapshot-to-a-slow-disk"),
+    (Bug::LogBeforeImage, "power-loss-after-install"),
+    (Bug::RevisionFromRows, "crash-during-compaction"),
+    (Bug::LeasedKeysUnordered, "clocks-and-leases"),
+    (Bug::ProgressBeforeEvents, "watch-progress"),
+    (Bug::WatchBeginsAgain, "watch-across-a-snapshot"),
+    (Bug::SlowWatchSkips, "watch-starved"),
+    (Bug::DeletionAtBoundaryCompacted, "compaction-at-a-deletion"),
+    (Bug::LoneDeletionUnindexed, "restart-after-a-compaction"),
+    (Bug::FutureWatchLowered, "watch-across-a-snapshot"),
+    (Bug::WatchUnindexed, "watch-across-a-snapshot"),
+    (Bug::RevocationPassedOn, "late-renewals"),
+    (Bug::EndedLeaseRenewed, "late-renewals"),
+    (Bug::LockUnconfirmed, "lock-across-leaders"),
+    (Bug::PermissionsUnmerged, "auth-across-leaders"),
+];
+
+/// A bug to inject, and the kind of run in which to search for it.
+#[derive(Debug)]
+pub struct BugTarget {
+    /// The description of the bug, from `quorate_core::museum::CATALOG`.
+    pub exhibit: &'static BugInfo,
+    /// The scenario to run, or `None` for random runs.
+    pub scenario: Option<Scenario>,
+}
+
+/// The limits and the parallelism of the searches for injected bugs.
+#[derive(Clone, Copy, Debug)]
+pub struct Search {
+    /// The number of independent searches per bug. Each search tries a different range of seeds
+    /// until a run fails.
+    pub trails: u64,
+    /// The maximum number of seeds in one search.
+    pub seeds_max: u64,
+    /// The number of searches that run in parallel.
+    pub jobs: usize,
+}
+
+/// The result of one search for one bug.
+#[derive(Debug)]
+pub struct SearchResult {
+    /// The index of the bug in the slice passed to [`Search::run`].
+    pub hunt: usize,
+    /// The first failing run, or `None` if no run failed.
+    pub catch: Option<Detection>,
+    /// The wall-clock duration of the search.
+    pub took: Duration,
+}
+
+/// A run that failed while a bug was injected.
+#[derive(Clone, Debug)]
+pub struct Detection {
+    /// The seed of the failing run.
+    pub seed: u64,
+    /// The number of seeds that the search tried, including the failing one.
+    pub seeds: u64,
+    /// The ID of the violated property.
+    pub property: String,
+    /// The number of events up to the failure.
+    pub events: u64,
+    /// Whether the same seed passes when the bug is not injected. If the seed still fails, the bug
+    /// did not cause the failure.
+    pub holds_without: bool,
+}
+
+impl BugTarget {
+    /// Prepares the search for a bug. If the bug needs a scenario, loads the scenario from
+    /// `scenarios/` in the working directory.
+    pub fn new(bug_info: &'static BugInfo) -> Result<Self, ScenarioError> {
+        let found = SCENARIOS.iter().find(|(bug, _)| *bug == bug_info.bug);
+        let scenario = found.map(|(_, name)| scenario::find(name)).transpose()?;
+        Ok(Self {
+            exhibit: bug_info,
+            scenario: scenario.and_then(|mut found| found.pop()),
+        })
+    }
+
+    /// Returns the name of the scenario, or `random` for random runs.
+    pub fn scenario_name(&self) -> &str {
+        self.scenario.as_ref().map_or("random", |it| &it.name)
+    }
+
+    /// Returns the test case for `seed`.
+    pub fn case(&self, seed: u64) -> Case {
+        match &self.scenario {
+            Some(scenario) => scenario.case(seed),
+            None => Case::sample(seed),
+        }
+    }
+
+    pub(super) fn run(&self, seed: u64) -> SeedReport {
+        run_at_most(self.case(seed), false, u64::MAX)
+    }
+
+    /// Runs up to `seeds_max` seeds with the bug injected, starting at `from`, and returns the
+    /// first failure.
+    pub fn find_failure(&self, from: u64, seeds_max: u64) -> Option<Detection> {
+        let mut reports = (from..from + seeds_max).map(|seed| self.run(seed));
+        let failed = self.with_bug(|| reports.find(|report| report.failure.is_some()))?;
+        Some(Detection {
+            seed: failed.seed,
+            seeds: failed.seed - from + 1,
+            property: failed.failure?.checker,
+            events: failed.events,
+            holds_without: self.run(failed.seed).failure.is_none(),
+        })
+    }
+}
+
+impl Search {
+    /// For each injected bug in `targets`, runs several searches for a seed that exposes the bug.
+    /// Each search tries a different range of seeds. Calls `on_result` as each search finishes.
+    pub fn run(&self, targets: &[BugTarget], mut on_result: impl FnMut(SearchResult)) {
+        let run_search = |number: usize| {
+            let (attempt, target) = (number / targets.len(), number % targets.len());
+            let start = Instant::now();
+            let from = (attempt as u64 + 1) * SEARCH_SEED_STRIDE;
+            SearchResult {
+                hunt: target,
+                catch: targets[target].find_failure(from, self.seeds_max),
+                took: start.elapsed(),
+            }
+        };
+        let all = targets.len() * self.trails as usize;
+        parallel_for_each(self.jobs, all, run_search, |_, attempt| on_result(attempt));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn injected_bug_is_found_and_its_seed_passes_without_it() {
+        let bug_info = quorate_core::museum::find("B09").unwrap();
+        let targets = [BugTarget::new(bug_info).unwrap()];
+        let search = Search {
+            trails: 2,
+            seeds_max: 50,
+            jobs: 2,
+        };
+        let mut detections = Vec::new();
+        search.run(&targets, |result| detections.extend(result.catch));
+        assert_eq!(detections.len(), 2, "{detections:?}");
+        assert!(detections.iter().all(|detection| detection.holds_without));
+    }
+}
