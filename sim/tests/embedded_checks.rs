@@ -28,7 +28,7 @@ async fn send_anything(client: Client, mut random: Stream, machines: u64) {
             0 => client.add_member(member, random.chance(800_000)).await,
             1 => client.promote_member(member).await,
             2 if random.chance(200_000) => client.remove_member(member).await,
-            ..12 => {
+            2..12 => {
                 client
                     .grant(lease, *random.pick(&[-1, 1, 3, 60, i64::MAX]))
                     .await
@@ -75,7 +75,7 @@ fn arbitrary_use_violates_no_property() {
                 3 => cluster.partition(&[member]),
                 4 => cluster.heal(),
                 5 if random.chance(200_000) => cluster.retire(member),
-                ..9 => cluster.resume(member),
+                5..9 => cluster.resume(member),
                 _ => cluster.restart(member),
             }
             cluster.run_for(Duration::from_millis(random.with_tail(1_500)));
