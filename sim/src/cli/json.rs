@@ -32,6 +32,7 @@ pub(crate) fn seed_line(
         "seed": report.seed,
         "verdict": if failure.is_none() { "pass" } else { "fail" },
         "checker": failure.map(|failure| &failure.checker),
+        "property": failure.map(|failure| &failure.checker),
         "anomaly": failure.map(|failure| failure.anomaly()),
         "message": failure.map(|failure| &failure.message),
         "trace_hash": report.hash.map(|hash| hash.to_string()),
@@ -47,6 +48,8 @@ pub(crate) fn seed_line(
         line["simulator"] = version::current().into();
     }
     if add_suite(&mut line, source, &report.counts) {
+        // The released `backup`, `recover` and `repair` commands name the anomaly here.
+        line["checker"] = line["anomaly"].clone();
         let headline =
             failure.map(|it| Headline::new(it, &Record::default(), source.repro(report.seed)));
         let headline = initial.map(|it| &it.headline).or(headline.as_ref());
