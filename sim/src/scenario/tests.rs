@@ -196,7 +196,7 @@ fn unknown_name_errors_list_the_valid_names() {
     );
     assert_error_prefix(
         "[expect]\nsometimes = [\"leader.lost\"]\n",
-        "x.toml:6:14: found \"leader.lost\", expected one of \"leader.elected\", ",
+        "x.toml:6:14: found \"leader.lost\", expected one of \"backup.restored\", ",
     );
     let errors = errors_of_files(&["format = 1\nname = \"x\"\n[[load]]\nkind = \"putt\"\n"]);
     expect![[r#"
