@@ -38,7 +38,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ),
     (
         "The server only calls another type's method with this name.",
-        &["Listing::into_response"],
+        &["Listing::into_response", "Wal::append"],
     ),
     (
         "The simulator reaches it through `lifecycle::cause_of_error`.",

@@ -47,7 +47,10 @@ impl Shrink {
             .ok_or(format!("nothing to minimize: {name} passes"))?;
         let failing =
             shrink_limit.apply(|budget| Failing::find_within(source.case(seed), &failure, budget));
-        let failing = failing.ok_or(format!("cannot minimize {name}: its failure does not recur when the run is written as a scenario"))?;
+        let failing = failing.ok_or(format!(
+            "cannot minimize {name}: its failure does not recur when the run is \
+             written as a scenario"
+        ))?;
         let jobs = self.jobs.map_or_else(cores, |jobs| jobs as usize);
         let (start, before) = (Instant::now(), original.events);
         let faults_before = source.case(seed).options.plan.len();

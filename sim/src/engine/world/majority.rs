@@ -121,9 +121,17 @@ impl World {
         {
             let position = self.checks.raft.position(leader);
             let voters = show::members(self.majority.voters.keys().copied());
-            self.checks.expect("majority.leader", position.leads && position.term == term, || {
-                format!("{} lost the leadership of term {term}, although {voters} were healthy and followed it", show::member(leader))
-            })?;
+            self.checks.expect(
+                "majority.leader",
+                position.leads && position.term == term,
+                || {
+                    format!(
+                        "{} lost the leadership of term {term}, although {voters} \
+                         were healthy and followed it",
+                        show::member(leader)
+                    )
+                },
+            )?;
             self.check_majority_requests()?;
         }
         self.add_healthy_voters();
@@ -155,10 +163,17 @@ impl World {
                     && (since_ns..due_ns).contains(&it.arrived_ns)
                     && self.had_majority_at(it.arrived_ns)
             });
-            self.checks.expect("majority.progress", late.is_none(), || {
-                let late = late.expect("only a late request fails the check");
-                format!("{} is in a healthy majority, but has not responded to a request ({}) from {}", show::member(member), late.call, show::time(late.arrived_ns))
-            })?;
+            self.checks
+                .expect("majority.progress", late.is_none(), || {
+                    let late = late.expect("only a late request fails the check");
+                    format!(
+                        "{} is in a healthy majority, but has not responded to a \
+                     request ({}) from {}",
+                        show::member(member),
+                        late.call,
+                        show::time(late.arrived_ns)
+                    )
+                })?;
         }
         Ok(())
     }

@@ -4,6 +4,7 @@
 use quorate_core::boundary::{Input, Output};
 use quorate_core::policy::Step;
 
+use quorate_core::repair::is_damage_report;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message;
 
@@ -72,6 +73,14 @@ impl World {
                 return Ok(());
             }
             if self.setup.auto_rejoin {
+                // The server restarts only after such a report.
+                let restarts =
+                    |it: &Output| matches!(it, Output::Stop(why) if is_damage_report(why));
+                self.checks
+                    .expect("repair.completes", outputs.iter().any(restarts), || {
+                        let member = show::member(member);
+                        format!("{member} lost its state, but did not report damage: {cause}")
+                    })?;
                 return self.condemn(member, cause);
             }
         }

@@ -81,7 +81,13 @@ impl World {
         }
         let is_allowed = process.was_dispensable || self.is_dispensable(member);
         self.count("stopped by damage");
-        self.checks.expect("repair.quorum", is_allowed, || format!("{} exited because of a damaged value, but reaches no quorum of other voters: {cause}", show::member(member)))?;
+        self.checks.expect("repair.quorum", is_allowed, || {
+            format!(
+                "{} exited because of a damaged value, but reaches no quorum of other \
+                 voters: {cause}",
+                show::member(member)
+            )
+        })?;
         Ok(true)
     }
 

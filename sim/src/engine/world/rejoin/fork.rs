@@ -97,9 +97,14 @@ impl World {
             return self.condemn(member, cause);
         }
         self.queue_fork_tasks(member);
-        self.checks.expect("repair.one-cluster", // Only a leader that knew its old log can tell that a member was restored.
-is_restored || heartbeats <= ELECTIONS_MAX * election_ticks, || {
-            format!("{} still runs a second cluster after {heartbeats} heartbeats from the leader of the first", show::member(member))
+        // Only a leader that knew its old log can tell that a member was restored.
+        let is_in_time = is_restored || heartbeats <= ELECTIONS_MAX * election_ticks;
+        self.checks.expect("repair.one-cluster", is_in_time, || {
+            format!(
+                "{} still runs a second cluster after {heartbeats} heartbeats from the \
+                 leader of the first",
+                show::member(member)
+            )
         })
     }
 
