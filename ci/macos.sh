@@ -15,6 +15,8 @@ sdk=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/tools/empty-s
 mkdir -p "$sdk"
 cat >"$sdk/cc" <<'END'
 #!/bin/sh
+# The cc crate takes a compiler that accepts this flag for MSVC.
+case "$*" in *'-?'*) exit 1 ;; esac
 while [ $# -gt 1 ]; do
     [ "$1" != -o ] || : >"$2"
     shift
@@ -25,6 +27,7 @@ export SDKROOT=$sdk CC_aarch64_apple_darwin=$sdk/cc CXX_aarch64_apple_darwin=$sd
 
 check=(cargo check --quiet --locked --keep-going --target "$triple")
 [ $# = 0 ] || exec "${check[@]}" "$@"
-"${check[@]}" --workspace --all-targets
+check+=(--workspace --features "quorate-sim/museum,quorate-sim-threads/interleave")
+"${check[@]}" --all-targets
 # --all-targets leaves out the slow suites.
-"${check[@]}" --workspace --test '*'
+"${check[@]}" --test '*'

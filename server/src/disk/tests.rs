@@ -5,7 +5,7 @@ use quorate_core::checkpoint::bolt::MemoryFile;
 use quorate_core::checkpoint::{self, Contents, MemberRecord};
 use quorate_core::node::{LogContents, Recovered};
 use quorate_core::offline::{Backup, RestoreObserver, RestorePlan};
-use quorate_core::replica::{self, Opened, Replica, Work};
+use quorate_core::replica;
 use quorate_core::types::{ClusterId, Index, MemberId, WriteNumber};
 use quorate_core::wal::{Metadata, Options, Wal, recover};
 use quorate_proto::raftpb::Entry;
@@ -401,6 +401,8 @@ fn mapped_bytes(directory: &Path) -> u64 {
 #[test]
 #[cfg(target_os = "linux")]
 fn recovered_wal_pages_are_released_after_the_next_batch() {
+    use replica::{Opened, Replica, Work};
+
     const METADATA: Metadata = Metadata {
         member: MemberId(1),
         cluster: ClusterId(7),

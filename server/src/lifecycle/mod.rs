@@ -112,8 +112,8 @@ pub(crate) async fn run<D: SharedDisk>(
     run_on(launch, control, tuning, disk, listeners).await
 }
 
-/// Decides whether a member that stopped with `result` restarts to repair its data or rejoin. If so,
-/// logs the damage and returns the time to wait.
+/// Decides whether a member that stopped with `result` restarts to repair its data or rejoin. If
+/// so, logs the damage and returns the time to wait.
 pub(crate) fn restart_delay(
     config: &MemberConfig,
     result: &Result<Exit, StartError>,
