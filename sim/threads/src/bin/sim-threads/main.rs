@@ -22,7 +22,7 @@ mod watches;
 
 // The simulator's reference model. Depending on the whole simulator would double the build time,
 // because it would be compiled again for this build of the core.
-#[path = "../../../../src/model/mod.rs"]
+#[path = "../../../../src/oracle/model/mod.rs"]
 #[expect(unreachable_pub, unused, reason = "the simulator exports these items")]
 mod model;
 
