@@ -93,8 +93,8 @@ fn may_put(txn: &pb::TxnRequest) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::super::requests::*;
     use super::*;
-    use crate::oracle::model::requests::*;
 
     fn alarm(model: &mut Model, action: AlarmAction, alarm: pb::AlarmType) {
         let alarm = pb::AlarmRequest {
