@@ -95,7 +95,7 @@ pub(crate) fn exit(code: i32) -> ! {
 
 /// Exits the simulated process, because the state of its WAL on disk is unknown.
 pub(crate) fn fail(error: quorate_core::wal::WalError) {
-    crate::log::lines::fatal(crate::log::lines::WAL_FAILED, &error);
+    tracing::error!(%error, "cannot write the WAL; exiting");
     exit(1);
 }
 

@@ -48,7 +48,8 @@ async fn a_damaged_value_fails_only_its_read() {
     let member = Member::single().with_args(&flags).started();
     let mut value = vec![0_u8; VALUE_BYTES];
     SmallRng::seed_from_u64(1).fill(&mut value[..]);
-    for number in 0..50 {
+    // The newest 49 values stay in memory, and more than one must move.
+    for number in 0..56 {
         member.put(&number.to_string(), &value).await;
     }
     member.defragment().await;

@@ -1,4 +1,4 @@
-//! What a correct cluster does: the reference model of etcd, and the linearizability checker.
+//! The reference model of etcd, and the linearizability checker.
 
 pub mod history;
 #[doc(hidden)]

@@ -368,7 +368,7 @@ impl std::error::Error for LogError {}
 mod tests {
     use super::*;
     use crate::case::options::Options;
-    use crate::engine::run::{SeedReport, run_options, run_seed};
+    use crate::engine::run::{SeedReport, run_options};
     use crate::runtime::random::Purpose;
 
     fn run(seed: u64) -> SeedReport {
@@ -378,7 +378,7 @@ mod tests {
     #[test]
     fn replaying_a_log_reproduces_the_run() {
         for seed in 20..24 {
-            let plain = run_seed(seed, false);
+            let plain = run(seed);
             let (first, log) = record(seed, Edits::new(), || run(seed));
             assert_eq!(first.hash, plain.hash, "recording must not change the run");
             let text = log.to_string();
@@ -423,7 +423,7 @@ mod tests {
             counter: 1,
         };
         let (report, log) = record(20, Edits::from([(unused, 0)]), || run(20));
-        assert_eq!(report.hash, run_seed(20, false).hash);
+        assert_eq!(report.hash, run(20).hash);
         assert!(log.edits.is_empty());
         assert_eq!(log.value_of(unused), None);
     }

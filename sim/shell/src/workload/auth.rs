@@ -38,11 +38,11 @@ async fn round(actor: &mut Actor, root: &Client) -> Result<(), ClientError> {
         (!is_denied).then_some(()).ok_or_else(denied),
     );
     written?;
-    let stranger = connect(actor, None)?;
+    let anonymous = connect(actor, None)?;
     for _ in 0..3 {
         expect_denied(actor, &user, "a user without the permission").await;
     }
-    expect_denied(actor, &stranger, "a client without a token").await;
+    expect_denied(actor, &anonymous, "a client without a token").await;
     let impostor = connect(actor, Some((&name, "wrong")))?;
     forbid(
         impostor.range(get(name.clone())).await.is_ok(),

@@ -77,7 +77,7 @@ pub struct Necessity {
     pub swapped: Option<Share>,
 }
 
-/// What the experiments show about a fault. Reports use this instead of [`Need`], which is a best
+/// The evidence about one fault. Reports use this instead of [`Need`], which is a best
 /// guess even if the evidence is weak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
