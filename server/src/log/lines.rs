@@ -227,6 +227,7 @@ fn closing_line(config: &Config, done: bool) {
     );
 }
 
+#[cfg(not(madsim))]
 pub(crate) const WAL_FAILED: &str =
     "cannot write the WAL; exiting because its state on disk is unknown";
 
