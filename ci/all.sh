@@ -47,6 +47,7 @@ check full simulations injected-bugs       ci/museum.sh
 check full simulations long-simulation     with_release_simulator ci/simulate.sh
 check full simulations server-simulation   ci/shell.sh
 check full release     docs                with_release_simulator with_test_build ci/docs.sh
+check full release     reference           reference
 check full release     long-differential   with_test_build ci/against-etcd.sh differential
 check full release     encodings           with_test_build ci/against-etcd.sh encodings
 check full release     benchmarks          ci/against-etcd.sh benchmarks
@@ -115,6 +116,11 @@ ipv6_tests() {
 
 short_simulation() {
     with_test_build SIM="$target/debug/quorate-sim" SEEDS=400 SCENARIO_SEEDS=3 CRASH_POINT_STEP=7 ci/simulate.sh
+}
+
+reference() {
+    ci/reference.sh
+    git diff --exit-code docs/reference
 }
 
 packages() {
