@@ -67,6 +67,8 @@ pub mod apply;
 #[cfg_attr(doc, doc(hidden))]
 pub mod auth;
 #[cfg_attr(doc, doc(hidden))]
+pub mod availability;
+#[cfg_attr(doc, doc(hidden))]
 pub mod boundary;
 #[cfg_attr(doc, doc(hidden))]
 pub mod checkpoint;

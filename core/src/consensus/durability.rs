@@ -9,16 +9,18 @@
 //! calls raft-rs's `on_persist_ready(8)` and sends those messages.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use prost::Message as _;
 use quorate_proto::raftpb;
 use raft::Ready;
 use raft::eraftpb::{Entry, Message, MessageType};
 
+use super::log::entry_bytes;
 use super::{Consensus, conf_change_payload, convert, is_conf_change, send};
 use crate::boundary::{Output, SnapshotRecord, Write};
 use crate::museum::failpoint;
-use crate::types::{Index, WriteNumber};
+use crate::types::{Index, Time, WriteNumber};
 
 /// The WAL writes in flight, and the Raft messages that must not be sent until those writes are
 /// durable.
@@ -32,6 +34,21 @@ pub(super) struct Writes {
     /// A hard state that is not yet in the WAL. If only the commit index changes, no WAL write is
     /// issued. The new hard state waits here and is included in the next write.
     unwritten_hard_state: Option<raftpb::HardState>,
+    /// The writes after `last_durable`, in order.
+    pending: VecDeque<PendingWrite>,
+    /// The sum of the pending writes' `bytes`.
+    unsynced_bytes: usize,
+    /// When the latest writes became durable, and how long the oldest of them had waited.
+    last_latency: (Time, Duration),
+}
+
+#[derive(Debug)]
+struct PendingWrite {
+    issued_at: Time,
+    /// An estimate of the memory that is released once this write is durable.
+    bytes: usize,
+    /// The outputs, other than Raft messages, that wait for this write.
+    outputs: Vec<Output>,
 }
 
 /// A `Ready` whose messages are held until `write` is durable.
@@ -44,13 +61,54 @@ struct HeldReady {
 
 impl Writes {
     /// Returns an empty write with the next sequence number. Every write requests an fsync.
-    fn begin(&mut self) -> Write {
+    fn begin(&mut self, now: Time) -> Write {
         self.last = WriteNumber(self.last.0 + 1);
+        self.pending.push_back(PendingWrite {
+            issued_at: now,
+            bytes: 0,
+            outputs: Vec::new(),
+        });
+        self.charge(size_of::<Write>());
         Write {
             number: self.last,
             must_sync: true,
             ..Write::default()
         }
+    }
+
+    /// Counts `bytes` of memory until the last write is durable.
+    fn charge(&mut self, bytes: usize) {
+        if let Some(last) = self.pending.back_mut() {
+            last.bytes += bytes;
+            self.unsynced_bytes += bytes;
+        }
+    }
+
+    fn complete(&mut self, number: WriteNumber, now: Time, out: &mut Vec<Output>) {
+        if number <= self.last_durable {
+            return;
+        }
+        self.last_latency = (now, now.since(self.pending[0].issued_at));
+        let count = (number.0 - self.last_durable.0) as usize;
+        self.last_durable = number;
+        for write in self.pending.drain(..count) {
+            self.unsynced_bytes -= write.bytes;
+            out.extend(write.outputs);
+        }
+    }
+
+    pub(super) fn emit_when_durable(&mut self, output: Output, out: &mut Vec<Output>) {
+        let last = self.pending.back_mut();
+        last.map_or(out, |last| &mut last.outputs).push(output);
+    }
+
+    pub(super) fn unsynced_bytes(&self) -> usize {
+        self.unsynced_bytes
+    }
+
+    /// Returns when the oldest write in flight was issued.
+    pub(super) fn waiting_since(&self) -> Option<Time> {
+        self.pending.front().map(|write| write.issued_at)
     }
 
     fn are_durable(&self) -> bool {
@@ -67,6 +125,17 @@ impl Writes {
 }
 
 impl Consensus {
+    /// Returns the WAL's current latency. A completed write counts for one election timeout.
+    pub(crate) fn disk_latency(&self) -> Duration {
+        let waiting = self
+            .now
+            .since(self.writes.waiting_since().unwrap_or(self.now));
+        match self.writes.last_latency {
+            (at, latency) if self.now.since(at) < self.election_timeout => waiting.max(latency),
+            _ => waiting,
+        }
+    }
+
     /// Emits the WAL write for a raft-rs `Ready`. Messages that depend on the write are held back
     /// until it is durable.
     pub(super) fn persist_ready(&mut self, mut ready: Ready, out: &mut Vec<Output>) {
@@ -89,7 +158,7 @@ impl Consensus {
                     .is_ok_and(|it| it.kind() == Ok(raftpb::ConfChangeType::ConfChangeRemoveNode))
         };
         if self.writes.unwritten_hard_state.is_some() && committed.iter().any(is_removal) {
-            let mut write = self.writes.begin();
+            let mut write = self.writes.begin(self.now);
             write.hard_state = self.writes.unwritten_hard_state.take();
             out.push(Output::Write(write));
         }
@@ -107,8 +176,10 @@ impl Consensus {
             return;
         }
         failpoint!(VoteUnsynced if ready.entries().is_empty() && snapshot.is_none() => return);
-        let mut write = self.writes.begin();
+        let mut write = self.writes.begin(self.now);
         write.entries = ready.entries().iter().map(convert::entry_out).collect();
+        self.writes
+            .charge(ready.entries().iter().map(entry_bytes).sum());
         write.hard_state = self.writes.unwritten_hard_state.take();
         if let Some(snapshot) = snapshot {
             self.begin_restore(snapshot, &mut write);
@@ -130,6 +201,8 @@ impl Consensus {
             failpoint!(AnswerBeforeSync if must_wait && ready.entries().is_empty()
                 && !self.writes.are_durable() => let must_wait = false);
             if must_wait {
+                // Most batches have one message, and a hung disk holds thousands of batches.
+                dependent.reserve_exact(usize::from(dependent.is_empty()));
                 dependent.push(message);
             } else {
                 send(message, out);
@@ -145,6 +218,10 @@ impl Consensus {
         failpoint!(SingleVoterCommitsUnsynced if must_wait && self.is_single_voter()
             => let must_wait = false);
         if must_wait {
+            self.prepare_receipt(&messages);
+            // raft-rs keeps a record of about the same size as a `HeldReady`.
+            let bytes = 2 * size_of::<HeldReady>() + messages.capacity() * size_of::<Message>();
+            self.writes.charge(bytes);
             self.writes.held.push_back(HeldReady {
                 number,
                 write: self.writes.last,
@@ -161,7 +238,10 @@ impl Consensus {
     pub(crate) fn on_written(&mut self, number: WriteNumber, out: &mut Vec<Output>) {
         let writes = &mut self.writes;
         assert!(number <= writes.last, "{number:?} was never emitted");
-        writes.last_durable = writes.last_durable.max(number);
+        writes.complete(number, self.now, out);
+        if writes.are_durable() {
+            self.delivery.receipt = None;
+        }
         let count = writes.held.partition_point(|held| held.write <= number);
         let released: Vec<_> = writes.held.drain(..count).collect();
         let Some(last) = released.last() else { return };
@@ -189,7 +269,7 @@ impl Consensus {
         hard_state: raftpb::HardState,
         out: &mut Vec<Output>,
     ) {
-        let mut write = self.writes.begin();
+        let mut write = self.writes.begin(self.now);
         write.entries = entries;
         write.hard_state = Some(hard_state);
         out.push(Output::Write(write));
@@ -208,7 +288,7 @@ impl Consensus {
     ) {
         self.writes.unwritten_hard_state = None;
         self.retained_from = self.retained_from.max(purge_before);
-        let mut write = self.writes.begin();
+        let mut write = self.writes.begin(self.now);
         write.hard_state = Some(convert::hard_state_out(&self.raw.raft.hard_state()));
         write.snapshot = Some(record);
         write.purge_before = Some(self.retained_from);

@@ -2,6 +2,7 @@
 //! also derives the randomized election timeouts from a seed, so that simulations are reproducible.
 
 use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
 
@@ -17,6 +18,46 @@ impl Consensus {
         if self.raw.raft.promotable() && self.raw.raft.state != StateRole::Candidate {
             self.campaign();
         }
+    }
+
+    /// Starts a pre-vote because the leader's process seems to be dead. Returns whether it started.
+    ///
+    /// A member that still has its leader ignores pre-votes, so a majority must share the suspicion.
+    /// The leader's next message ends it.
+    pub(crate) fn suspect_leader(&mut self) -> bool {
+        if self.is_adaptive && self.raw.raft.pre_vote {
+            self.start_pre_vote();
+            self.tie_break_until = self.now.after(self.election_timeout / 2);
+        }
+        self.raw.raft.state == StateRole::PreCandidate
+    }
+
+    /// Returns whether to drop `message`, because it is a pre-vote of a worse candidate.
+    ///
+    /// The followers of a dead leader all campaign at once, which would split the vote. They yield
+    /// to the most recent log, and then to the highest ID. This rule expires, because the best
+    /// candidate may be unable to win.
+    pub(super) fn wins_tie_break(&mut self, message: &Message) -> bool {
+        let raft = &mut self.raw.raft;
+        if self.now >= self.tie_break_until
+            || raft.state != StateRole::PreCandidate
+            || message.get_msg_type() != MessageType::MsgRequestPreVote
+            || message.term != raft.term + 1
+        {
+            return false;
+        }
+        let own = (
+            raft.raft_log.last_term(),
+            raft.raft_log.last_index(),
+            self.member,
+        );
+        if (message.log_term, message.index, message.from) > own {
+            raft.become_follower(raft.term, raft::INVALID_ID);
+            return false;
+        }
+        // The sender may have ignored the first request, while it still had a leader.
+        self.campaign();
+        true
     }
 
     /// Makes the election timeout deterministic. raft-rs samples the timeout from OS entropy, and

@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, VecDeque};
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
-use super::{LogContents, convert};
+use super::{LogContents, convert, is_conf_change};
 use crate::museum::failpoint;
 
 /// The cache of applied entries is emptied after this many Raft ticks (heartbeat intervals) without
@@ -66,7 +66,7 @@ pub(crate) struct Log {
 }
 
 /// Estimates an entry's memory use, including its payload and allocator overhead.
-fn entry_bytes(entry: &Entry) -> usize {
+pub(super) fn entry_bytes(entry: &Entry) -> usize {
     size_of::<Entry>() + entry.data.len() + 16
 }
 
@@ -249,6 +249,18 @@ impl Log {
         let start = usize::try_from(low - self.window_first).expect("the offset fits");
         let count = usize::try_from(high - low).expect("the length fits");
         take_up_to_bytes(self.window.range(start..start + count), bytes_max)
+    }
+
+    /// Returns the cached entries `first..=last`, up to the first conf change and to `bytes_max`.
+    pub(super) fn entries_before_change(
+        &self,
+        first: u64,
+        last: u64,
+        bytes_max: u64,
+    ) -> Vec<Entry> {
+        let start = usize::try_from(first - self.window_first).expect("the offset fits");
+        let is_wanted = |entry: &&Entry| entry.index <= last && !is_conf_change(entry);
+        take_up_to_bytes(self.window.range(start..).take_while(is_wanted), bytes_max)
     }
 
     fn fetched_range(&self, low: u64, high: u64, bytes_max: u64) -> Option<Vec<Entry>> {

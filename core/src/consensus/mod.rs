@@ -25,15 +25,19 @@ mod conf_change_tag;
 pub(crate) mod convert;
 mod durability;
 mod elections;
+mod forwarding;
 pub(crate) mod log;
 mod old_entries;
 mod proposals;
 mod read_contexts;
 mod rejections;
+mod slow_disk;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 mod transfer;
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::raftpb;
@@ -45,13 +49,15 @@ pub use convert::ConvertError;
 use durability::Writes;
 use log::Log;
 pub(crate) use proposals::Proposal;
+use slow_disk::Delivery;
 use snapshot::{AcceptedSnapshot, RestoringSnapshot};
 use transfer::TransferState;
 
+use crate::availability::Extension;
 use crate::boundary::{Config, Output};
 use crate::museum::failpoint;
 use crate::sizes::Size;
-use crate::types::{Index, MemberId, Term};
+use crate::types::{Index, MemberId, Term, Time};
 
 /// The maximum number of pipelined appends to one follower, as in etcd.
 const APPENDS_IN_FLIGHT_MAX: Size = Size::new("consensus appends in flight", 512);
@@ -108,6 +114,13 @@ pub(crate) struct Consensus {
     member: u64,
     seed: u64,
     election_ticks: u64,
+    election_timeout: Duration,
+    now: Time,
+    /// Whether [`crate::availability`] is enabled.
+    is_adaptive: bool,
+    /// Until this time, simultaneous pre-votes are ranked.
+    tie_break_until: Time,
+    delivery: Delivery,
     /// The number of random election timeouts generated so far. It is hashed with the seed to
     /// generate the next timeout.
     timeout_samples: u64,
@@ -180,6 +193,11 @@ impl Consensus {
             member: config.member.0,
             seed: config.seed,
             election_ticks: u64::from(config.election_ticks),
+            election_timeout: config.election_timeout(),
+            now: Time(0),
+            is_adaptive: false,
+            tie_break_until: Time(0),
+            delivery: Delivery::default(),
             timeout_samples: 0,
             last_term_and_role: (0, StateRole::Follower),
             writes: Writes::default(),
@@ -193,8 +211,17 @@ impl Consensus {
             restoring: None,
             raw,
         };
+        consensus.delivery.restart_at(applied);
         consensus.reseed();
         consensus
+    }
+
+    pub(crate) fn set_time(&mut self, now: Time) {
+        self.now = now;
+    }
+
+    pub(crate) fn enable_adaptive_availability(&mut self) {
+        self.is_adaptive = true;
     }
 
     pub(crate) fn term(&self) -> Term {
@@ -214,9 +241,9 @@ impl Consensus {
         Index(self.raw.raft.raft_log.committed)
     }
 
-    /// Returns the last index that raft-rs knows to be applied.
+    /// Returns the last index of the Raft log that is known to be applied.
     pub(crate) fn applied(&self) -> Index {
-        Index(self.raw.raft.raft_log.applied)
+        Index(self.raw.raft.raft_log.applied.max(self.delivery.applied))
     }
 
     /// Returns the commit index in `message`, if that proves that this member has lost entries. A
@@ -296,7 +323,18 @@ impl Consensus {
     /// Handles a message from a peer. Messages that cannot be handled in the current state are
     /// dropped, which Raft tolerates.
     pub(crate) fn receive(&mut self, message: raftpb::Message) -> Result<(), ConvertError> {
+        let message = match Extension::of(&message).filter(|_| self.is_adaptive) {
+            Some(Extension::Proposal) => forwarding::unwrap(message),
+            Some(Extension::Receipt) => {
+                self.on_receipt(&message);
+                return Ok(());
+            }
+            _ => message,
+        };
         let message = convert::message_in(message)?;
+        if self.is_out_of_buffer() || self.wins_tie_break(&message) {
+            return Ok(());
+        }
         let kind = message.get_msg_type();
         let is_timeout_during_restore = kind == MessageType::MsgTimeoutNow && self.is_restoring();
         if kind == MessageType::MsgSnapshot || is_timeout_during_restore {
@@ -350,6 +388,9 @@ impl Consensus {
     }
 
     pub(crate) fn report_unreachable(&mut self, member: MemberId) {
+        if self.is_adaptive {
+            self.probe_after_committed(member);
+        }
         self.raw.report_unreachable(member.0);
         self.reseed();
     }
@@ -395,13 +436,13 @@ impl Consensus {
         self.release_held();
         failpoint!(hook consensus::commit_early(&mut self.raw.raft));
         if !self.raw.has_ready() {
-            return None;
+            return self.bypass_disk(out);
         }
         let mut ready = self.raw.ready();
         for message in ready.take_messages() {
             send(message, out);
         }
-        let outcome = StepOutcome {
+        let mut outcome = StepOutcome {
             is_restored: !ready.snapshot().is_empty(),
             committed: ready.take_committed_entries(),
             reads: ready
@@ -411,6 +452,7 @@ impl Consensus {
                 .collect(),
         };
         self.persist_ready(ready, out);
+        self.skip_early_entries(&mut outcome.committed);
         self.persist_removals(&outcome.committed, out);
         self.reseed();
         Some(outcome)
@@ -419,8 +461,9 @@ impl Consensus {
     /// Tells raft-rs that the entries up to `index` are applied. Then evicts the oldest applied
     /// entries from the in-memory log cache while the cache exceeds `window_bytes_max`.
     pub(crate) fn on_applied(&mut self, index: Index, window_bytes_max: usize) {
-        self.raw.advance_apply_to(index.0);
-        self.raw.mut_store().shrink(index.0, window_bytes_max);
+        self.delivery.applied = index.0;
+        self.delivery.window_bytes_max = window_bytes_max;
+        self.advance_applied();
     }
 
     /// Returns whether this member has been removed from the cluster but is still leader. raft-rs
@@ -436,7 +479,7 @@ fn send(mut message: eraftpb::Message, out: &mut Vec<Output>) {
     read_contexts::strip_prefix(&mut message);
     let to = MemberId(message.to);
     let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
-    let message = convert::message_out(message);
+    let message = forwarding::wrap(convert::message_out(message));
     out.push(if is_snapshot {
         Output::SendSnapshot { to, message }
     } else {

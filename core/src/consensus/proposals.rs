@@ -30,6 +30,16 @@ impl Consensus {
     /// Proposes a batch of entries. A follower forwards the batch to the leader. Returns `false`
     /// without proposing anything if no leader can accept the batch yet.
     pub(crate) fn propose(&mut self, proposals: Vec<Proposal>) -> bool {
+        self.propose_in(Term(0), proposals)
+    }
+
+    /// Like [`Self::propose`], but the entries can enter the log only in the current term. A leader
+    /// without adaptive availability drops them.
+    pub(crate) fn propose_fenced(&mut self, proposals: Vec<Proposal>) -> bool {
+        self.propose_in(self.term(), proposals)
+    }
+
+    fn propose_in(&mut self, fence: Term, proposals: Vec<Proposal>) -> bool {
         // A leader that was removed from the cluster would silently drop the proposals, so wait for
         // a leader that is a member.
         let is_member = |leader: MemberId| self.raw.raft.prs().get(leader.0).is_some();
@@ -43,6 +53,7 @@ impl Consensus {
         failpoint!(hook consensus::allow_overlapping_change(&mut self.raw.raft, &entries));
         let mut message = eraftpb::Message {
             from: self.member,
+            log_term: fence.0,
             entries: entries.into(),
             ..Default::default()
         };

@@ -20,19 +20,28 @@ impl Consensus {
     /// All other messages are returned unchanged. That includes rejections from a follower in the
     /// `Replicate` state, because raft-rs itself ignores stale rejections in that state.
     pub(super) fn filter_stale_rejection(
-        &self,
+        &mut self,
         mut message: eraftpb::Message,
     ) -> Option<eraftpb::Message> {
         let is_rejection =
             message.get_msg_type() == eraftpb::MessageType::MsgAppendResponse && message.reject;
-        let progress = self.raw.raft.prs().get(message.from);
-        let Some(progress) = progress.filter(|_| is_rejection && self.is_leader()) else {
+        if !is_rejection || !self.is_leader() {
+            return Some(message);
+        }
+        let last = self.last_index().0;
+        let Some(progress) = self.raw.raft.mut_prs().get_mut(message.from) else {
             return Some(message);
         };
+        let matched = progress.matched;
+        // This follower has sent only receipts. Use its hint, or raft-rs would rewind to index 1.
+        if progress.state == ProgressState::Replicate && matched == 0 {
+            progress.become_probe();
+            progress.next_idx = message.index.min(last) + 1;
+        }
         if progress.state == ProgressState::Replicate {
             return Some(message); // raft-rs itself ignores stale rejections from a follower in the `Replicate` state.
         }
-        if message.index <= progress.matched {
+        if message.index <= matched {
             return None;
         }
         let log = &self.raw.raft.raft_log;
@@ -42,8 +51,8 @@ impl Consensus {
         } else {
             message.reject_hint
         };
-        if hinted_index < progress.matched {
-            message.reject_hint = progress.matched;
+        if hinted_index < matched {
+            message.reject_hint = matched;
             message.log_term = 0;
         }
         Some(message)

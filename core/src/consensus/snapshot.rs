@@ -120,6 +120,7 @@ impl Consensus {
             metadata.index, accepted.record.index.0,
             "raft restores the snapshot that was received"
         );
+        self.delivery.restart_at(metadata.index);
         let members = metadata.get_conf_state().clone();
         self.raw
             .mut_store()

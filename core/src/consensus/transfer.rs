@@ -66,14 +66,17 @@ impl Consensus {
     }
 
     /// Buffers a proposal that a peer has forwarded, if no leader can accept the proposal yet. If
-    /// the buffer is full, drops the proposal instead. Returns `None` in both cases. Otherwise,
-    /// returns `message` for the caller to process.
+    /// the buffer is full or the proposal is fenced out, drops it instead. Returns `None` in these
+    /// cases. Otherwise, returns `message` for the caller to process.
     pub(super) fn hold_forwarded_proposal(
         &mut self,
         mut message: eraftpb::Message,
     ) -> Option<eraftpb::Message> {
         if message.get_msg_type() != eraftpb::MessageType::MsgPropose {
             return Some(message);
+        }
+        if self.is_fenced_out(&message) {
+            return None;
         }
         // This proposal came from a peer, and raft-rs on this member might forward it to another
         // leader. That leader would drop a message whose `from` field is not the actual sender, so
@@ -129,6 +132,9 @@ impl Consensus {
             return;
         }
         for message in std::mem::take(&mut self.transfer.held) {
+            if self.is_fenced_out(&message) {
+                continue;
+            }
             if self.must_wait(&message.entries) {
                 self.transfer.held.push(message);
             } else {

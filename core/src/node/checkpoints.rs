@@ -181,7 +181,8 @@ impl Checkpoints {
             self.in_flight = Some(snapshot_record(&cx.state));
             cx.consensus.offer_checkpoint(None);
             let job = Box::new(cx.state.checkpoint());
-            cx.out.push(Output::Checkpoint(job));
+            cx.consensus
+                .emit_after_wal(Output::Checkpoint(job), &mut cx.out);
         }
     }
 

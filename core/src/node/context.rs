@@ -52,6 +52,7 @@ impl Context {
             .is_bootstrap
             .then(|| (log.entries.clone(), log.hard_state));
         let mut consensus = Consensus::new(&config, log, &state.membership.conf_state());
+        consensus.set_time(now);
         let mut out = Vec::new();
         if let Some((entries, hard_state)) = bootstrap {
             consensus.write_bootstrap(entries, hard_state, &mut out);

@@ -15,9 +15,10 @@
 //! Only `flush` releases outputs. Safety does not depend on how quickly the driver executes them.
 //!
 //! The node delegates most work to its fields. Each field is a component that keeps its own state
-//! private, and whose methods receive the shared `Context`. Four other files implement parts of
+//! private, and whose methods receive the shared `Context`. Five other files implement parts of
 //! `Node`: `applying.rs` passes committed entries to the components, `repair.rs` passes on damage
-//! reports and rejoin requests, and `status.rs` and `check.rs` only read the node's state.
+//! reports and rejoin requests, `availability.rs` exchanges health reports, and `status.rs` and
+//! `check.rs` only read the node's state.
 //!
 //! Invariant: the node's only clock is the `now` passed to `handle`. After the driver stalls, the
 //! node catches up on the missed Raft ticks, but on no more than one election timeout's worth.
@@ -25,6 +26,7 @@
 mod agreement;
 mod announcer;
 mod applying;
+mod availability;
 mod backlog;
 mod batching;
 mod check;
@@ -70,6 +72,7 @@ pub use status::Status;
 use crate::apply::State;
 pub use crate::apply::{ReceivedSnapshot, RecoverError};
 use crate::auth;
+use crate::availability::Extension;
 use crate::boundary::{Config, Input, MembersChange, Output, Request, Response};
 pub use crate::compat::node::*;
 pub use crate::consensus::LogContents;
@@ -79,6 +82,7 @@ use crate::museum::failpoint;
 use crate::policy::{Decision, Policies};
 use crate::types::{MemberId, Ticket, Time};
 use announcer::Announcer;
+use availability::Adaptive;
 use backlog::Backlog;
 use checkpoints::Checkpoints;
 use context::Context;
@@ -106,6 +110,7 @@ pub struct Node {
     cx: Context,
     /// When the next Raft tick is due.
     tick_due: Time,
+    adaptive: Option<Adaptive>,
     announcer: Announcer,
     automation: Automation,
     backlog: Backlog,
@@ -147,6 +152,7 @@ impl Node {
         let mut cx = Context::new(config, recovered, now);
         Self {
             tick_due: now.after(cx.config.tick),
+            adaptive: None,
             announcer: Announcer::new(&mut cx),
             automation: Automation::default(),
             backlog: Backlog::default(),
@@ -220,6 +226,7 @@ impl Node {
         self.enter_input(&input);
         let cx = &mut self.cx;
         cx.now = cx.now.max(now);
+        cx.consensus.set_time(cx.now);
         if cx.lifecycle.is_stopped() {
             return;
         }
@@ -272,11 +279,23 @@ impl Node {
             self.leases.retry_renewals(&mut self.cx);
             self.enter(Phase::Raft);
             let cx = &mut self.cx;
+            cx.proposals
+                .retry_before(cx.state.term.min(cx.consensus.term()));
+            if self
+                .adaptive
+                .as_ref()
+                .is_some_and(|it| it.has_adaptive_leader(cx))
+            {
+                cx.proposals.submit_fenced(&mut cx.consensus);
+            }
             cx.proposals.submit(&mut cx.consensus);
             cx.reads
                 .begin_when_due(cx.now, &mut cx.consensus, &mut cx.ids);
             cx.consensus.notify_commit(cx.now);
             let Some(outcome) = cx.consensus.step(&mut cx.out) else {
+                if self.report_health_when_due() {
+                    continue;
+                }
                 break;
             };
             if outcome.is_restored {
@@ -330,11 +349,19 @@ impl Node {
             .min(leases)
             .min(cx.reads.deadline(&cx.consensus))
             .min(cx.consensus.notify_deadline())
+            .min(cx.consensus.bypass_deadline())
             .min(cx.lifecycle.deadline())
     }
 
     fn on_message(&mut self, from: MemberId, message: raftpb::Message) {
         if self.cx.is_valid_sender(from, message.from) {
+            if let Some(adaptive) = &mut self.adaptive {
+                adaptive.on_message(&self.cx, &message);
+            }
+            // A report does not show that its sender takes part in Raft.
+            if Extension::of(&message) == Some(Extension::Report) {
+                return;
+            }
             self.automation.on_message(from);
             self.replacements.on_message(&self.cx, from);
             lost_state::stop_if_proven(&mut self.cx, &message);
@@ -394,6 +421,9 @@ impl Node {
             self.enter(Phase::Raft);
             self.cx.consensus.tick();
             self.enter(Phase::Policy);
+            if let Some(adaptive) = &mut self.adaptive {
+                adaptive.on_tick();
+            }
             let is_replacing = self.replacements.is_active(&self.cx);
             self.automation
                 .on_tick(&mut self.cx, &self.reconfiguration, is_replacing);
@@ -503,6 +533,7 @@ impl Node {
         self.enter(Phase::Snapshot);
         let cx = &mut self.cx;
         let is_stale = self.snapshots.restore(cx);
+        cx.proposals.on_snapshot(cx.state.term);
         self.checkpoints.on_installed(cx, is_stale);
         // The snapshot replaced the store that was being compacted.
         self.upkeep.reply_to_finished_compactions(cx);

@@ -4,7 +4,9 @@
 
 use super::context::Context;
 use super::membership::Reconfiguration;
+use crate::availability::Condition;
 use crate::boundary::{Config, MembersChange};
+use crate::policy::health::HealthMonitor;
 use crate::policy::{Decision, MemberSample, Policies, PolicyMonitor, Step};
 use crate::types::{Index, MemberId};
 
@@ -59,6 +61,32 @@ impl Automation {
             monitor.on_step();
             self.decisions.push(decision);
         }
+    }
+
+    /// Transfers leadership if `health` knows a better leader. Returns whether a transfer started.
+    pub(super) fn move_leadership(&mut self, cx: &mut Context, health: &mut HealthMonitor) -> bool {
+        if !cx.consensus.is_leader() || !cx.can_propose_internal() {
+            return false;
+        }
+        let has_threshold = self
+            .monitor
+            .as_ref()
+            .is_some_and(PolicyMonitor::has_disk_threshold);
+        let successor = health.successor(cx.now, |member, condition, index| {
+            cx.consensus.is_voter(member)
+                && cx.consensus.matched(member) >= Some(index.min(cx.consensus.last_index()))
+                && !(has_threshold && condition == Condition::SlowDisk)
+        });
+        let Some((successor, condition)) = successor else {
+            return false;
+        };
+        cx.consensus.transfer_leader(successor);
+        health.on_transfer(cx.now, condition);
+        self.decisions.push(Decision {
+            step: Step::HandOver(successor),
+            reason: condition.to_string(),
+        });
+        true
     }
 }
 

@@ -1,11 +1,12 @@
 //! The queue of proposals that wait to be submitted to Raft and applied.
 //!
-//! Every client proposal gets exactly one reply, at the latest when it times out.
+//! Every client proposal gets exactly one reply, at the latest when it times out. A client's
+//! request is proposed again if a leader change has provably lost it (`consensus/forwarding.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::consensus::{Consensus, Proposal};
-use crate::types::{MemberId, Ticket, Time};
+use crate::types::{MemberId, Term, Ticket, Time};
 
 /// The proposals that have been requested but not yet applied.
 #[derive(Debug, Default)]
@@ -17,8 +18,11 @@ pub(super) struct Proposals {
     /// because Raft accepts only one at a time and requests overtake the others.
     changes: BTreeMap<u64, (Ticket, Proposal)>,
     next_sequence: u64,
-    /// The arrival time of each proposal that a client is waiting for.
-    open: BTreeMap<Ticket, Time>,
+    /// The proposals that a client is waiting for, with a copy of each that may be proposed again.
+    open: BTreeMap<Ticket, Option<Fenced>>,
+    /// No open proposal is fenced to an earlier term.
+    oldest_fence: Term,
+    retried: u64,
     /// The client proposals in arrival order, which is also expiry order because all have the same
     /// timeout. The last field is the sequence number.
     by_age: VecDeque<(Time, Ticket, u64)>,
@@ -27,10 +31,18 @@ pub(super) struct Proposals {
     steps: std::cell::Cell<usize>,
 }
 
+/// A submitted request that can commit only as an entry of `term`.
+#[derive(Debug)]
+struct Fenced {
+    term: Term,
+    sequence: u64,
+    proposal: Proposal,
+}
+
 impl Proposals {
     /// Queues a client's proposal and tracks it until it is applied or times out.
     pub(super) fn open(&mut self, now: Time, ticket: Ticket, proposal: Proposal) {
-        let previous = self.open.insert(ticket, now);
+        let previous = self.open.insert(ticket, None);
         assert!(previous.is_none(), "ticket {} is used twice", ticket.0);
         self.by_age.push_back((now, ticket, self.next_sequence));
         self.queue(ticket, proposal);
@@ -58,6 +70,60 @@ impl Proposals {
 
     pub(super) fn open_count(&self) -> usize {
         self.open.len()
+    }
+
+    /// Submits the queued client requests as one batch that is fenced to the current term.
+    ///
+    /// Conf changes and internal proposals stay queued. They were decided on the state at the time,
+    /// so they are never proposed again.
+    pub(super) fn submit_fenced(&mut self, consensus: &mut Consensus) {
+        if self.requests.is_empty() || !may_accept(consensus) {
+            return;
+        }
+        let (term, mut batch) = (consensus.term(), Vec::with_capacity(self.requests.len()));
+        for (sequence, (ticket, proposal)) in std::mem::take(&mut self.requests) {
+            if let Some(open) = self.open.get_mut(&ticket) {
+                batch.push(proposal.clone());
+                *open = Some(Fenced {
+                    term,
+                    sequence,
+                    proposal,
+                });
+            } else {
+                self.requests.insert(sequence, (ticket, proposal));
+            }
+        }
+        if !batch.is_empty() {
+            // After `may_accept`, Raft rejects only conf changes.
+            consensus.propose_fenced(batch);
+        }
+    }
+
+    /// Queues the open requests again that are fenced to a term before `term`. The node must have
+    /// applied an entry of `term` or later, which proves that those requests are lost.
+    pub(super) fn retry_before(&mut self, term: Term) {
+        if term <= self.oldest_fence {
+            return;
+        }
+        self.oldest_fence = term;
+        for (ticket, open) in &mut self.open {
+            if let Some(lost) = open.take_if(|it| it.term < term) {
+                self.requests
+                    .insert(lost.sequence, (*ticket, lost.proposal));
+                self.retried += 1;
+            }
+        }
+    }
+
+    /// Gives up on retrying the requests that a snapshot of `term` may include.
+    pub(super) fn on_snapshot(&mut self, term: Term) {
+        for open in self.open.values_mut() {
+            open.take_if(|it| it.term <= term);
+        }
+    }
+
+    pub(super) fn retried(&self) -> u64 {
+        self.retried
     }
 
     /// Submits the queued proposals to Raft as one batch.

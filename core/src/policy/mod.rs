@@ -10,6 +10,7 @@
 //! only if each voter is either healthy, or has been silent long enough to count as dead.
 
 mod compaction;
+pub(crate) mod health;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -154,6 +155,11 @@ impl PolicyMonitor {
             leader_ticks: 0,
             ticks_since_step: 0,
         })
+    }
+
+    /// Whether the operator has set a threshold for a slow disk. It replaces the one in [`health`].
+    pub(crate) fn has_disk_threshold(&self) -> bool {
+        self.limits.transfer.is_some()
     }
 
     /// Discards all statistics. Called while this member is not the leader.

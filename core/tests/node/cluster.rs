@@ -56,6 +56,12 @@ pub(crate) struct Cluster {
     pub(crate) snapshots: Vec<(u64, u64)>,
     /// Members that can neither send nor receive messages.
     pub(crate) partitioned: Vec<u64>,
+    /// The delay of each slow link, by (sender, receiver).
+    pub(crate) delays: BTreeMap<(u64, u64), Duration>,
+    /// The messages on slow links, with their arrival times.
+    pub(crate) delayed: Vec<(Time, raftpb::Message)>,
+    /// The members that start with adaptive availability.
+    pub(crate) adaptive: Vec<u64>,
     /// The exit reason of each member that has stopped.
     pub(crate) stopped: BTreeMap<u64, String>,
     /// For each member, the peer IDs in its most recent `Output::Peers`.
@@ -108,7 +114,10 @@ impl Cluster {
     }
 
     pub(crate) fn start(&mut self, id: u64, recovered: Recovered) {
-        let node = Node::new(self.config(id), recovered, self.now);
+        let mut node = Node::new(self.config(id), recovered, self.now);
+        if self.adaptive.contains(&id) {
+            node.enable_adaptive_availability();
+        }
         self.nodes.insert(id, node);
     }
 
@@ -190,6 +199,9 @@ impl Cluster {
 
     pub(crate) fn step(&mut self) {
         self.now = self.now.after(Duration::from_millis(10));
+        for (_, message) in self.delayed.extract_if(.., |(at, _)| *at <= self.now) {
+            self.network.push_back((message.from, message.to, message));
+        }
         while let Some((from, to, message)) = self.network.pop_front() {
             if self.partitioned.contains(&from) || self.partitioned.contains(&to) {
                 continue;
@@ -228,7 +240,10 @@ impl Cluster {
 
     fn execute(&mut self, id: u64, output: Output) {
         match output {
-            Output::Send { to, message } => self.network.push_back((id, to.0, message)),
+            Output::Send { to, message } => match self.delays.get(&(id, to.0)) {
+                Some(delay) => self.delayed.push((self.now.after(*delay), message)),
+                None => self.network.push_back((id, to.0, message)),
+            },
             Output::Reply { ticket, result } => {
                 let previous = self.responses.insert(ticket.0, result);
                 assert!(previous.is_none(), "a ticket received two responses");

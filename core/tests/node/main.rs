@@ -3,6 +3,7 @@
 //!
 //! The simulator tests the same contract with random fault injection.
 
+mod availability;
 mod backups;
 mod client;
 mod cluster;

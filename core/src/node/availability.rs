@@ -1,0 +1,124 @@
+//! The node's part of [`crate::availability`]: exchanges health reports and acts on them.
+
+use prost::Message as _;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::raftpb::Message;
+
+use super::Node;
+use super::context::Context;
+use crate::availability::{Availability, Extension};
+use crate::boundary::Output;
+use crate::policy::health::{HealthMonitor, LocalSample, Report};
+use crate::types::MemberId;
+
+const REPORTS_PER_ELECTION_TIMEOUT: u32 = 5;
+
+/// The state of a node that has adaptive availability.
+#[derive(Debug)]
+pub(super) struct Adaptive {
+    monitor: HealthMonitor,
+    ticks_per_round: u32,
+    ticks_until_round: u32,
+    status: Availability,
+}
+
+impl Adaptive {
+    pub(super) fn on_tick(&mut self) {
+        self.ticks_until_round = self.ticks_until_round.saturating_sub(1);
+    }
+
+    pub(super) fn on_message(&mut self, cx: &Context, message: &Message) {
+        let from = MemberId(message.from);
+        if Extension::of(message) != Some(Extension::Report) {
+            self.monitor.on_raft_message(from);
+        } else if let Ok(report) = Report::decode(&message.context[..]) {
+            self.monitor.on_report(cx.now, from, report);
+        }
+    }
+
+    /// Whether the leader understands fenced proposals and receipts.
+    pub(super) fn has_adaptive_leader(&self, cx: &Context) -> bool {
+        let leader = cx.consensus.leader();
+        leader.is_some_and(|leader| self.monitor.is_adaptive(leader))
+    }
+}
+
+impl Node {
+    /// Enables [`crate::availability`]. Call this before the first input.
+    pub fn enable_adaptive_availability(&mut self) {
+        let config = &self.cx.config;
+        let ticks_per_round = (config.election_ticks / REPORTS_PER_ELECTION_TIMEOUT).max(1);
+        let interval = config.tick * ticks_per_round;
+        self.adaptive = Some(Adaptive {
+            monitor: HealthMonitor::new(config.member, interval, config.election_timeout()),
+            ticks_per_round,
+            ticks_until_round: 0,
+            status: Availability::default(),
+        });
+        self.cx.consensus.enable_adaptive_availability();
+    }
+
+    /// Reports that the process of `peer` seems to be dead: its stream broke, and a new connection
+    /// failed. The report may be wrong or repeated. The caller must flush the node afterward.
+    pub fn on_peer_down(&mut self, peer: MemberId) {
+        if let Some(adaptive) = &mut self.adaptive
+            && self.cx.consensus.leader() == Some(peer)
+            && !self.cx.lifecycle.is_stopped()
+            && self.cx.consensus.suspect_leader()
+        {
+            adaptive.status.early_elections += 1;
+        }
+    }
+
+    /// Returns the member's condition and its counters. Both stay at their defaults without
+    /// [`Self::enable_adaptive_availability`].
+    pub fn availability(&self) -> Availability {
+        Availability {
+            proposals_retried: self.cx.proposals.retried(),
+            entries_applied_early: self.cx.consensus.entries_applied_early(),
+            ..self
+                .adaptive
+                .as_ref()
+                .map(|it| it.status)
+                .unwrap_or_default()
+        }
+    }
+
+    /// Runs a reporting round if one is due. Returns whether that has given Raft more work.
+    pub(super) fn report_health_when_due(&mut self) -> bool {
+        let (cx, adaptive) = (&mut self.cx, self.adaptive.as_mut());
+        let is_due = |it: &&mut Adaptive| it.ticks_until_round == 0 && !cx.lifecycle.is_removed();
+        let Some(adaptive) = adaptive.filter(is_due) else {
+            return false;
+        };
+        adaptive.ticks_until_round = adaptive.ticks_per_round;
+        let (me, members) = (cx.config.member, cx.state.membership.members());
+        let lacks_receipts = cx.consensus.leader().is_some() && !adaptive.has_adaptive_leader(cx);
+        let sample = LocalSample {
+            now: cx.now,
+            members: members.map(|it| (it.id, !it.is_learner)).collect(),
+            leader: cx.consensus.leader(),
+            last_index: cx.consensus.last_index(),
+            disk_latency: cx.consensus.disk_latency(),
+            is_disk_stalled: cx.consensus.is_disk_hung()
+                && (cx.consensus.waits_for_disk() || lacks_receipts),
+            is_ready: self.upkeep.is_published()
+                && !cx.consensus.is_restoring()
+                && cx.state.store.damage().count() == 0
+                && !cx.state.has_alarm(pb::AlarmType::Corrupt),
+        };
+        adaptive.status.condition = adaptive.monitor.on_round(&sample);
+        for to in sample.members.into_keys().filter(|id| *id != me) {
+            let message = Extension::Report.wrap(Message {
+                from: me.0,
+                to: to.0,
+                context: adaptive.monitor.report_for(to).encode_to_vec().into(),
+                ..Message::default()
+            });
+            cx.out.push(Output::Send { to, message });
+        }
+        let has_moved = self.automation.move_leadership(cx, &mut adaptive.monitor);
+        adaptive.status.leader_moves += u64::from(has_moved);
+        has_moved
+    }
+}

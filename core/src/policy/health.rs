@@ -1,0 +1,330 @@
+//! Health reports: every member compares its disk and links with those of its peers.
+//!
+//! Each member sends a [`Report`] to every peer, five times per election timeout. A report echoes
+//! the timestamp of the last one that came the other way, which shows whether the link works in
+//! both directions and gives its round-trip time. A member that stays clearly worse than a peer has
+//! a *handicap*. A leader with a handicap transfers leadership to that peer.
+//!
+//! Every comparison is relative, so a fault that all members share moves nothing. Periods are
+//! counted in reporting rounds, so a member that was paused does not blame its peers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::availability::Condition;
+use crate::member::quorum;
+use crate::types::{Index, MemberId, Time};
+
+/// A disk or link with a lower latency is never slow.
+const SLOW_MIN: Duration = Duration::from_millis(100);
+/// A disk or link is slow only if a peer's is this many times faster.
+const SPEEDUP_MIN: u64 = 4;
+/// A member without a leader stops serving after this many election timeouts.
+const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
+/// The time before a failed transfer is repeated, in election timeouts. A transfer blocks writes.
+const RETRY_TIMEOUTS: u32 = 10;
+/// After a member gives up leadership for being slow, it does not take over from another slow
+/// leader for this many election timeouts: the leader's load itself may be the cause. The period
+/// doubles each time, up to [`HOLD_DOWN_DOUBLINGS_MAX`] times.
+const HOLD_DOWN_TIMEOUTS: u32 = 30;
+const HOLD_DOWN_DOUBLINGS_MAX: u32 = 6;
+
+/// A member's health. Times are in nanoseconds.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct Report {
+    /// The sender's clock.
+    #[prost(uint64, tag = "1")]
+    sent_at: u64,
+    /// The `sent_at` of the receiver's last report.
+    #[prost(uint64, optional, tag = "2")]
+    echo: Option<u64>,
+    /// The time since that report arrived.
+    #[prost(uint64, tag = "3")]
+    echo_age: u64,
+    /// The time between the sender's reports.
+    #[prost(uint64, tag = "4")]
+    interval: u64,
+    #[prost(uint64, tag = "5")]
+    voters: u64,
+    /// The voters that the sender exchanges reports with, including itself.
+    #[prost(uint64, tag = "6")]
+    reachable: u64,
+    /// The round-trip time to the nearest majority, or zero if it is unknown.
+    #[prost(uint64, tag = "7")]
+    quorum_round_trip: u64,
+    #[prost(uint64, tag = "8")]
+    disk_latency: u64,
+    /// Whether the sender could win an election quickly, and then serve.
+    #[prost(bool, tag = "9")]
+    can_lead: bool,
+    #[prost(bool, tag = "10")]
+    is_held_down: bool,
+}
+
+/// The local member's state at one reporting round.
+#[derive(Debug)]
+pub(crate) struct LocalSample {
+    pub(crate) now: Time,
+    /// Every member, and whether it is a voter.
+    pub(crate) members: BTreeMap<MemberId, bool>,
+    pub(crate) leader: Option<MemberId>,
+    pub(crate) last_index: Index,
+    pub(crate) disk_latency: Duration,
+    pub(crate) is_disk_stalled: bool,
+    /// Whether the member's data is intact and up to date.
+    pub(crate) is_ready: bool,
+}
+
+/// A peer that has sent a report.
+#[derive(Debug, Default)]
+struct Peer {
+    report: Report,
+    received_at: Time,
+    /// The time since the last report.
+    unreported: Duration,
+    /// The time since a report last had a new echo.
+    unanswered: Duration,
+    round_trip: Option<u64>,
+    handicap: Option<Handicap>,
+}
+
+/// The way in which the local member has been worse than a peer in every recent round.
+#[derive(Clone, Copy, Debug)]
+struct Handicap {
+    condition: Condition,
+    duration: Duration,
+    /// The end of the local log when the handicap began.
+    last_index: Index,
+}
+
+/// Derives a member's [`Condition`] from the reports of its peers.
+#[derive(Debug)]
+pub(crate) struct HealthMonitor {
+    me: MemberId,
+    interval: Duration,
+    election: Duration,
+    peers: BTreeMap<MemberId, Peer>,
+    own: Report,
+    leaderless: Duration,
+    retry_at: Time,
+    held_down_until: Time,
+    hold_downs: u32,
+}
+
+impl HealthMonitor {
+    /// Creates a monitor that runs one round per `interval`.
+    pub(crate) fn new(me: MemberId, interval: Duration, election: Duration) -> Self {
+        Self {
+            me,
+            interval,
+            election,
+            peers: BTreeMap::new(),
+            own: Report::default(),
+            leaderless: Duration::ZERO,
+            retry_at: Time(0),
+            held_down_until: Time(0),
+            hold_downs: 0,
+        }
+    }
+
+    pub(crate) fn on_report(&mut self, now: Time, from: MemberId, report: Report) {
+        let peer = self.peers.entry(from).or_default();
+        if let Some(echo) = report.echo.filter(|_| report.echo != peer.report.echo) {
+            peer.round_trip = Some(now.0.saturating_sub(echo).saturating_sub(report.echo_age));
+            peer.unanswered = Duration::ZERO;
+        }
+        (peer.report, peer.received_at, peer.unreported) = (report, now, Duration::ZERO);
+    }
+
+    /// Forgets a peer that sends Raft messages but no longer reports, as after a downgrade.
+    pub(crate) fn on_raft_message(&mut self, from: MemberId) {
+        let peer = self.peers.get(&from);
+        if peer.is_some_and(|it| it.unreported > it.timeout(self.election)) {
+            self.peers.remove(&from);
+        }
+    }
+
+    /// Whether `member` seems to have adaptive availability. A wrong result only loses messages.
+    pub(crate) fn is_adaptive(&self, member: MemberId) -> bool {
+        member == self.me || self.peers.contains_key(&member)
+    }
+
+    /// Runs one round, and returns the local member's condition.
+    pub(crate) fn on_round(&mut self, sample: &LocalSample) -> Condition {
+        self.peers.retain(|id, _| sample.members.contains_key(id));
+        for peer in self.peers.values_mut() {
+            peer.unreported += self.interval;
+            peer.unanswered += self.interval;
+        }
+        if sample.leader != Some(self.me) {
+            self.retry_at = Time(0);
+        }
+        self.own = self.measure(sample);
+        for peer in self.peers.values_mut() {
+            let condition = self.own.handicap(&peer.report);
+            let condition = condition.filter(|_| !peer.is_down(self.election));
+            let previous = peer.handicap.filter(|it| Some(it.condition) == condition);
+            peer.handicap = condition.map(|condition| Handicap {
+                condition,
+                duration: previous.map_or(Duration::ZERO, |it| it.duration) + self.interval,
+                last_index: previous.map_or(sample.last_index, |it| it.last_index),
+            });
+        }
+        self.diagnose(sample)
+    }
+
+    fn measure(&self, sample: &LocalSample) -> Report {
+        let disk_latency = nanos(sample.disk_latency);
+        // The round-trip time and disk latency of each reachable voter.
+        let mut links: Vec<_> = sample
+            .voters()
+            .filter_map(|id| match self.peers.get(&id) {
+                _ if id == self.me => Some((0, disk_latency)),
+                Some(peer) if !peer.is_down(self.election) => {
+                    Some((peer.round_trip?, peer.report.disk_latency))
+                }
+                _ => None,
+            })
+            .collect();
+        links.sort_unstable();
+        let voters = sample.voters().count();
+        // An election waits for the candidate's disk, and then for those of a majority.
+        let can_vote = |latency: u64| latency < nanos(self.election / 2);
+        let electors = links.iter().filter(|(_, disk)| can_vote(*disk)).count();
+        Report {
+            sent_at: sample.now.0,
+            interval: nanos(self.interval),
+            voters: voters as u64,
+            reachable: links.len() as u64,
+            quorum_round_trip: links.get(quorum(voters) - 1).map_or(0, |link| link.0),
+            disk_latency,
+            can_lead: sample.is_ready
+                && sample.voters().any(|id| id == self.me)
+                && can_vote(disk_latency)
+                && electors >= quorum(voters),
+            is_held_down: sample.now < self.held_down_until,
+            ..Report::default()
+        }
+    }
+
+    fn diagnose(&mut self, sample: &LocalSample) -> Condition {
+        // A peer that never reports, such as etcd, is presumed to be reachable.
+        let is_up = |id: &MemberId| {
+            self.peers
+                .get(id)
+                .is_none_or(|it| !it.is_down(self.election))
+        };
+        let leader = sample.leader.filter(is_up);
+        let is_minority = 2 * sample.voters().filter(is_up).count() <= sample.voters().count();
+        self.leaderless = match leader {
+            Some(_) => Duration::ZERO,
+            None => self.leaderless + self.interval,
+        };
+        if sample.is_disk_stalled {
+            Condition::DiskStalled
+        } else if is_minority && !self.peers.is_empty() && leader.is_none_or(|it| it == self.me) {
+            Condition::Isolated
+        } else if self.leaderless > self.election * LEADERLESS_TIMEOUTS_MAX {
+            Condition::NoLeader
+        } else {
+            let handicap = self.better_peers().next();
+            handicap.map_or(Condition::Healthy, |(.., it)| it.condition)
+        }
+    }
+
+    /// Returns the peers that have been better than this member for long enough.
+    fn better_peers(&self) -> impl Iterator<Item = (MemberId, &Report, Handicap)> {
+        self.peers.iter().filter_map(|(id, peer)| {
+            let handicap = peer.handicap?;
+            // The more a fault hurts clients, the shorter the wait.
+            let wait = match handicap.condition {
+                Condition::PartialPartition => self.election,
+                Condition::SlowLinks => self.election * 3 / 2,
+                _ => self.election * 3,
+            };
+            (handicap.duration >= wait).then_some((*id, &peer.report, handicap))
+        })
+    }
+
+    /// Returns the report of the latest round for the peer `to`.
+    pub(crate) fn report_for(&self, to: MemberId) -> Report {
+        let peer = self.peers.get(&to);
+        Report {
+            echo: peer.map(|it| it.report.sent_at),
+            echo_age: peer.map_or(0, |it| self.own.sent_at.saturating_sub(it.received_at.0)),
+            ..self.own
+        }
+    }
+
+    /// Returns the member that should lead instead of this leader, and the reason. `is_eligible`
+    /// gets each candidate, the reason, and the index that the candidate must have stored.
+    pub(crate) fn successor(
+        &self,
+        now: Time,
+        is_eligible: impl Fn(MemberId, Condition, Index) -> bool,
+    ) -> Option<(MemberId, Condition)> {
+        let is_hung = self.own.disk_latency >= nanos(self.election * 3);
+        let candidates = self.better_peers().filter(|(id, report, handicap)| {
+            let is_urgent = is_hung || handicap.condition == Condition::PartialPartition;
+            now >= self.retry_at
+                && (is_urgent || !report.is_held_down)
+                && is_eligible(*id, handicap.condition, handicap.last_index)
+        });
+        let best = candidates.min_by_key(|(_, it, _)| {
+            let latency = it.quorum_round_trip.saturating_add(it.disk_latency);
+            (std::cmp::Reverse(it.reachable), latency)
+        });
+        best.map(|(id, _, handicap)| (id, handicap.condition))
+    }
+
+    /// Records that this member has started to transfer leadership because of `condition`.
+    pub(crate) fn on_transfer(&mut self, now: Time, condition: Condition) {
+        self.retry_at = now.after(self.election * RETRY_TIMEOUTS);
+        if condition != Condition::PartialPartition {
+            self.held_down_until =
+                now.after(self.election * (HOLD_DOWN_TIMEOUTS << self.hold_downs));
+            self.hold_downs = (self.hold_downs + 1).min(HOLD_DOWN_DOUBLINGS_MAX);
+        }
+    }
+}
+
+impl LocalSample {
+    fn voters(&self) -> impl Iterator<Item = MemberId> {
+        let members = self.members.iter();
+        members.filter_map(|(id, is_voter)| is_voter.then_some(*id))
+    }
+}
+
+impl Peer {
+    /// Allows for a peer whose flags make it report less often.
+    fn timeout(&self, election: Duration) -> Duration {
+        election.max(Duration::from_nanos(self.report.interval) * 3)
+    }
+
+    fn is_down(&self, election: Duration) -> bool {
+        self.unanswered > self.timeout(election)
+    }
+}
+
+impl Report {
+    /// Returns why `other` would be the better leader. Reaching every voter matters most, and a
+    /// slow disk least, because a member can bypass its disk.
+    fn handicap(&self, other: &Self) -> Option<Condition> {
+        let is_slower = |a: u64, b: u64| a >= nanos(SLOW_MIN) && a / SPEEDUP_MIN >= b;
+        if !other.can_lead || other.voters != self.voters || other.reachable < self.reachable {
+            None
+        } else if other.reachable > self.reachable {
+            Some(Condition::PartialPartition)
+        } else if is_slower(self.quorum_round_trip, other.quorum_round_trip) {
+            Some(Condition::SlowLinks)
+        } else if is_slower(other.quorum_round_trip, self.quorum_round_trip) {
+            None
+        } else {
+            is_slower(self.disk_latency, other.disk_latency).then_some(Condition::SlowDisk)
+        }
+    }
+}
+
+fn nanos(duration: Duration) -> u64 {
+    Time(0).after(duration).0
+}

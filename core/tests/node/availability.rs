@@ -1,0 +1,320 @@
+//! Adaptive availability with one faulty member. All times are virtual.
+
+use std::time::Duration;
+
+use quorate_core::availability::Condition;
+use quorate_core::boundary::{Input, Request};
+use quorate_core::{MemberId, Revision};
+
+use crate::cluster::{Cluster, TICK};
+
+const SECOND: Duration = Duration::from_secs(1);
+const CUT: Duration = Duration::from_secs(3600);
+
+/// Starts a cluster that member 1 leads.
+fn mixed_cluster(size: u64, adaptive: &[u64]) -> Cluster {
+    let mut cluster = Cluster::new(size);
+    cluster.adaptive = adaptive.to_vec();
+    let leader = cluster.restart_all();
+    cluster.run_for(SECOND);
+    cluster.assert_transfers(leader, 1);
+    cluster.run_for(SECOND);
+    cluster
+}
+
+fn cluster(size: u64) -> Cluster {
+    mixed_cluster(size, &[1, 2, 3, 4, 5])
+}
+
+impl Cluster {
+    fn set_link(&mut self, a: u64, b: u64, delay: Duration) {
+        self.delays.extend([((a, b), delay), ((b, a), delay)]);
+    }
+
+    /// Ends all link faults, and delivers the messages that they held.
+    fn heal_links(&mut self) {
+        self.delays.clear();
+        self.delayed.iter_mut().for_each(|(at, _)| *at = self.now);
+        self.run_for(SECOND);
+    }
+
+    fn condition(&self, id: u64) -> Condition {
+        self.nodes[&id].availability().condition
+    }
+
+    fn assert_serves_quickly(&mut self, id: u64) {
+        let (start, value) = (self.now, self.next_ticket.to_string());
+        self.put(id, "key", &value).unwrap();
+        assert_eq!(self.read(id, "key"), Some(value));
+        assert!(
+            self.now.since(start) <= 2 * TICK,
+            "{:?}",
+            self.now.since(start)
+        );
+    }
+}
+
+#[test]
+fn dead_leader_is_replaced_in_one_round_whoever_notices_first() {
+    for order in [
+        &[2, 3][..],
+        &[3, 2],
+        &[2, 3, 4, 5],
+        &[5, 4, 3, 2],
+        &[4, 2, 5, 3],
+    ] {
+        for steps in 0..4 {
+            let mut cluster = cluster(order.len() as u64 + 1);
+            let term = cluster.status(2).term;
+            cluster.nodes.remove(&1);
+            cluster.step();
+            let put = cluster.start_put(2, "lost", "once");
+            cluster.step();
+            for id in order {
+                cluster.node(*id).on_peer_down(MemberId(1));
+                cluster.run_steps(steps);
+            }
+            cluster.run_for(2 * TICK);
+            assert!(
+                matches!(cluster.responses.get(&put), Some(Ok(_))),
+                "{order:?} {steps}"
+            );
+            assert_eq!(cluster.status(2).term.0, term.0 + 1);
+            assert_eq!(cluster.node(2).availability().proposals_retried, 1);
+        }
+    }
+}
+
+#[test]
+fn one_members_suspicion_does_not_depose_the_leader() {
+    let mut cluster = cluster(3);
+    let term = cluster.status(1).term;
+    for _ in 0..300 {
+        cluster.node(3).on_peer_down(MemberId(1));
+        cluster.step();
+    }
+    assert!(cluster.node(3).availability().early_elections > 1);
+    assert_eq!((cluster.leader(), cluster.status(3).term), (1, term));
+}
+
+#[test]
+fn late_copy_of_a_retried_write_is_dropped_even_by_a_downgraded_member() {
+    for (is_downgraded, leads_again) in [(false, false), (false, true), (true, false)] {
+        let mut cluster = cluster(3);
+        cluster.delays.insert((2, 1), CUT);
+        let put = cluster.start_put(2, "key", "value");
+        cluster.assert_transfers(1, 3);
+        cluster.response(put).unwrap();
+        if is_downgraded {
+            cluster.adaptive.clear();
+            cluster.restart(1);
+            cluster.run_for(SECOND);
+        }
+        if leads_again {
+            cluster.assert_transfers(3, 1);
+        }
+        cluster.heal_links();
+        assert_eq!(cluster.status(2).revision, Revision(2));
+    }
+}
+
+#[test]
+fn write_that_went_to_an_older_leader_is_not_retried() {
+    let mut cluster = mixed_cluster(3, &[2, 3]);
+    cluster.delays.insert((2, 1), CUT);
+    let put = cluster.start_put(2, "key", "value");
+    cluster.assert_transfers(1, 3);
+    cluster.run_for(SECOND);
+    cluster.heal_links();
+    cluster.response(put).unwrap();
+    assert_eq!(cluster.status(2).revision, Revision(2));
+}
+
+#[test]
+fn followers_fall_back_when_their_leader_is_downgraded() {
+    let mut cluster = cluster(3);
+    cluster.assert_transfers(1, 3);
+    cluster.adaptive.clear();
+    cluster.restart(1);
+    cluster.run_for(2 * SECOND);
+    cluster.assert_transfers(3, 1);
+    cluster.assert_serves_quickly(2);
+}
+
+#[test]
+fn write_that_a_snapshot_may_include_is_not_retried() {
+    let mut cluster = cluster(3);
+    cluster.delays.extend([((1, 2), CUT), ((3, 2), CUT)]);
+    let put = cluster.start_put(2, "key", "value");
+    cluster.run_for(TICK);
+    cluster.checkpoint(3);
+    cluster.restart(3);
+    cluster.run_for(3 * TICK);
+    cluster.assert_transfers(1, 3);
+    cluster.delayed.clear();
+    cluster.heal_links();
+    assert!(cluster.response(put).is_err());
+    assert_eq!(cluster.snapshots.len(), 1);
+    assert_eq!(cluster.status(2).revision, Revision(2));
+}
+
+#[test]
+fn member_with_a_hung_disk_keeps_serving_and_does_not_lead() {
+    for sick in [1, 2] {
+        let mut cluster = cluster(3);
+        cluster.stalled_disks = vec![sick];
+        // More appends than the leader sends without a response.
+        for _ in 0..600 {
+            cluster.assert_serves_quickly(sick);
+        }
+        assert_eq!(cluster.condition(sick), Condition::SlowDisk);
+        let leader = cluster.leader();
+        assert_ne!(leader, sick);
+
+        // The next leader never gets an acknowledgment from the member, and then loses messages.
+        let next = 6 - leader - sick;
+        cluster.checkpoint(next);
+        cluster.restart(next);
+        cluster.run_for(SECOND);
+        cluster.assert_transfers(leader, next);
+        for is_reported in [false, true] {
+            cluster.assert_serves_quickly(sick);
+            cluster.partitioned = vec![sick];
+            cluster.put(next, "missed", "value").unwrap();
+            if is_reported {
+                cluster.handle(next, Input::Unreachable(MemberId(sick)));
+            }
+            cluster.partitioned.clear();
+            cluster.run_for(2 * TICK);
+        }
+        cluster.assert_serves_quickly(sick);
+        cluster.resume_disks();
+        cluster.run_for(2 * SECOND);
+        assert_eq!(cluster.condition(sick), Condition::Healthy);
+        assert_eq!(cluster.snapshots, []);
+    }
+}
+
+#[test]
+fn receipts_do_not_commit_an_entry() {
+    let mut cluster = cluster(3);
+    cluster.stalled_disks = vec![2, 3];
+    let put = cluster.start_put(2, "key", "value");
+    cluster.run_for(5 * SECOND);
+    assert_eq!(cluster.status(1).revision, Revision(1));
+    cluster.resume_disks();
+    cluster.response(put).unwrap();
+}
+
+#[test]
+fn checkpoint_is_never_ahead_of_the_wal() {
+    let mut cluster = cluster(3);
+    cluster.stalled_disks = vec![2];
+    cluster.assert_serves_quickly(2);
+    let checkpoint = cluster.request(2, Request::Checkpoint);
+    cluster.assert_serves_quickly(2);
+    assert_eq!(cluster.checkpoints, []);
+    cluster.resume_disks();
+    cluster.response(checkpoint).unwrap();
+}
+
+#[test]
+fn hung_disk_buffers_a_bounded_amount() {
+    let mut cluster = cluster(3);
+    cluster.stalled_disks = vec![2];
+    let (first, value) = (cluster.status(2).last.0, "v".repeat(1_000_000));
+    for _ in 0..80 {
+        cluster.put(1, "key", &value).unwrap();
+    }
+    cluster.run_for(SECOND);
+    assert!((64..72).contains(&(cluster.status(2).last.0.0 - first.0)));
+    assert_eq!(cluster.condition(2), Condition::DiskStalled);
+    cluster.resume_disks();
+    cluster.run_for(3 * SECOND);
+    cluster.assert_serves_quickly(2);
+}
+
+#[test]
+fn leadership_moves_once_to_the_member_that_reaches_everyone() {
+    for is_one_way in [false, true] {
+        let mut cluster = cluster(3);
+        let term = cluster.status(1).term;
+        cluster.set_link(1, 2, CUT);
+        if is_one_way {
+            cluster.delays.remove(&(1, 2));
+        }
+        let put = cluster.start_put(2, "key", "value");
+        cluster.run_for(3 * SECOND);
+        assert!(matches!(cluster.responses.get(&put), Some(Ok(_))));
+        cluster.run_for(60 * SECOND);
+        assert_eq!(
+            (cluster.leader(), cluster.status(3).term.0),
+            (3, term.0 + 1)
+        );
+        assert_eq!(cluster.condition(1), Condition::PartialPartition);
+    }
+}
+
+#[test]
+fn leadership_leaves_slow_links_unless_all_are_slow() {
+    let (mut cluster, delay) = (cluster(3), Duration::from_millis(150));
+    for (a, b) in [(1, 2), (1, 3), (2, 3)] {
+        cluster.set_link(a, b, delay);
+    }
+    cluster.run_for(60 * SECOND);
+    assert_eq!(
+        (cluster.leader(), cluster.condition(1)),
+        (1, Condition::Healthy)
+    );
+    cluster.set_link(2, 3, Duration::ZERO);
+    cluster.run_for(3 * SECOND);
+    assert_eq!(cluster.condition(1), Condition::SlowLinks);
+    cluster.assert_serves_quickly(2);
+
+    cluster.heal_links();
+    cluster.assert_transfers(cluster.leader(), 1);
+    cluster.run_for(60 * SECOND);
+    assert_eq!(cluster.leader(), 1, "an operator's choice stands");
+}
+
+#[test]
+fn slowness_that_follows_the_leader_moves_it_less_and_less() {
+    let mut cluster = cluster(3);
+    let term = cluster.status(1).term;
+    for _ in 0..200 {
+        let leader = cluster.wait_for_leader();
+        cluster.delays.clear();
+        for peer in 1..=3 {
+            cluster.set_link(leader, peer, TICK);
+        }
+        cluster.run_for(SECOND);
+    }
+    let moves = cluster.status(1).term.0 - term.0;
+    assert!((2..=9).contains(&moves), "{moves}");
+}
+
+#[test]
+fn only_the_isolated_member_stops_serving() {
+    for sick in [1, 2] {
+        let mut cluster = cluster(3);
+        cluster.partitioned = vec![sick];
+        for tick in 0..50 {
+            cluster.run_for(TICK);
+            assert_eq!(cluster.condition(3), Condition::Healthy);
+            assert!(tick < 13 || cluster.condition(sick) == Condition::Isolated);
+        }
+        cluster.partitioned.clear();
+        cluster.run_for(SECOND);
+        assert_eq!(cluster.condition(sick), Condition::Healthy);
+    }
+}
+
+#[test]
+fn member_among_older_peers_stops_serving_without_a_leader() {
+    let mut cluster = mixed_cluster(3, &[2]);
+    cluster.run_for(5 * SECOND);
+    assert_eq!(cluster.condition(2), Condition::Healthy);
+    cluster.partitioned = vec![2];
+    cluster.run_for(6 * SECOND);
+    assert_eq!(cluster.condition(2), Condition::NoLeader);
+}
