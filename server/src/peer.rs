@@ -108,6 +108,9 @@ impl PeerThread {
             runtime.handle(),
             events,
         ));
+        let state = Arc::clone(&parts.event_loop.state);
+        let inbox = Arc::clone(&parts.event_loop.inbox);
+        transport.on_peer_down(move |peer| state.repair.send(&inbox, Command::PeerDown(peer)));
         let (stop, stopped) = watch::channel(false);
         let thread = runtime.start("peers", ThreadPriority::Normal, {
             let transport = Arc::clone(&transport);

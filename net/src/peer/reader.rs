@@ -26,6 +26,10 @@ use super::status::Status;
 use super::transport::{PeerEvent, Shared};
 use crate::rt::tunable;
 
+/// After a stream breaks, this many failed dials report the peer as down. One would not be enough:
+/// the node may handle the peer's last messages after the first report.
+const DOWN_REPORTS: u32 = 4;
+
 /// A task that keeps one inbound stream from one peer open.
 #[derive(Debug)]
 pub(crate) struct Reader {
@@ -41,7 +45,8 @@ impl Reader {
     pub(crate) async fn run(self) {
         let peer = format!("{:x}", self.peer.0);
         let mut last_error = String::new();
-        for interval in redial_intervals() {
+        let (mut intervals, mut down_reports) = (redial_intervals(), 0);
+        loop {
             let dialed = Instant::now();
             let reason = match self.dial().await {
                 Ok(body) => {
@@ -53,6 +58,10 @@ impl Reader {
                     last_error.clear();
                     self.status.activate();
                     let reason = self.read(body).await;
+                    down_reports = DOWN_REPORTS;
+                    if dialed.elapsed() >= REDIAL_INTERVAL {
+                        intervals = redial_intervals();
+                    }
                     warn!(
                         "stream-reader-type" = self.stream.name(),
                         "remote-peer-id" = peer,
@@ -65,6 +74,13 @@ impl Reader {
                     reason
                 }
                 Err(error) => {
+                    if down_reports > 0
+                        && matches!(error, CallError::Unreachable(_))
+                        && let Some(on_peer_down) = self.shared.on_peer_down.get()
+                    {
+                        down_reports -= 1;
+                        on_peer_down(self.peer);
+                    }
                     let reason = error.to_string();
                     // While a peer is down, dialing fails ten times per second, so log only when
                     // the error changes.
@@ -76,7 +92,7 @@ impl Reader {
                 }
             };
             self.status.deactivate(self.stream.name(), &reason);
-            sleep_until(dialed + interval).await;
+            sleep_until(dialed + intervals.next().unwrap_or(REDIAL_INTERVAL)).await;
         }
     }
 

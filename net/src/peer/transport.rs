@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -81,6 +81,7 @@ pub(crate) struct Shared {
     pub(crate) config: TransportConfig,
     pub(super) runtime: Handle,
     events: Box<dyn Fn(Vec<PeerEvent>) + Send + Sync>,
+    pub(super) on_peer_down: OnceLock<Box<dyn Fn(MemberId) + Send + Sync>>,
 }
 
 #[derive(Debug, Default)]
@@ -113,12 +114,20 @@ impl Transport {
             config,
             runtime,
             events: Box::new(events),
+            on_peer_down: OnceLock::new(),
         };
         Self {
             shared: Arc::new(shared),
             peers: Mutex::default(),
             snapshots,
         }
+    }
+
+    /// Sets the callback for a peer whose process seems to be dead: its stream broke, and a new
+    /// connection then failed. The callback runs a few times per failure, and must not block. Only
+    /// the first callback that is set takes effect.
+    pub fn on_peer_down(&self, callback: impl Fn(MemberId) + Send + Sync + 'static) {
+        self.shared.on_peer_down.get_or_init(|| Box::new(callback));
     }
 
     /// Returns the identity that this member presents to its peers.

@@ -1,9 +1,9 @@
 //! The consensus thread: owns the `Node`, feeds it batches of inputs and routes its outputs.
 //!
 //! ```text
-//! inputs ─► node.handle (each) ─► node.flush ─► publish status ─┬► writes, to the WAL thread
-//!                                                               ├► messages, to peers
-//!                                                               └► replies, to event loops
+//! inputs ─► node.handle (each) ─► node.flush ─┬► writes, to the WAL thread
+//!                                             └► publish status ─┬► messages, to peers
+//!                                                                └► replies, to event loops
 //! ```
 //!
 //! The outputs of one batch are grouped by destination, so each destination is woken at most once
@@ -25,6 +25,7 @@ use quorate_core::replica;
 use quorate_core::types::Time;
 use tracing::{error, info, warn};
 
+use super::availability::AvailabilityReporter;
 use super::inline::InlinePolicy;
 use super::peers::PeerOutbox;
 use super::tickets::slot_of;
@@ -72,6 +73,7 @@ pub(crate) struct Consensus {
     outputs: Vec<Output>,
     store_advanced: bool,
     published: Status,
+    availability: AvailabilityReporter,
     /// The unrepaired damage that has been logged.
     damage: Vec<FileDamage>,
 }
@@ -148,6 +150,7 @@ impl Consensus {
             outputs: Vec::new(),
             store_advanced: false,
             published,
+            availability: AvailabilityReporter::default(),
             damage: Vec::new(),
         }
     }
@@ -178,7 +181,10 @@ impl Consensus {
             .fetch_values(self.node.take_value_queries());
         repair::report_damage(&self.node, &mut self.damage, &self.state);
         self.apply_token_changes(&mut outputs);
+        self.submit_wal_work(&mut outputs);
         self.publish();
+        self.availability
+            .publish(now, self.node.availability(), &self.state);
         self.record_metrics();
         for output in outputs.drain(..) {
             self.route(output);
@@ -198,6 +204,19 @@ impl Consensus {
             }
             _ => true,
         });
+    }
+
+    /// Moves the WAL thread's work from `outputs` to its queue. This must happen before the status
+    /// is published: the backup reads applied entries through that queue, and an entry can be
+    /// applied in the same batch that writes it.
+    fn submit_wal_work(&mut self, outputs: &mut Vec<Output>) {
+        use Output::{Discard, ReadEntries, Write};
+        let is_wal_work =
+            |it: &mut Output| matches!(it, Write(_) | ReadEntries { .. } | Discard(_));
+        for output in outputs.extract_if(.., is_wal_work) {
+            self.route(output);
+        }
+        self.sinks.wal.append(&mut self.wal_work);
     }
 
     /// Makes the Raft node's status (leader, term and so on) visible to the other threads. The node
@@ -299,9 +318,8 @@ impl Consensus {
         }
     }
 
-    /// Delivers the buffered outputs to the WAL thread, the peers and the event loops.
+    /// Delivers the buffered outputs to the peers and the event loops.
     fn flush_outputs(&mut self) {
-        self.sinks.wal.append(&mut self.wal_work);
         self.sinks.peers.flush();
         let advanced = std::mem::take(&mut self.store_advanced);
         for (mailbox, replies) in self.sinks.mailboxes.iter().zip(&mut self.replies) {

@@ -1,6 +1,7 @@
 //! The threads that run the sans-IO Raft node and perform its I/O. The consensus thread owns the
 //! node, and hands work to the WAL, checkpoint, snapshot and compression threads.
 
+mod availability;
 pub(crate) mod checkpointer;
 pub(crate) mod compression;
 pub(crate) mod consensus;

@@ -32,6 +32,7 @@ pub(crate) struct RepairChannels {
 /// A call that the consensus thread must make on the node.
 #[derive(Debug)]
 pub(crate) enum Command {
+    PeerDown(MemberId),
     Repair(FileDamage),
     ValueCopies(ValueId, Vec<(MemberId, ValueCopy)>),
     Rejoin {
