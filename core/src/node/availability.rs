@@ -101,7 +101,7 @@ impl Node {
             last_index: cx.consensus.last_index(),
             disk_latency: cx.consensus.disk_latency(),
             is_disk_stalled: cx.consensus.is_disk_hung()
-                && (cx.consensus.waits_for_disk() || lacks_receipts),
+                && (cx.consensus.waits_for_disk() || lacks_receipts || self.backlog.is_paused()),
             is_ready: self.upkeep.is_published()
                 && !cx.consensus.is_restoring()
                 && cx.state.store.damage().count() == 0
