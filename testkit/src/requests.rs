@@ -39,6 +39,20 @@ pub fn with_token<T>(token: &str, message: T) -> Request<T> {
     }
 }
 
+/// The message of the `Unavailable` error after which etcd's Go client retries even a write.
+pub const GO_CLIENT_RETRY: &str = "there is no connection available";
+
+/// Adds the headers that etcd's Go client sends.
+pub fn as_go_client<T>(mut request: Request<T>) -> Request<T> {
+    for (name, value) in [
+        ("user-agent", "grpc-go/1.83.2"),
+        ("client-api-version", "3.7"),
+    ] {
+        request.metadata_mut().insert(name, value.parse().unwrap());
+    }
+    request
+}
+
 /// Builds a request that writes one key.
 pub fn put(key: &str, value: impl AsRef<[u8]>) -> pb::PutRequest {
     pb::PutRequest {

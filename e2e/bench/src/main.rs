@@ -22,7 +22,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use benchmarks::{compare, floor, kubernetes, memory, pauses, scaling};
+use benchmarks::{availability, compare, floor, kubernetes, memory, pauses, scaling};
 use conformance::{auth_matrix, differential, encodings};
 use faults::{hostile, kill, lifecycle, migrate, repair};
 
@@ -44,6 +44,9 @@ enum Command {
     Encodings(encodings::Options),
     /// Compare throughput, latency, CPU time and memory with etcd under the same load.
     Compare(compare::Options),
+    /// Count the requests that fail or are slow while one member is faulty. Needs network
+    /// namespaces and strace.
+    Availability(availability::Options),
     /// Compare the time and memory that a backup, a restore, a restart and a new member need.
     Upkeep(compare::upkeep::Options),
     /// Compare memory, disk space and read latency as a store of Kubernetes objects grows.
@@ -101,6 +104,7 @@ async fn execute(command: Command) -> Result<bool, String> {
         Command::Differential(options) => differential::run(options).await,
         Command::Encodings(options) => encodings::run(&options).await,
         Command::Compare(options) => compare::run(&options).await,
+        Command::Availability(options) => availability::run(&options),
         Command::Upkeep(options) => compare::upkeep::run(&options).await,
         Command::Memory(options) => memory::run(&options).await,
         Command::Kubernetes(options) => kubernetes::run(&options).await,
@@ -149,6 +153,8 @@ mod tests {
             "scaling --etcd e --timeout",
             "greedy --server s --in-flight",
             "differential --round",
+            "availability --jobs",
+            "availability --rounds",
         ] {
             let error = |count| parse(&format!("{line} {count}")).err();
             assert_eq!(error(0), Some(ErrorKind::ValueValidation), "{line}");

@@ -1,8 +1,9 @@
 //! Benchmarks, which measure throughput, latency and resource use with etcd as the baseline.
 //!
-//! Only [`kubernetes`] checks its results against numeric targets. [`floor`] measures the machine
-//! instead of a server.
+//! Only [`kubernetes`] and [`availability`] check their results against targets. [`floor`] measures
+//! the machine instead of a server.
 
+pub(crate) mod availability;
 pub(crate) mod compare;
 pub(crate) mod floor;
 pub(crate) mod kubernetes;

@@ -16,6 +16,7 @@ use std::cell::Cell;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Runtime;
 
@@ -221,6 +222,12 @@ impl Host {
     /// Sets the latency, loss and bandwidth of the link from this host to `other`.
     pub fn set_link_quality_to(&self, other: &Self, quality: LinkQuality) {
         self.switch.set_quality(self.number, other.number, quality);
+    }
+
+    /// Sets a constant latency for the link from this host to `other`, in addition to its quality.
+    pub fn set_fixed_delay_to(&self, other: &Self, delay: Duration) {
+        self.switch
+            .set_fixed_delay(self.number, other.number, delay);
     }
 
     /// Resets all of the host's TCP connections on the virtual network.

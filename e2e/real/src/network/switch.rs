@@ -56,6 +56,7 @@ struct Links {
     blocked: BTreeSet<(u8, u8)>,
     /// The quality of each `(from, to)` link. A link without an entry forwards frames immediately.
     qualities: BTreeMap<(u8, u8), LinkQuality>,
+    fixed_delays: BTreeMap<(u8, u8), Duration>,
     queues: BTreeMap<(u8, u8), LinkQueue>,
     delayed: BinaryHeap<Reverse<DelayedFrame>>,
     /// The number of frames delayed so far. It serves as a sequence number that breaks ties between
@@ -91,6 +92,7 @@ impl Switch {
                 taps: BTreeMap::new(),
                 blocked: BTreeSet::new(),
                 qualities: BTreeMap::new(),
+                fixed_delays: BTreeMap::new(),
                 queues: BTreeMap::new(),
                 delayed: BinaryHeap::new(),
                 sequence: 0,
@@ -125,6 +127,14 @@ impl Switch {
         match is_blocked {
             true => blocked.insert((from, to)),
             false => blocked.remove(&(from, to)),
+        };
+    }
+
+    pub(super) fn set_fixed_delay(&self, from: u8, to: u8, delay: Duration) {
+        let delays = &mut self.links().fixed_delays;
+        match delay.is_zero() {
+            true => delays.remove(&(from, to)),
+            false => delays.insert((from, to), delay),
         };
     }
 
@@ -203,8 +213,9 @@ impl Links {
             if !is_arp && self.blocked.contains(&link) {
                 continue;
             }
-            let quality = self.qualities.get(&link).filter(|_| !is_arp);
-            let Some(quality) = quality.copied() else {
+            let only_delayed = self.fixed_delays.get(&link).map(|_| LinkQuality::default());
+            let quality = self.qualities.get(&link).copied().or(only_delayed);
+            let Some(quality) = quality.filter(|_| !is_arp) else {
                 forwarding.taps.extend(self.taps.get(&host).cloned());
                 continue;
             };
@@ -244,13 +255,14 @@ impl Links {
         if let Some(ns) = (bytes as u64 * 1_000_000_000).checked_div(quality.bytes_per_second) {
             queue.transmitted_at += Duration::from_nanos(ns);
         }
+        let fixed_delay = self.fixed_delays.get(&link).copied().unwrap_or_default();
         let mut arrivals = Vec::new();
         for _ in 0..1 + u32::from(self.rng.chance(quality.repeat_ppm)) {
             let delay = match quality.delay.as_nanos() as u64 {
                 0 => 0,
                 mean => self.rng.with_tail(mean),
             };
-            let mut at = queue.transmitted_at + Duration::from_nanos(delay);
+            let mut at = queue.transmitted_at + fixed_delay + Duration::from_nanos(delay);
             if !self.rng.chance(quality.overtake_ppm) {
                 at = at.max(queue.last_arrival);
                 queue.last_arrival = at;
@@ -296,6 +308,7 @@ mod tests {
             taps: BTreeMap::new(),
             blocked: BTreeSet::new(),
             qualities: BTreeMap::new(),
+            fixed_delays: BTreeMap::new(),
             queues: BTreeMap::new(),
             delayed: BinaryHeap::new(),
             sequence: 0,
@@ -310,6 +323,15 @@ mod tests {
         let mut links = links();
         let all = (0..1000).flat_map(|_| links.arrivals((1, 2), quality, 100, now));
         all.map(|at| at - now).collect()
+    }
+
+    #[tokio::test]
+    async fn fixed_delay_is_exact_and_directed() {
+        let (now, delay, mut links) = (Instant::now(), Duration::from_millis(150), links());
+        links.fixed_delays.insert((1, 2), delay);
+        let mut arrivals = |link| links.arrivals(link, LinkQuality::default(), 100, now);
+        assert_eq!(arrivals((1, 2)), [now + delay]);
+        assert_eq!(arrivals((2, 1)), [now]);
     }
 
     #[tokio::test]

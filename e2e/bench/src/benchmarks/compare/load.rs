@@ -93,6 +93,13 @@ pub(crate) fn run(options: &Options) -> Result<bool, String> {
     Ok(true)
 }
 
+/// Sends puts to `address` as fast as the server accepts them.
+pub(crate) fn saturate_with_puts(address: &str, duration: Duration) -> Result<(), String> {
+    Load::new(Workload::Put, 50_000, 1, 256)
+        .run(address, duration)
+        .map(drop)
+}
+
 /// A closed-loop load generator, which keeps a fixed number of requests in flight. Responses are
 /// counted but not decoded.
 pub(super) struct Load {

@@ -1,0 +1,167 @@
+//! Summarizes the runs as a table and a chart.
+
+use std::fmt::{self, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::benchmarks::output::ChartResult;
+use crate::stats::median;
+
+pub(super) const OURS: &str = "Quorate";
+const LATENCY_MAX: Duration = Duration::from_millis(100);
+
+/// The outcome of one request. Times are measured from the start of the fault.
+pub(super) struct Sample {
+    pub(super) is_put: bool,
+    pub(super) due: Duration,
+    pub(super) finished: Duration,
+    /// The Raft term of the response, or `None` if the request failed.
+    pub(super) term: Option<u64>,
+}
+
+/// The result of one run.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Figures {
+    requests: u64,
+    failed: u64,
+    /// The requests that failed or exceeded [`LATENCY_MAX`].
+    bad: u64,
+    /// The longest time without an acknowledged put.
+    write_gap_ms: u64,
+    /// The increase of the Raft term, which is an upper bound on the number of leader changes.
+    pub(super) new_terms: u64,
+}
+
+impl Figures {
+    pub(super) fn new(samples: &[Sample], duration: Duration, first_term: u64) -> Self {
+        let count = |test: fn(&&Sample) -> bool| samples.iter().filter(test).count() as u64;
+        let puts = samples.iter().filter(|it| it.is_put && it.term.is_some());
+        let mut times: Vec<_> = puts.map(|it| it.finished.min(duration)).collect();
+        times.extend([Duration::ZERO, duration]);
+        times.sort();
+        let gap = times.windows(2).map(|pair| pair[1] - pair[0]).max();
+        let terms = samples.iter().filter_map(|it| it.term);
+        Self {
+            requests: samples.len() as u64,
+            failed: count(|it| it.term.is_none()),
+            bad: count(|it| it.term.is_none() || it.finished > it.due + LATENCY_MAX),
+            write_gap_ms: gap.unwrap_or_default().as_millis() as u64,
+            new_terms: terms.fold(first_term, u64::max) - first_term,
+        }
+    }
+}
+
+impl fmt::Display for Figures {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            out,
+            "{} failed and {} bad of {}, write gap {} ms, term +{}",
+            self.failed, self.bad, self.requests, self.write_gap_ms, self.new_terms
+        )
+    }
+}
+
+/// All runs of one server under one fault. The rows of a fault are adjacent.
+#[derive(Serialize)]
+pub(super) struct Row {
+    pub(super) fault: &'static str,
+    pub(super) server: &'static str,
+    pub(super) runs: Vec<Figures>,
+}
+
+impl Row {
+    fn median(&self, figure: fn(&Figures) -> u64) -> f64 {
+        median(self.runs.iter().map(|run| figure(run) as f64))
+    }
+}
+
+pub(super) fn table(rows: &[Row]) -> String {
+    let (mut heading, mut rule) = ("| Fault |".to_owned(), "|---|".to_owned());
+    for row in rows.iter().filter(|it| it.fault == rows[0].fault) {
+        heading += &format!(
+            " {}: failed / bad | Write gap, ms | New terms |",
+            row.server
+        );
+        rule += "--:|--:|--:|";
+    }
+    let mut text = format!("{heading}\n{rule}\n");
+    for group in rows.chunk_by(|a, b| a.fault == b.fault) {
+        text += &format!("| {} |", group[0].fault);
+        for row in group {
+            text += &format!(
+                " {:.0} / {:.0} | {:.0} | {:.0} |",
+                row.median(|it| it.failed),
+                row.median(|it| it.bad),
+                row.median(|it| it.write_gap_ms),
+                row.median(|it| it.new_terms)
+            );
+        }
+        text += "\n";
+    }
+    text + &format!("\nA bad request failed or took over {LATENCY_MAX:?}. Figures are medians.\n")
+}
+
+/// Draws the share of bad requests as horizontal bars.
+pub(super) fn chart(rows: &[Row], path: &Path) -> ChartResult {
+    const BAR_LEFT: f64 = 240.0;
+    const PIXELS_PER_PERCENT: f64 = 3.7;
+    let (mut body, mut y) = (String::new(), 34);
+    for group in rows.chunk_by(|a, b| a.fault == b.fault) {
+        let (middle, fault) = (y + 7 * group.len() + 4, group[0].fault);
+        writeln!(body, r#"<text x="12" y="{middle}">{fault}</text>"#)?;
+        for row @ Row { server, .. } in group {
+            let percent = 100.0 * row.median(|it| it.bad) / row.median(|it| it.requests);
+            let width = (percent * PIXELS_PER_PERCENT).round().max(1.0);
+            let color = if *server == OURS {
+                "#2563eb"
+            } else {
+                "#9ca3af"
+            };
+            let (x, baseline) = (BAR_LEFT + width + 6.0, y + 10);
+            writeln!(
+                body,
+                r#"<rect x="{BAR_LEFT}" y="{y}" width="{width}" height="12" fill="{color}"/>
+<text x="{x}" y="{baseline}" font-size="11">{server}: {percent:.1} %</text>"#
+            )?;
+            y += 14;
+        }
+        y += 8;
+    }
+    let svg = format!(
+        r##"<svg xmlns="http://www.w3.org/2000/svg" width="720" height="{y}" viewBox="0 0 720 {y}"
+ font-family="sans-serif" font-size="13" fill="#1f2328">
+<rect width="720" height="{y}" rx="6" fill="#fff"/>
+<text x="12" y="20" fill="#59636e">Requests that fail or take over 100 ms after a fault</text>
+{body}</svg>
+"##
+    );
+    Ok(std::fs::write(path, svg)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_acknowledged_puts_end_a_write_gap() {
+        let samples = [
+            (true, 0, 100, Some(2)),
+            (true, 300, 301, None),
+            (false, 500, 501, Some(2)),
+            (true, 900, 4000, Some(3)),
+        ]
+        .map(|(is_put, due, finished, term)| Sample {
+            is_put,
+            due: Duration::from_millis(due),
+            finished: Duration::from_millis(finished),
+            term,
+        });
+        let figures = Figures::new(&samples, Duration::from_secs(1), 2);
+        assert_eq!(
+            figures.to_string(),
+            "1 failed and 2 bad of 4, write gap 900 ms, term +1"
+        );
+    }
+}
