@@ -267,3 +267,12 @@ groups:
         annotations:
           summary: "A member has lost its data and cannot rejoin the cluster."
           description: "Run quoratectl check health. The member's log gives the reason and the command to run."
+
+      - alert: QuorateMemberDegraded
+        expr: |
+          quorate_member_condition{job=~".*(quorate|etcd).*",condition!="healthy"} > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports the condition {{ $labels.condition }}."
+          description: "Clients may not notice, but another fault could stop the cluster. Run quoratectl check health."

@@ -1,6 +1,7 @@
 //! Gives the HTTP endpoints access to the member: its current gauges, and linearizable reads.
 
 use bytes::Bytes;
+use quorate_core::availability::Condition;
 use quorate_core::boundary::Request;
 use quorate_core::types::MemberId;
 use quorate_net::peer::PeerStatus;
@@ -77,6 +78,12 @@ impl Member for LocalMember<'_> {
     }
 
     async fn linearizable_read(&self) -> Result<(), String> {
+        let condition = self.0.state().availability().get().condition;
+        // The condition lags behind an election, so a member with a leader attempts the read.
+        let is_leaderless = !condition.can_serve() && self.0.state().leader().is_none();
+        if is_leaderless || condition == Condition::DiskStalled {
+            return Err(condition.to_string());
+        }
         match self.0.request(Request::ReadIndex).await {
             Ok(_) => Ok(()),
             Err(error) => Err(error.to_string()),

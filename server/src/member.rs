@@ -197,6 +197,9 @@ impl Member {
         }
         let mut node = start_node(node_config, recovered, clock.now(), advances_ticks);
         node.set_policies(config.policies);
+        if config.repair.adaptive_availability {
+            node.enable_adaptive_availability();
+        }
         if config.repair.auto_rejoin {
             node.stop_if_diverged();
         }

@@ -262,6 +262,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     flag(Policies, "promote-learners-after", Duration, "0s", Works, "Promote a learner to voter once it has been in sync with the leader for this long (0 to disable)."),
     flag(Policies, "replace-members-after", Duration, "0s", Works, "Replace a voter with an in-sync learner once the voter has been unreachable for this long (0 to disable)."),
     flag(Policies, "leave-slow-disk-after", Duration, "0s", Works, "Transfer leadership when an entry has waited this long for the leader's disk (0 to disable)."),
+    flag(Policies, "adaptive-availability", Bool, "true", Works, "Work around a faulty member: replace a dead leader at once, retry lost proposals, serve despite a slow disk, move leadership to a healthier member, and divert clients while this member cannot serve."),
     flag(Policies, "auto-rejoin", Bool, "false", Works, "If this member's data is missing, diverged or damaged beyond repair, rejoin the cluster under a new ID and copy the data from the leader. A new cluster then forms only once all initial members have started."),
     flag(Policies, "scrub-interval", Duration, "10m0s", Works, "Longest pause between background verifications of the checkpoint and WAL (0 to disable)."),
 

@@ -23,10 +23,7 @@ impl AvailabilityReporter {
         if current == before {
             return;
         }
-        state.availability.send_if_modified(|shared| {
-            *shared = current;
-            current.condition != before.condition
-        });
+        state.availability().publish(current);
         match current.condition {
             condition if condition == before.condition => {}
             Condition::Healthy => info!("the member is healthy again"),

@@ -80,6 +80,7 @@ pub(super) async fn run<F: Future<Output = Reply>>(
     // A send error means that the client is no longer waiting for the response.
     let _ = match reply {
         None => return,
+        Some(Reply::Refused) => return respond.send_reset(Reason::REFUSED_STREAM),
         Some(Reply::Message(framed)) => send_message(&mut respond, framed),
         // Box this large future. Otherwise it would enlarge the enclosing future, which every unary
         // call uses.

@@ -30,7 +30,7 @@ use crate::event_loop::scheduler::{self, Preemptible};
 use crate::event_loop::{CoalescingStream, LastRead};
 use crate::rpc::Rpc;
 use crate::services::unary::{self, Reply};
-use crate::services::{CertificateName, Services};
+use crate::services::{CertificateName, Diverter, Services};
 use crate::state::Limits;
 
 /// An effectively infinite timeout that can be added to an `Instant` without overflow.
@@ -60,6 +60,7 @@ pub(super) async fn serve(
         identity,
         services,
         header_budget: HeaderBudget::default(),
+        diverter: Diverter::default(),
     };
     let result = poll_fn(|context| {
         if closing.as_mut().poll(context).is_ready() {
@@ -124,6 +125,7 @@ struct Router {
     identity: ClientIdentity,
     services: Arc<Services>,
     header_budget: HeaderBudget,
+    diverter: Diverter,
 }
 
 impl Router {
@@ -157,7 +159,16 @@ impl Router {
             let name = CertificateName(Arc::clone(user));
             request.extensions_mut().insert(name);
         }
-        match Rpc::from_path(request.uri().path()) {
+        let rpc = Rpc::from_path(request.uri().path());
+        let state = self.services.event_loop().state();
+        if let Some(rpc) = rpc
+            && let Some(library) = Diverter::candidate(state, rpc, request.headers())
+        {
+            let diverter = self.diverter.clone();
+            let handler = move || diverter.serve(services, rpc, library, request);
+            return self.run(respond, deadline, handler);
+        }
+        match rpc {
             Some(Rpc::Range) => self.run(respond, deadline, || unary::range(services, request)),
             Some(Rpc::Put) => self.run(respond, deadline, || unary::put(services, request)),
             Some(Rpc::Txn) => self.run(respond, deadline, || unary::txn(services, request)),

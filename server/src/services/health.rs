@@ -1,5 +1,7 @@
 //! The standard `grpc.health.v1.Health` service. As in etcd, a client can query only the empty
-//! service name. The status for that name is always `SERVING`.
+//! service name. Unlike in etcd, its status is `NOT_SERVING` while the member cannot serve.
+
+use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt as _};
 use quorate_net::grpc::health::HealthStatus;
@@ -17,9 +19,9 @@ impl health_server::Health for Api {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         if request.into_inner().service.is_empty() {
-            Ok(Response::new(HealthCheckResponse {
-                status: HealthStatus::Serving as i32,
-            }))
+            Ok(Response::new(response(
+                self.state().availability().can_serve(),
+            )))
         } else {
             Err(Status::not_found("unknown service"))
         }
@@ -31,15 +33,32 @@ impl health_server::Health for Api {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let status = if request.into_inner().service.is_empty() {
-            HealthStatus::Serving
-        } else {
-            HealthStatus::ServiceUnknown
-        };
-        // The status never changes, so the stream sends one message and then stays open.
-        let first = stream::iter([Ok(HealthCheckResponse {
-            status: status as i32,
-        })]);
-        Ok(Response::new(Box::pin(first.chain(stream::pending()))))
+        if !request.into_inner().service.is_empty() {
+            let status = HealthStatus::ServiceUnknown as i32;
+            let first = stream::iter([Ok(HealthCheckResponse { status })]);
+            return Ok(Response::new(Box::pin(first.chain(stream::pending()))));
+        }
+        let start = (Arc::clone(self.state()), None::<bool>);
+        let changes = stream::unfold(start, |(state, reported)| async move {
+            let can_serve = match reported {
+                None => state.availability().can_serve(),
+                Some(reported) => {
+                    state.availability().wait_for_serving(!reported).await;
+                    !reported
+                }
+            };
+            Some((Ok(response(can_serve)), (state, Some(can_serve))))
+        });
+        Ok(Response::new(Box::pin(changes)))
+    }
+}
+
+fn response(can_serve: bool) -> HealthCheckResponse {
+    let status = match can_serve {
+        true => HealthStatus::Serving,
+        false => HealthStatus::NotServing,
+    };
+    HealthCheckResponse {
+        status: status as i32,
     }
 }

@@ -1,15 +1,16 @@
-//! Ends the streaming RPCs of clients that require a leader (`hasleader` metadata) when the member
-//! has been leaderless for too long.
+//! Ends streaming RPCs when the member has been leaderless or unable to serve for too long.
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
+use http::HeaderMap;
 use quorate_core::error::RequestError;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::status;
+use super::{admission, divert, status};
 use crate::state::ServerState;
 
 /// The number of times that a stream checks for a leader during one `leader_loss` timeout. If the
@@ -19,25 +20,52 @@ const CHECKS_PER_TIMEOUT: u32 = 6;
 /// The response stream of a streaming RPC.
 pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Wraps `responses`. If `requires_leader` is set, the stream ends with a "no leader" error once
-/// this member has had no leader for `limits.leader_loss` (three election timeouts).
-pub(super) fn until_leaderless<T, S>(
-    state: &Arc<ServerState>,
-    requires_leader: bool,
-    responses: S,
-) -> ResponseStream<T>
-where
-    T: Send + 'static,
-    S: Stream<Item = Result<T, Status>> + Send + 'static,
-{
-    if !requires_leader {
-        return Box::pin(responses);
+/// The reaction of a stream to an outage of this member.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum OnOutage {
+    Wait,
+    /// Fails with "no leader" after `limits.leader_loss` (three election timeouts), as in etcd.
+    RequireLeader,
+    /// Makes the client reopen the stream, once the member has been unable to serve for this long.
+    Divert(Duration),
+}
+
+impl OnOutage {
+    /// `divert_after` is `None` for an RPC that no client reopens by itself.
+    pub(super) fn new(headers: &HeaderMap, divert_after: Option<Duration>) -> Self {
+        match divert_after {
+            // Reopening such a stream on this member would report "no leader" sooner than etcd.
+            _ if admission::requires_leader(headers) => Self::RequireLeader,
+            Some(delay) if divert::reopens_streams(headers) => Self::Divert(delay),
+            _ => Self::Wait,
+        }
     }
-    let state = Arc::clone(state);
-    let lost = stream::once(async move {
-        leader_lost(&state).await;
-        Err(status(&RequestError::NoLeader))
-    });
+
+    pub(super) fn wrap<T: Send + 'static>(
+        self,
+        state: &Arc<ServerState>,
+        responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
+    ) -> ResponseStream<T> {
+        let state = Arc::clone(state);
+        match self {
+            Self::Wait => Box::pin(responses),
+            Self::RequireLeader => until(responses, async move {
+                leader_lost(&state).await;
+                status(&RequestError::NoLeader)
+            }),
+            Self::Divert(delay) => until(responses, async move {
+                divert::stream_error(&state, delay).await
+            }),
+        }
+    }
+}
+
+/// Ends `responses` with `error`, when that future completes.
+fn until<T: Send + 'static>(
+    responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
+    error: impl Future<Output = Status> + Send + 'static,
+) -> ResponseStream<T> {
+    let lost = stream::once(error).map(Err);
     // `select` alone would continue until both streams end. Append `None` to `responses` as an end
     // marker, and stop at that marker or after the first error, such as "no leader".
     let merged = stream::select(

@@ -2,6 +2,7 @@
 //! and TTL queries.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 use quorate_core::auth::{Identity, Rules};
@@ -14,9 +15,9 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
 use super::caller::Caller;
-use super::leader_watch::{ResponseStream, until_leaderless};
+use super::leader_watch::{OnOutage, ResponseStream};
 use super::propose::{propose, propose_with_ticket};
-use super::{Api, OrStatus as _, admission, forward, mismatch, quota};
+use super::{Api, OrStatus as _, forward, mismatch, quota};
 use crate::rpc::Rpc;
 use crate::spans::TraceContext;
 
@@ -25,6 +26,10 @@ use crate::spans::TraceContext;
 /// renewals, which helps a client that renews thousands of leases at once. Responses stay in
 /// request order.
 const PIPELINED_RENEWALS_MAX: usize = 64;
+
+/// How long a keep-alive stream stays on a member that cannot serve. It is not zero, because the Go
+/// client's `KeepAliveOnce` retries without backoff.
+const DIVERT_AFTER: Duration = Duration::from_millis(100);
 
 #[async_trait]
 impl lease_server::Lease for Api {
@@ -58,7 +63,7 @@ impl lease_server::Lease for Api {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let requires_leader = admission::requires_leader(request.metadata().as_ref());
+        let on_outage = OnOutage::new(request.metadata().as_ref(), Some(DIVERT_AFTER));
         let caller = self.caller(&request);
         let trace = TraceContext::of(&request);
         let state = Arc::clone(self.state());
@@ -80,7 +85,7 @@ impl lease_server::Lease for Api {
                 renew_as(&caller, request.id, header).await
             }
         });
-        let responses = until_leaderless(self.state(), requires_leader, renewals);
+        let responses = on_outage.wrap(self.state(), renewals);
         Ok(Response::new(responses))
     }
 

@@ -12,6 +12,7 @@ mod call_metrics;
 mod caller;
 mod cluster;
 mod concurrency;
+mod divert;
 mod downgrade;
 mod forward;
 pub(crate) mod framing;
@@ -58,6 +59,7 @@ use self::call_metrics::CallTracker;
 use self::caller::Caller;
 pub(crate) use self::caller::CertificateName;
 pub(crate) use self::cluster::promote_forwarded;
+pub(crate) use self::divert::Diverter;
 pub(crate) use self::kv::compact_internal;
 #[cfg(not(madsim))]
 pub(crate) use self::quota::set_no_space_alarm;

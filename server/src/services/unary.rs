@@ -46,6 +46,8 @@ pub(crate) enum Reply {
     /// A full HTTP response. Errors and large responses take this form, as do the responses from
     /// tonic's generated server code.
     Http(Response<Body>),
+    /// A reset with `REFUSED_STREAM`, which guarantees that the call was not executed.
+    Refused,
 }
 
 /// Handles a `Range` call on the fast path, which bypasses tonic's generated stubs.
@@ -137,14 +139,14 @@ where
 
 /// Frames that have already been read from a request body. If the fast path for unary RPCs cannot
 /// handle the body, it passes these frames on to tonic's generated stubs.
-struct ConsumedFrames {
+pub(super) struct ConsumedFrames {
     frames: Vec<Result<Frame<Bytes>, Status>>,
     has_ended: bool,
 }
 
 impl ConsumedFrames {
     /// Reconstructs the original body by prepending the consumed frames to `rest`.
-    fn prepend_to(self, rest: impl RequestBody) -> Body {
+    pub(super) fn prepend_to(self, rest: impl RequestBody) -> Body {
         let rest = match self.has_ended {
             true => Body::empty(),
             false => Body::new(rest),
@@ -156,9 +158,18 @@ impl ConsumedFrames {
 
 /// Reads and decodes a request body. The body must consist of exactly one uncompressed message of
 /// at most `bytes_max` bytes. Otherwise, returns `Err` with the frames that have already been read.
-async fn read_message<Q: Fields>(
+fn read_message<Q: Fields>(
     body: &mut impl RequestBody,
     bytes_max: usize,
+) -> impl Future<Output = Result<Q, ConsumedFrames>> {
+    read_with(body, bytes_max, |message| decode(message).ok())
+}
+
+/// Like [`read_message`], but passes the encoded message to `take`, which may decline it.
+pub(super) async fn read_with<Q>(
+    body: &mut impl RequestBody,
+    bytes_max: usize,
+    take: impl FnOnce(Bytes) -> Option<Q>,
 ) -> Result<Q, ConsumedFrames> {
     // Copy each frame's data into this buffer. Keeping a slice of the frame would pin the
     // connection's whole read buffer for the duration of the call.
@@ -182,7 +193,7 @@ async fn read_message<Q: Fields>(
     let framed = Bytes::from(framed);
     if has_ended
         && frame_header(&framed).is_some_and(|(_, len)| framed.len() - FRAME_HEADER_BYTES == len)
-        && let Ok(message) = decode(framed.slice(FRAME_HEADER_BYTES..))
+        && let Some(message) = take(framed.slice(FRAME_HEADER_BYTES..))
     {
         return Ok(message);
     }
@@ -325,6 +336,7 @@ mod tests {
                 };
                 let direct = match range(Arc::clone(&services), Box::new(request())).await {
                     Reply::Http(response) => response,
+                    Reply::Refused => panic!("the call was refused"),
                     Reply::Message(framed) => {
                         let ok = Frame::trailers(trailers(None));
                         let body = body(&framed, framed.len(), Some(Ok(ok)));

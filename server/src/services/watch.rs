@@ -22,9 +22,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 
+use super::Api;
 use super::caller::Caller;
-use super::leader_watch::{ResponseStream, until_leaderless};
-use super::{Api, admission};
+use super::leader_watch::{OnOutage, ResponseStream};
 use crate::spans::{OperationSpan, TraceContext};
 
 #[async_trait]
@@ -36,7 +36,9 @@ impl watch_server::Watch for Api {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let caller = self.caller(&request);
-        let requires_leader = admission::requires_leader(request.metadata().as_ref());
+        // A watch moves late, because it cannot resume from a revision that has been compacted.
+        let divert_after = Some(self.state().limits.leader_loss);
+        let on_outage = OnOutage::new(request.metadata().as_ref(), divert_after);
         let spans = WatchSpans {
             trace: TraceContext::of(&request),
             pending: VecDeque::new(),
@@ -49,7 +51,7 @@ impl watch_server::Watch for Api {
             pending_auth: None,
             spans,
         };
-        let responses = until_leaderless(self.state(), requires_leader, watches);
+        let responses = on_outage.wrap(self.state(), watches);
         Ok(Response::new(responses))
     }
 }

@@ -15,7 +15,6 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_core::availability::Availability;
 use quorate_core::mvcc::View;
 use quorate_core::node::Status;
 use quorate_core::types::{ClusterId, MemberId};
@@ -34,6 +33,7 @@ pub use crate::compat::state::*;
 use crate::http::HttpEndpoints;
 use crate::metrics::Metrics;
 use crate::spans::CallTracer;
+use crate::vitals::SharedAvailability;
 
 /// The shared, read-mostly state of a running member.
 #[derive(Debug)]
@@ -63,8 +63,6 @@ pub struct ServerState {
     /// arrive before the removal appears in the local Raft log.
     pub(crate) is_removed: watch::Sender<bool>,
     pub(crate) repair: RepairChannels,
-    /// The member's condition and its adaptive actions. Only a new condition wakes receivers.
-    pub(crate) availability: watch::Sender<Availability>,
     /// The exporter of RPC trace spans, if distributed tracing is enabled.
     pub spans: Option<CallTracer>,
     status: watch::Sender<Arc<Status>>,
@@ -120,7 +118,6 @@ impl ServerState {
             snapshot_transfers: Transfers::default(),
             is_removed: watch::Sender::new(false),
             repair: RepairChannels::default(),
-            availability: watch::Sender::default(),
             spans: None,
             status: watch::Sender::new(Arc::new(status.clone())),
             leader_sender: watch::Sender::new(status.leader),
@@ -158,6 +155,10 @@ impl ServerState {
     /// Subscribes to status changes.
     pub fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
         self.status.subscribe()
+    }
+
+    pub(crate) fn availability(&self) -> &SharedAvailability {
+        &self.metrics.vitals.availability
     }
 
     /// Subscribes to leader changes.

@@ -5,9 +5,10 @@
 //! them. A watchdog thread also checks the measurements every second. It logs each problem that it
 //! finds, and suggests a remedy.
 //!
-//! Only the memory measurement affects the member's behavior: the member rejects writes while its
-//! memory usage is near the limit.
+//! Two indicators affect the member's behavior: it rejects writes while its memory usage is near
+//! the limit, and diverts clients while it cannot serve.
 
+mod availability;
 pub(crate) mod cpu;
 mod memory;
 mod repair;
@@ -18,6 +19,7 @@ mod watchdog;
 
 use std::sync::{Mutex, PoisonError};
 
+pub(crate) use self::availability::SharedAvailability;
 pub use self::cpu::CpuWaits;
 pub(crate) use self::repair::Repair;
 pub use self::start::{Activity, Phase, STARTUP_STALL_TIMEOUT, StartupProgress};
@@ -38,6 +40,7 @@ pub struct Vitals {
     pub syncs: SyncLatency,
     /// The CPU scheduling delay of the latency-critical threads.
     pub waits: CpuWaits,
+    pub(crate) availability: SharedAvailability,
     pub(crate) memory: memory::Memory,
     pub(crate) repair: Repair,
     certificates: Mutex<Vec<Certificate>>,

@@ -3,6 +3,7 @@
 
 mod auth;
 mod auth_table;
+mod availability;
 mod client_metrics;
 mod client_security;
 mod concurrency;
@@ -38,6 +39,7 @@ mod quota;
 mod raft_entries;
 mod rejoin;
 mod required_auth;
+mod slow_disk;
 mod slow_readers;
 mod snapshots;
 mod sockets;

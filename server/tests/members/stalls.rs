@@ -1,37 +1,20 @@
 //! Tests that a stalled member reports the cause: a slow disk or a missing quorum.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_testkit::{Cluster, Member, assert_contains, free_address, http, requests};
 
 use crate::metrics::Metrics;
+use crate::slow_disk::SlowDisk;
 
 #[tokio::test]
 async fn stalled_fsync_is_logged_and_reported_in_metrics() {
-    let directory = tempfile::tempdir().unwrap();
-    let library = directory.path().join("libslow_disk.so");
-    let source = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/members/slow_disk/library.rs"
-    );
-    let compiled = Command::new("rustc")
-        .args(["--edition", "2024", "--crate-type", "cdylib", "-o"])
-        .arg(&library)
-        .arg(source)
-        .status();
-    assert!(compiled.unwrap().success());
-    let lock_path = directory.path().join("hold");
-
-    let member = Member::single()
-        .with_variable("LD_PRELOAD", library.display())
-        .with_variable("SLOW_DISK", lock_path.display())
-        .started();
+    let disk = SlowDisk::build();
+    let member = disk.attach(Member::single()).started();
 
     assert!(Metrics::of(&member).value("quorate_wal_sync_in_flight_seconds") < 1.0);
 
-    let lock_file = std::fs::File::create(&lock_path).unwrap();
-    lock_file.lock().unwrap();
+    let lock_file = disk.hang(&member);
     let mut kv = member.kv();
     let started_at = Instant::now();
     let put = tokio::spawn(async move { kv.put(requests::put("k", "")).await });

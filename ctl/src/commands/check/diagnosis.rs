@@ -99,7 +99,8 @@ pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
         status,
         metrics: body,
     } = state;
-    let mut findings = Vec::new();
+    let metrics = Metrics(body.as_deref().unwrap_or_default());
+    let mut findings = Vec::from_iter(check_condition(&metrics));
     if status.leader == 0 {
         let no_leader = finding(
             "no leader: this member cannot serve writes or linearizable reads",
@@ -120,7 +121,6 @@ pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
         }
     }
     findings.extend(check_quota(status));
-    let metrics = Metrics(body.as_deref().unwrap_or_default());
     findings.extend(check_disk(&metrics));
     findings.extend(check_cpu(&metrics));
     findings.extend(check_noisy_client(&metrics));
@@ -135,6 +135,38 @@ pub(super) fn diagnose_member(state: &MemberState, committed: u64, now: i64) -> 
     findings.extend(check_open_files(&metrics));
     findings.extend(check_backup(&metrics));
     findings
+}
+
+/// Reports the member's own diagnosis. Other checks cover a missing leader.
+fn check_condition(metrics: &Metrics<'_>) -> Option<Finding> {
+    let mut conditions = metrics.series("quorate_member_condition");
+    let (labels, _) = conditions.find(|(_, value)| *value > 0.0)?;
+    let network = "check the other members, and the routes and firewalls between the peer URLs";
+    Some(match labels.first()?.1.as_str() {
+        "isolated" => finding(
+            "isolated: it cannot reach a majority of the voters, and diverts its clients",
+            network,
+        )
+        .critical(),
+        "partial_partition" => finding(
+            "partial partition: it cannot reach a voter that other members reach",
+            network,
+        ),
+        "slow_links" => finding(
+            "slow network: its round trips to a majority take far longer than those of its peers",
+            "check this machine's network for congestion and packet loss",
+        ),
+        "slow_disk" if check_disk(metrics).is_none() => finding(
+            "slow disk: its WAL writes take far longer than those of its peers",
+            "check for competing I/O (`iostat -x 1`) and disk errors (`dmesg`)",
+        ),
+        "disk_stalled" => finding(
+            "stalled disk: it has stopped following the leader, and diverts its clients",
+            "check for disk errors (`dmesg`); replace the member if the disk does not recover",
+        )
+        .critical(),
+        _ => return None,
+    })
 }
 
 fn check_quota(status: &pb::StatusResponse) -> Option<Finding> {
@@ -305,6 +337,24 @@ mod tests {
 
     fn problems_in(metrics: &str) -> String {
         problems(&member_state(metrics))
+    }
+
+    #[test]
+    fn only_the_current_condition_is_reported() {
+        let problem = |current| {
+            let name = "quorate_member_condition";
+            let text = format!(
+                "{name}{{condition=\"slow_links\"}} 0\n{name}{{condition=\"{current}\"}} 1\n"
+            );
+            let findings = diagnose_member(&member_state(&text), 0, 0);
+            findings
+                .into_iter()
+                .map(|it| it.problem)
+                .collect::<String>()
+        };
+        assert_eq!(problem("healthy"), "");
+        assert!(problem("isolated").starts_with("isolated"));
+        assert!(problem("partial_partition").starts_with("partial partition"));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Renders the `/metrics` response by mapping each internal metric to its exported name, labels and
 //! help text.
 
+mod availability;
 mod clients;
 mod repair;
 mod vitals;

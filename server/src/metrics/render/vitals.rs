@@ -37,6 +37,7 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
     out.metric("quorate_log_dropped_lines_total")
         .help("Log lines dropped because an output was stalled or failing.")
         .counter(quorate_daemon::log::dropped_lines());
+    super::availability::write_availability(&vitals.availability, out);
     super::repair::write_repair(&vitals.repair, out);
     for (thread, usage) in vitals.waits.totals() {
         out.metric("quorate_processor_wait_seconds_total")

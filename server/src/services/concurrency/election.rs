@@ -15,8 +15,8 @@ use super::{
     queue_head, session_lease, to_unknown_status, wait_until_first,
 };
 use crate::services::caller::Caller;
-use crate::services::leader_watch::{ResponseStream, until_leaderless};
-use crate::services::{Api, admission, kv};
+use crate::services::leader_watch::{OnOutage, ResponseStream};
+use crate::services::{Api, kv};
 
 #[async_trait]
 impl election_server::Election for Api {
@@ -65,7 +65,7 @@ impl election_server::Election for Api {
         request: Request<epb::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let caller = self.caller(&request);
-        let requires_leader = admission::requires_leader(request.metadata().as_ref());
+        let on_outage = OnOutage::new(request.metadata().as_ref(), None);
         let observer = Observer {
             caller,
             prefix: prefix_of(&request.into_inner().name),
@@ -76,7 +76,7 @@ impl election_server::Election for Api {
             let response = observer.next().await?;
             Some((Ok(response), observer))
         });
-        let responses = until_leaderless(self.state(), requires_leader, responses);
+        let responses = on_outage.wrap(self.state(), responses);
         Ok(Response::new(responses))
     }
 

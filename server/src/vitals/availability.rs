@@ -1,0 +1,51 @@
+//! The member's condition, and the counts of its adaptive actions.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use quorate_core::availability::Availability;
+use tokio::sync::watch;
+
+/// The node's latest [`Availability`], for all threads.
+#[derive(Debug, Default)]
+pub(crate) struct SharedAvailability {
+    /// Wakes its receivers only when the member starts or stops serving.
+    latest: watch::Sender<Availability>,
+    /// Every call reads this copy, which takes no lock.
+    cannot_serve: AtomicBool,
+    diverted: AtomicU64,
+}
+
+impl SharedAvailability {
+    pub(crate) fn publish(&self, availability: Availability) {
+        self.latest.send_if_modified(|latest| {
+            *latest = availability;
+            let cannot_serve = !availability.condition.can_serve();
+            self.cannot_serve.swap(cannot_serve, Relaxed) != cannot_serve
+        });
+    }
+
+    pub(crate) fn get(&self) -> Availability {
+        *self.latest.borrow()
+    }
+
+    pub(crate) fn can_serve(&self) -> bool {
+        !self.cannot_serve.load(Relaxed)
+    }
+
+    /// Waits until [`Self::can_serve`] returns `expected`.
+    pub(crate) async fn wait_for_serving(&self, expected: bool) {
+        let mut changes = self.latest.subscribe();
+        // The channel cannot close, because `self` holds its sender.
+        let _ = changes
+            .wait_for(|it| it.condition.can_serve() == expected)
+            .await;
+    }
+
+    pub(crate) fn count_diverted(&self) {
+        self.diverted.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn diverted(&self) -> u64 {
+        self.diverted.load(Relaxed)
+    }
+}

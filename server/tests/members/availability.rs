@@ -1,0 +1,158 @@
+//! Tests of `--adaptive-availability`. `quorate-bench availability` measures how fast it reacts.
+
+use futures_util::stream;
+use quorate_net::grpc::etcdserverpb::watch_client::WatchClient;
+use quorate_net::grpc::health::{HealthCheckRequest, HealthClient, HealthStatus};
+use quorate_proto::etcdserverpb as pb;
+use quorate_testkit::requests::{self, GO_CLIENT_RETRY, as_go_client, with_metadata};
+use quorate_testkit::{Cluster, Member, assert_contains, http, retry, wait_until};
+use tonic::{Code, Request};
+
+use crate::assert_rejected;
+use crate::metrics::Metrics;
+use crate::slow_disk::SlowDisk;
+
+const DIVERTED: (Code, &str) = (Code::Unavailable, GO_CLIENT_RETRY);
+const NO_LEADER: (Code, &str) = (Code::Unavailable, "etcdserver: no leader");
+
+fn actions(member: &Member, action: &str) -> f64 {
+    Metrics::of(member).labeled("quorate_adaptive_actions_total", action)
+}
+
+fn from_go<T>(message: T) -> Request<T> {
+    as_go_client(Request::new(message))
+}
+
+/// Returns a put that fails at once, instead of waiting, if a leaderless member accepts it.
+fn put_requiring_leader() -> Request<pb::PutRequest> {
+    with_metadata("hasleader", "true", requests::put("diverted", ""))
+}
+
+#[tokio::test]
+async fn isolated_member_diverts_clients_until_it_recovers() {
+    let mut members = Cluster::temporary(2).started();
+    members[1].pause(true);
+    let member = &members[0];
+    let mut health = HealthClient::new(member.channel());
+    let health = health.watch(HealthCheckRequest::default()).await;
+    let mut health = health.unwrap().into_inner();
+    while health.message().await.unwrap().unwrap().status() != HealthStatus::NotServing {}
+    wait_until("there is no leader", async || {
+        member.status().await.leader == 0
+    })
+    .await;
+    let readiness = http::get(&member.client_address(), "/readyz");
+    assert_eq!(readiness.status, 503);
+    assert_contains(&readiness.text, "the member cannot reach");
+    assert_eq!(http::get(&member.client_address(), "/livez").status, 200);
+
+    let mut kv = member.kv();
+    assert_rejected(
+        kv.put(from_go(requests::put("diverted", ""))).await,
+        DIVERTED,
+    );
+    assert_rejected(kv.range(from_go(requests::get("k"))).await, DIVERTED);
+    let from_java = with_metadata("user-agent", "grpc-java-netty/1.70", requests::get("java"));
+    let refused = kv.range(from_java).await.unwrap_err();
+    assert_contains(&format!("{refused:?}"), "REFUSED_STREAM");
+    assert_eq!(actions(member, "call_diverted"), 3.0);
+
+    let renewals = member
+        .lease()
+        .lease_keep_alive(from_go(stream::pending()))
+        .await;
+    assert_rejected(renewals.unwrap().get_mut().message().await, DIVERTED);
+    let events = WatchClient::new(member.channel())
+        .watch(from_go(stream::pending()))
+        .await;
+    assert_rejected(events.unwrap().get_mut().message().await, DIVERTED);
+
+    let mut stale_read = requests::get("k");
+    stale_read.serializable = true;
+    kv.range(from_go(stale_read)).await.unwrap();
+    member
+        .maintenance()
+        .status(from_go(pb::StatusRequest {}))
+        .await
+        .unwrap();
+
+    // An unknown client gets etcd's error at once, and a Go client if it keeps coming back.
+    assert_rejected(kv.put(put_requiring_leader()).await, NO_LEADER);
+    let error = retry::wait_for("the member accepts the put", async || {
+        let error = kv.put(as_go_client(put_requiring_leader())).await.err();
+        error.filter(|it| it.message() != GO_CLIENT_RETRY)
+    });
+    assert_eq!(error.await.message(), NO_LEADER.1);
+
+    members[1].pause(false);
+    let recovered = health.message().await.unwrap().unwrap();
+    assert_eq!(recovered.status(), HealthStatus::Serving);
+    members.wait_until_serving().await.unwrap();
+    members[0].put("later", "").await;
+    assert!(!members[0].has_key("diverted").await);
+}
+
+#[tokio::test]
+async fn flag_restores_etcds_behavior() {
+    let mut members = Cluster::temporary(2)
+        .with_args(&["--adaptive-availability=false"])
+        .started();
+    // This stream ends after three election timeouts, when an adaptive member would be diverting.
+    let renewals = with_metadata("hasleader", "true", stream::pending());
+    let renewals = members[0].lease().lease_keep_alive(renewals).await;
+    members[1].kill();
+    assert_rejected(renewals.unwrap().get_mut().message().await, NO_LEADER);
+    let put = as_go_client(put_requiring_leader());
+    assert_rejected(members[0].kv().put(put).await, NO_LEADER);
+}
+
+#[tokio::test]
+async fn member_with_a_hung_disk_serves_writes_reads_watches_and_leases() {
+    let disk = SlowDisk::build();
+    let members = Cluster::temporary(3).map(|it| disk.attach(it)).started();
+    let member = &members[(members.leader().await + 1) % 3];
+    let _hung = disk.hang(member);
+    let revision = member.put("k", "v").await;
+    assert_eq!(member.get("k").await.unwrap(), "v");
+    let mut watch = requests::open_watch(member.channel(), "k", revision).await;
+    while watch.message().await.unwrap().unwrap().events.is_empty() {}
+    member.grant_lease(1).await;
+    let renewal = stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
+    let mut renewed = member.lease().lease_keep_alive(renewal).await.unwrap();
+    assert!(renewed.get_mut().message().await.unwrap().unwrap().ttl > 0);
+    assert!(actions(member, "entry_applied_early") > 0.0);
+}
+
+#[tokio::test]
+async fn leadership_leaves_a_hung_disk() {
+    let disk = SlowDisk::build();
+    let members = Cluster::temporary(3).map(|it| disk.attach(it)).started();
+    let leader = &members[members.leader().await];
+    let (id, _hung) = (leader.id().await, disk.hang(leader));
+    wait_until("another member leads", async || {
+        leader.put("k", "").await;
+        ![0, id].contains(&leader.status().await.leader)
+    })
+    .await;
+    leader.put("k", "").await;
+}
+
+#[tokio::test]
+async fn write_that_was_forwarded_to_a_frozen_leader_is_applied_once() {
+    let mut members = Cluster::temporary(3).started();
+    // The first attempt can fail, because new members have yet to detect each other's features.
+    for key in ["first", "second"] {
+        let leader = members.leader().await;
+        members[leader].pause(true);
+        let result = members[(leader + 1) % 3].try_put(key, "").await;
+        // The old leader now receives the first copy.
+        members[leader].pause(false);
+        members.wait_until_serving().await.unwrap();
+        if result.is_ok() {
+            members[leader].put("later", "").await;
+            let stored = members[leader].range(requests::get(key)).await;
+            return assert_eq!(stored.kvs[0].version, 1);
+        }
+    }
+    panic!("both writes failed");
+}
