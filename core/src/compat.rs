@@ -72,8 +72,11 @@ pub(crate) mod museum {
 pub(crate) mod mvcc {
     /// Hooks that used to raise a reader's thread priority. They are never called.
     #[doc(hidden)] #[derive(Clone, Copy, Debug)] pub struct Hurry { pub begin: fn(), pub end: fn() }
-    #[doc(hidden)] #[deprecated = "use `Compressor`"] pub type Packer = crate::mvcc::Compressor;
-    #[doc(hidden)] #[deprecated = "use `COMPRESSION_BACKLOG_BYTES_MAX`"] pub const UNPACKED_BYTES_MAX: usize = crate::mvcc::COMPRESSION_BACKLOG_BYTES_MAX;
+    /// Does nothing: `replica::Offloader` limits the memory of values, without compression.
+    #[doc(hidden)] #[derive(Debug)] #[non_exhaustive] pub struct Compressor {}
+    #[doc(hidden)] #[deprecated = "has no effect"] pub type Packer = Compressor;
+    #[doc(hidden)] #[deprecated = "has no effect"] pub const COMPRESSION_BACKLOG_BYTES_MAX: usize = 512 << 20;
+    #[doc(hidden)] #[deprecated = "has no effect"] pub const UNPACKED_BYTES_MAX: usize = 512 << 20;
 }
 
 #[rustfmt::skip]
@@ -151,14 +154,18 @@ impl crate::mvcc::Store {
 
 #[rustfmt::skip]
 impl crate::mvcc::Compressor {
-    #[doc(hidden)] #[deprecated = "use `eager_skipping_half`"] pub fn picky(self) -> Self { self.eager_skipping_half() }
+    #[doc(hidden)] #[deprecated = "has no effect"] pub fn eager(self) -> Self { self }
+    #[doc(hidden)] #[deprecated = "has no effect"] pub fn eager_skipping_half(self) -> Self { self }
+    #[doc(hidden)] #[deprecated = "has no effect"] pub fn picky(self) -> Self { self }
+    #[doc(hidden)] #[deprecated = "has no effect"] pub fn step(&mut self) -> bool { false }
 }
 
 #[rustfmt::skip]
 impl crate::mvcc::View {
     #[doc(hidden)] #[deprecated = "use `has_out_of_line_values`"] pub fn has_packed(&self) -> bool { self.has_out_of_line_values() }
     #[doc(hidden)] #[deprecated = "use `is_hash_comparable_at`"] pub fn is_telling_at(&self, revision: crate::types::Revision) -> bool { self.is_hash_comparable_at(revision) }
-    #[doc(hidden)] #[deprecated = "use `compressor`"] pub fn packer(&self) -> crate::mvcc::Compressor { self.compressor() }
+    #[doc(hidden)] #[deprecated = "has no effect"] pub fn compressor(&self) -> crate::mvcc::Compressor { crate::mvcc::Compressor {} }
+    #[doc(hidden)] #[deprecated = "has no effect"] pub fn packer(&self) -> crate::mvcc::Compressor { crate::mvcc::Compressor {} }
     #[doc(hidden)] #[deprecated = "use `corrupt_file_backed_value`"] pub fn rot_borrowed(&self, path: &str, random_below: impl FnMut(usize) -> usize) -> bool { self.corrupt_file_backed_value(path, random_below) }
     /// Does nothing: the store no longer changes thread priorities.
     #[doc(hidden)] #[deprecated = "has no effect"] pub fn set_hurry(&self, _: crate::mvcc::Hurry) {}

@@ -141,9 +141,24 @@ pub struct Content {
     release: Option<Arc<dyn Fn() + Send + Sync>>,
     unreleased: usize,
     prefetch: Option<Arc<PrefetchHook>>,
+    pager: Option<Arc<dyn Pager>>,
 }
 
 type PrefetchHook = dyn Fn(&[u8]) + Send + Sync;
+
+/// Loads the pages of a memory-mapped file explicitly. A page fault would block the thread, and
+/// would kill the process if the device failed. Each `part` is a slice of the file.
+pub trait Pager: Send + Sync {
+    /// Returns whether `part` is in the page cache.
+    fn is_cached(&self, part: &[u8]) -> bool;
+
+    /// Reads `part` into the page cache. Returns `false` if it is unreadable.
+    fn load(&self, part: &[u8]) -> bool;
+
+    /// Starts to load `part`, which is not cached. Returns `true` if the caller should retry later,
+    /// and `false` if it must call [`Self::load`]. Retries must end even if `part` is unreadable.
+    fn load_in_background(&self, part: &[u8]) -> bool;
+}
 
 impl Content {
     /// Wraps `bytes`, which are usually a memory-mapped file. The `release` callback must drop all
@@ -168,6 +183,26 @@ impl Content {
         if let Some(prefetch) = &self.prefetch {
             prefetch(part);
         }
+    }
+
+    /// Sets the pager. Without one, all bytes count as cached.
+    pub fn with_pager(self, pager: Arc<dyn Pager>) -> Self {
+        let pager = Some(pager);
+        Self { pager, ..self }
+    }
+
+    pub(crate) fn is_cached(&self, part: &[u8]) -> bool {
+        self.pager.as_ref().is_none_or(|it| it.is_cached(part))
+    }
+
+    pub(crate) fn load(&self, part: &[u8]) -> bool {
+        self.pager.as_ref().is_none_or(|it| it.load(part))
+    }
+
+    pub(crate) fn load_in_background(&self, part: &[u8]) -> bool {
+        self.pager
+            .as_ref()
+            .is_some_and(|it| it.load_in_background(part))
     }
 
     /// Returns the whole file.
@@ -201,6 +236,7 @@ impl From<Bytes> for Content {
             release: None,
             unreleased: 0,
             prefetch: None,
+            pager: None,
         }
     }
 }

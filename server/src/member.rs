@@ -9,7 +9,7 @@
 //! | `log`          | Appends to the WAL and syncs it                          |
 //! | `checkpoints`  | Writes checkpoints                                       |
 //! | `snapshots`    | Stores received snapshots                                |
-//! | `packing`      | Compresses values, or replaces them with file references |
+//! | `eviction`     | Moves values between memory and files                    |
 //! | `scrubber`     | Verifies the checkpoint and the closed WAL segments      |
 
 use std::convert::Infallible;
@@ -35,8 +35,8 @@ use crate::clock::Clock;
 use crate::compactor;
 use crate::config::{Config, MemberConfig, texts};
 use crate::corruption_check::HashQuery;
-use crate::driver::compression::CompressionWorker;
 use crate::driver::consensus::{Consensus, OutputSinks};
+use crate::driver::eviction::EvictionWorker;
 use crate::driver::incremental_sync::{CancelFlag, IncrementalSyncDisk};
 use crate::driver::peers::PeerOutbox;
 use crate::driver::scrubber::ScrubWorker;
@@ -108,7 +108,7 @@ struct Driver {
     wal_queue: Arc<Queue<replica::Work>>,
     checkpoint_queue: Arc<Queue<checkpointer::Work>>,
     snapshot_queue: Arc<Queue<snapshots::Work>>,
-    compression_queue: Arc<Queue<Infallible>>,
+    eviction_queue: Arc<Queue<Infallible>>,
     scrub_queue: Arc<Queue<quorate_core::repair::FileDamage>>,
     /// The flag that shutdown sets to cancel a checkpoint in progress. Finishing a large checkpoint
     /// could exceed the shutdown timeout.
@@ -119,7 +119,7 @@ struct Driver {
     wal_thread: Thread,
     checkpoint_thread: Thread,
     snapshot_thread: Thread,
-    compression_thread: Thread,
+    eviction_thread: Thread,
     scrub_thread: Thread,
 }
 
@@ -136,6 +136,7 @@ struct DriverLinks {
     copies: mpsc::UnboundedSender<Copied>,
     lease: lease::Config,
     scrub_interval: Option<Duration>,
+    value_cache_bytes: Option<usize>,
 }
 
 /// The listeners and connection settings for peer traffic.
@@ -238,6 +239,7 @@ impl Member {
                 copies,
                 lease: bootstrap::lease_config(config),
                 scrub_interval: config.repair.scrub_interval,
+                value_cache_bytes: config.value_cache_bytes,
             },
             stop_sender,
         )?;
@@ -361,9 +363,13 @@ impl Driver {
             hash_queries: links.hash_queries,
             stop: stop_sender.clone(),
         };
-        let compression_queue = Arc::new(Queue::default());
-        let compression_worker =
-            CompressionWorker::new(&node.view(), disk.clone(), replica.wal_options().clone());
+        let eviction_queue = Arc::new(Queue::default());
+        let eviction_worker = EvictionWorker::new(
+            Arc::clone(&state),
+            disk.clone(),
+            replica.wal_options().clone(),
+            links.value_cache_bytes,
+        );
         let scrub_queue = Arc::clone(&state.repair.findings);
         let scrubber = |pause| Scrubber::new(disk.clone(), replica.wal_options().clone(), pause);
         let scrubber = ScrubWorker::new(
@@ -390,11 +396,8 @@ impl Driver {
         let checkpoint_thread =
             host::start_worker("checkpoints", Arc::clone(&checkpoints), checkpointer)?;
         let snapshot_thread = host::start_worker("snapshots", Arc::clone(&snapshot_queue), store)?;
-        let compression_thread = host::start_worker(
-            "packing",
-            Arc::clone(&compression_queue),
-            compression_worker,
-        )?;
+        let eviction_thread =
+            host::start_worker("eviction", Arc::clone(&eviction_queue), eviction_worker)?;
         let scrub_thread = host::start_worker("scrubber", Arc::clone(&scrub_queue), scrubber)?;
         let consensus = host::start_worker("consensus", Arc::clone(&inbox), consensus)?;
         // Wake the Raft node immediately, so that a sole voter elects itself without waiting for
@@ -405,14 +408,14 @@ impl Driver {
             wal_queue: log,
             checkpoint_queue: checkpoints,
             snapshot_queue,
-            compression_queue,
+            eviction_queue,
             scrub_queue,
             cancel_checkpoint,
             consensus_thread: consensus,
             wal_thread,
             checkpoint_thread,
             snapshot_thread,
-            compression_thread,
+            eviction_thread,
             scrub_thread,
         })
     }
@@ -424,12 +427,12 @@ impl Driver {
         self.checkpoint_queue.close();
         self.snapshot_queue.close();
         self.wal_queue.close();
-        self.compression_queue.close();
+        self.eviction_queue.close();
         self.scrub_queue.close();
         self.wal_thread.join().await;
         self.checkpoint_thread.join().await;
         self.snapshot_thread.join().await;
-        self.compression_thread.join().await;
+        self.eviction_thread.join().await;
         self.scrub_thread.join().await;
     }
 }

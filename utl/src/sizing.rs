@@ -9,8 +9,9 @@ use std::fs::File;
 
 use quorate_core::disk::Content;
 use quorate_core::lease;
-use quorate_core::mvcc::{COMPRESSION_BACKLOG_BYTES_MAX, Store, View};
+use quorate_core::mvcc::{Store, View};
 use quorate_core::offline::Replay;
+use quorate_core::replica::CacheBudget;
 use quorate_core::types::LeaseId;
 use quorate_etcd_cli::cobra::{Arguments, Flag, Kind};
 use quorate_etcd_cli::table::size;
@@ -28,6 +29,9 @@ const LOG_CACHE_BYTES: u64 = 16 << 20;
 
 /// Memory headroom for requests, responses, backups and watchers.
 const HEADROOM_BYTES: u64 = 512 << 20;
+
+/// The memory for the reference to a value that is read from a file.
+const REFERENCE_BYTES: u64 = 19;
 
 /// The size of a WAL segment. The disk estimate includes [`EXTRA_SEGMENTS`] segments in addition to
 /// the WAL that was written since the last checkpoint.
@@ -75,8 +79,10 @@ pub(crate) const FLAGS: &[Flag] = &[
 /// The measured size of a data set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct DataSize {
-    /// Bytes in memory, after compression.
-    memory: u64,
+    /// Bytes in memory that cannot be evicted: keys, revisions and indexes.
+    index: u64,
+    /// Bytes of values in the cache, with its default budget.
+    cache: u64,
     /// Bytes in the checkpoint file (`member/snap/db`). This size counts against the quota.
     checkpoint: u64,
 }
@@ -132,18 +138,16 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 impl Requirements {
     fn estimate(data_size: DataSize) -> Self {
-        let memory_used = BASE_MEMORY_BYTES + data_size.memory;
+        let memory_used = BASE_MEMORY_BYTES + data_size.index + data_size.cache;
         // Allow the data to grow by 50% before the operator resizes the member.
         let grown = data_size.checkpoint / 2 * 3;
-        // Values are compressed in the background. After a burst of writes, up to `uncompressed`
-        // bytes of values can therefore be waiting in memory to be compressed.
-        let uncompressed = grown.min(COMPRESSION_BACKLOG_BYTES_MAX as u64);
         Self {
             memory_used,
+            // While a snapshot is installed, the grown index exists twice and one is being sorted.
             memory: memory_used
+                + 3 * data_size.index
+                + data_size.cache / 2
                 + LOG_CACHE_BYTES
-                + data_size.memory / 2
-                + uncompressed
                 + HEADROOM_BYTES,
             // The disk must hold the WAL and two checkpoints. There are two because the current
             // checkpoint is kept while the next one is written.
@@ -180,7 +184,8 @@ fn measure_snapshot(path: &str) -> Result<DataSize, Failure> {
     let replay = Replay::begin(Some(checkpoint), lease::Config::default(), usize::MAX);
     let replay = replay.map_err(crate::status::integrity_error)?;
     Ok(DataSize {
-        memory: compress_and_measure(&replay.view()),
+        index: index_bytes(&replay.view()),
+        cache: CacheBudget::default().bytes_used_for(&replay.view().value_usage(), 1.0) as u64,
         checkpoint: replay.size_bytes(),
     })
 }
@@ -195,18 +200,20 @@ fn measure_kubernetes(nodes: u64, pods: u64, pod_bytes: u64) -> DataSize {
         add_node(&mut store, node, pods, pod_bytes as usize);
         progress.add(1);
     }
+    let scale = nodes as f64 / SAMPLE_NODES as f64;
     let scaled =
         |bytes: u64| (u128::from(bytes) * u128::from(nodes) / u128::from(SAMPLE_NODES)) as u64;
     DataSize {
-        memory: scaled(compress_and_measure(&store.view())),
+        index: scaled(index_bytes(&store.view())),
+        cache: CacheBudget::default().bytes_used_for(&store.view().value_usage(), scale) as u64,
         checkpoint: empty + scaled(store.size_bytes() - empty),
     }
 }
 
 fn add_node(store: &mut Store, node: u64, pods: u64, pod_bytes: usize) {
     let mut put = |key: String, bytes: usize, revisions: u64| {
-        for revision in 0..revisions {
-            let value = sample_object(&key, bytes, revision);
+        let value = vec![0; bytes];
+        for _ in 0..revisions {
             let mut txn = store.begin();
             txn.put(key.as_bytes(), &value, LeaseId(0));
             txn.end();
@@ -229,49 +236,27 @@ fn add_node(store: &mut Store, node: u64, pods: u64, pod_bytes: usize) {
     }
 }
 
-/// Generates a value that compresses like a Kubernetes object: repeated field names with varying
-/// values.
-fn sample_object(key: &str, bytes: usize, revision: u64) -> Vec<u8> {
-    let mut text = format!("k8s\0{key}\n");
-    let mut state = revision + 1;
-    for byte in key.bytes() {
-        state = (state ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    let mut field = 0;
-    while text.len() < bytes {
-        state = state
-            .wrapping_mul(0x5851_f42d_4c95_7f2d)
-            .wrapping_add(0x1405_7b7e_f767_814f);
-        text += &match field % 4 {
-            0 => format!("metadata.annotations.checksum/config: {:016x}\n", state),
-            1 => "spec.containers.env.valueFrom.fieldRef.fieldPath: status.podIP\n".to_owned(),
-            2 => "spec.containers.volumeMounts.mountPath: /var/run/secrets/kubernetes.io\n"
-                .to_owned(),
-            _ => format!(
-                "status.conditions.lastTransitionTime: 2026-11-{:02}T{:02}:00:00Z\n",
-                state >> 60,
-                state >> 59 & 15
-            ),
-        };
-        field += 1;
-    }
-    text.truncate(bytes);
-    text.into_bytes()
-}
-
-/// Compresses the store's values, and returns the store's memory use in bytes.
-fn compress_and_measure(view: &View) -> u64 {
-    let mut compressor = view.compressor();
-    while compressor.step() {}
-    view.memory_bytes() as u64
+/// Returns the memory that the store would use with all values evicted.
+fn index_bytes(view: &View) -> u64 {
+    let usage = view.value_usage();
+    let (cached, evicted) = (
+        usage.cached_bytes() as f64,
+        usage.file_backed_bytes() as f64,
+    );
+    let cached_rows = (view.row_count() as f64 * cached / (cached + evicted + 1.0)) as u64;
+    (view.memory_bytes() - usage.cached_bytes()) as u64 + cached_rows * REFERENCE_BYTES
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn estimate(memory: u64, checkpoint: u64) -> Requirements {
-        Requirements::estimate(DataSize { memory, checkpoint })
+    fn estimate(index: u64, checkpoint: u64) -> Requirements {
+        Requirements::estimate(DataSize {
+            index,
+            cache: 0,
+            checkpoint,
+        })
     }
 
     #[test]
@@ -285,9 +270,13 @@ mod tests {
     }
 
     #[test]
-    fn memory_includes_the_compression_backlog() {
-        let growth = estimate(0, 30 * GIB).memory - estimate(0, 0).memory;
-        assert_eq!(growth, COMPRESSION_BACKLOG_BYTES_MAX as u64);
+    fn memory_does_not_follow_the_size_of_values() {
+        let [one, two] = [5_000, 20_000].map(|bytes| measure_kubernetes(5_000, 10, bytes));
+        assert!(two.checkpoint > 2 * one.checkpoint);
+        assert!(
+            two.index + two.cache < (one.index + one.cache) / 10 * 12,
+            "{one:?} {two:?}"
+        );
     }
 
     #[test]
@@ -295,13 +284,5 @@ mod tests {
         let [one, two] = [10, 20].map(|nodes| measure_kubernetes(nodes, 3, 1_000));
         let ratio = two.checkpoint as f64 / one.checkpoint as f64;
         assert!((1.8..2.2).contains(&ratio), "{one:?} {two:?}");
-    }
-
-    #[test]
-    fn sample_objects_are_distinct_and_have_the_requested_length() {
-        let one = sample_object("/a", 5_000, 0);
-        assert_eq!(one.len(), 5_000);
-        assert_ne!(one, sample_object("/a", 5_000, 1));
-        assert_ne!(one, sample_object("/b", 5_000, 0));
     }
 }

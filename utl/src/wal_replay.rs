@@ -97,6 +97,9 @@ pub(crate) fn replay(
     }
     let checkpoint = Some(Content::from(checkpoint));
     let mut state = Replay::begin(checkpoint, lease::Config::default(), usize::MAX)?;
+    for (path, content, _) in found.wal.mapped_segments() {
+        state.add_file(path, content);
+    }
     let owner = found.metadata.member;
     let has_owner = |state: &Replay| state.members().iter().any(|member| member.id == owner);
     let was_member = has_owner(&state);

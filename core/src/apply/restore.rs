@@ -145,13 +145,17 @@ fn restore(loaded: Loaded, mut file: Content, lease: lease::Config) -> Result<St
         )));
     }
     let unverified = UnverifiedMembership::from_contents(&contents).map(Box::new);
-    let source = BackingFile::new(DATABASE, Some(file.clone()));
+    let source = BackingFile::new(
+        DATABASE,
+        file.clone(),
+        Index(contents.consistent_index.0.saturating_add(1)),
+    );
     let rows = rows.inspect(|row| {
         let bytes = row.as_ref().map_or(0, |row| row.key_value.len());
         file.on_read(bytes);
     });
     let (store, attachments) = Store::restore_from(
-        &source,
+        Some(&source),
         rows,
         contents.scheduled_compact,
         contents.finished_compact,

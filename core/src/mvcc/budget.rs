@@ -2,13 +2,14 @@
 
 use std::task::Poll;
 
+use super::stored_record::{Access, StoredRecord};
 use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 
 /// The number of rows after which a scan releases the store's lock.
 const BATCH_ROWS_MAX: Size = Size::new("budget batch rows", if SMALL_SIZES { 4 } else { 128 });
 
-/// Decompressing this many bytes takes about as long as deleting or scanning a few rows.
+/// Reading this many bytes takes about as long as deleting or scanning a few rows.
 const BYTES_PER_ROW: usize = 1024;
 
 /// The number of rows (versions of keys) that an operation may still visit before it must pause.
@@ -51,7 +52,18 @@ impl Budget {
         self.rows = self.rows.saturating_sub(rows);
     }
 
-    /// Charges for copying or decompressing `bytes` bytes.
+    /// Returns whether to pause until `record` is no longer cold, and spends the budget if so. An
+    /// operation with an unlimited budget blocks instead.
+    pub(super) fn pauses_for(&mut self, record: &StoredRecord) -> bool {
+        let is_limited = self.rows < usize::MAX / 2;
+        let pauses = is_limited && record.load_in_background(Access::Random);
+        if pauses {
+            self.rows = 0;
+        }
+        pauses
+    }
+
+    /// Charges for copying `bytes` bytes.
     pub(crate) fn spend_bytes(&mut self, bytes: usize) {
         self.spend(bytes / BYTES_PER_ROW);
     }

@@ -22,6 +22,8 @@ use crate::error::RequestError;
 pub(crate) struct PausedCompare {
     scan: Scan,
     has_found_key: bool,
+    /// The records that the scan has found, and that are not compared yet.
+    records: std::vec::IntoIter<StoredRecord>,
 }
 
 /// Returns whether all `compares` are true at `revision`.
@@ -57,9 +59,23 @@ pub(super) fn poll_compare(
     let mut progress = paused.take().unwrap_or_else(|| PausedCompare {
         scan: Scan::new(revision),
         has_found_key: false,
+        records: Default::default(),
     });
-    let mut records = Vec::new();
-    while !progress.scan.is_done() {
+    loop {
+        while let Some(next) = progress.records.as_slice().first() {
+            if by_value && budget.pauses_for(next) {
+                *paused = Some(progress);
+                return Poll::Pending;
+            }
+            let kv = decode(progress.records.next().expect("a record is left"))?;
+            budget.spend_bytes(kv.value.len());
+            if !holds_for(compare, &kv) {
+                return Poll::Ready(Ok(false));
+            }
+        }
+        if progress.scan.is_done() {
+            break;
+        }
         if budget.is_spent() {
             *paused = Some(progress);
             return Poll::Pending;
@@ -69,20 +85,14 @@ pub(super) fn poll_compare(
             shared,
             state: &state,
         };
-        let scan = &mut progress.scan;
+        let (scan, mut records) = (&mut progress.scan, Vec::new());
         let collected = scan.collect(store, keys, usize::MAX, &mut records, budget);
         drop(state);
         progress.has_found_key |= !records.is_empty();
         if collected.is_err() {
             return Poll::Ready(Ok(false));
         }
-        for record in records.drain(..) {
-            let kv = decode(record)?;
-            budget.spend_bytes(kv.value.len());
-            if !holds_for(compare, &kv) {
-                return Poll::Ready(Ok(false));
-            }
-        }
+        progress.records = records.into_iter();
     }
     // If the compare's range contains no key, a compare of the value always fails. For any other
     // target, such as the version, the missing key's field counts as zero.

@@ -76,7 +76,7 @@ fn hash_pinned(
     while let Some(from) = next.filter(|(main, _)| *main <= revision) {
         let rows;
         (rows, next) = pin.read_batch(from, PIN_BATCH_ROWS.get())?;
-        // The hasher uses the stored checksums of large values, which would hide damage.
+        // The hasher uses the stored checksums of file-backed values, which would hide damage.
         if let Some(value) = rows.damaged_values().first() {
             pin.find_damaged_value();
             return Some(Err(value.to_error()));

@@ -51,7 +51,7 @@ impl Hasher {
         for row in rows {
             let (key, key_len) = bolt_key((row.main, row.sub), row.location.is_tombstone());
             pending.extend_from_slice(&key[..key_len]);
-            if row.base.is_none() && row.stored.len() <= CONCATENATED_BYTES_MAX.get() {
+            if row.file.is_none() && row.stored.len() <= CONCATENATED_BYTES_MAX.get() {
                 pending.extend_from_slice(row.stored);
                 continue;
             }

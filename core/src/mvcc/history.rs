@@ -163,6 +163,10 @@ impl History {
         self.segments.retain(|segment| !segment.rows.is_empty());
     }
 
+    pub(super) fn row_count(&self) -> usize {
+        self.segments.iter().map(|segment| segment.rows.len()).sum()
+    }
+
     /// Returns the heap memory used by the history, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let rows: usize = self

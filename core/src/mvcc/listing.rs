@@ -1,7 +1,7 @@
 //! Incremental encoding of range responses.
 //!
-//! A [`Listing`] holds reference-counted `KeyValue`s in their stored, possibly compressed, form.
-//! Even a large response therefore needs little memory, and the sender decompresses values only as
+//! A [`Listing`] holds reference-counted `KeyValue`s in their stored, possibly file-backed, form.
+//! Even a large response therefore needs little memory, and the sender reads values only as
 //! fast as the client accepts them.
 //!
 //! To send a `RangeResponse`, the caller encodes `header`, calls [`Listing::write`] repeatedly for
@@ -17,12 +17,16 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::budget::Budget;
 use super::damage::{DamageList, Verified, expect_intact};
-use super::header;
-use super::stored_record::StoredRecord;
+use super::stored_record::{Access, StoredRecord};
+use super::{header, record};
 use crate::error::RequestError;
 
 /// The protobuf tag of `RangeResponse.kvs`.
 const TAG_KVS: u8 = 0x12;
+
+/// Limits on the values that are requested from the disk together once a range meets a cold one.
+const PREFETCH_ROWS: usize = 256;
+const PREFETCH_BYTES: usize = 2 << 20;
 
 /// The `KeyValue` fields that a range response includes for each row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,16 +42,17 @@ pub(super) enum Projection {
 }
 
 impl Projection {
+    /// Decodes `record`, which must not be cold if its value is included.
     pub(super) fn apply(self, record: StoredRecord) -> Verified<KeyValue> {
         match self {
-            Self::Record => record.try_decode(),
+            Self::Record => record.into_loaded().map(record::decode),
             Self::WithoutValue => Ok(record.decode_without_value()),
             Self::KeyOnly => Ok(record.decode_key_only()),
         }
     }
 }
 
-/// The result of a range read. Its key-value pairs are decompressed and encoded only when they are
+/// The result of a range read. Its key-value pairs are read and encoded only when they are
 /// needed.
 #[derive(Debug, Default)]
 pub struct Listing {
@@ -101,7 +106,7 @@ impl Listing {
         self.rows.as_slice().last().map(StoredRecord::key)
     }
 
-    /// Prepares for encoding the rows later. This decompresses nothing, but visits every row.
+    /// Prepares for encoding the rows later. This reads no value, but visits every row.
     pub(super) fn deferred(mut self, damage: &Arc<DamageList>) -> Self {
         self.damage = Some(Arc::clone(damage));
         let fields = self.rows.as_slice().iter().map(|row| {
@@ -122,25 +127,35 @@ impl Listing {
     ///
     /// Fails on a damaged value. The caller must then discard `out`.
     pub fn try_write(&mut self, out: &mut Vec<u8>, bytes: usize) -> Result<(), RequestError> {
-        let written = self.encode(out, bytes);
+        let written = self.encode(out, bytes, true);
+        self.damage.get_or_insert_default().check(written)
+    }
+
+    /// Like [`Self::try_write`], but also stops before a value that must be read from the disk.
+    pub fn try_write_cached(
+        &mut self,
+        out: &mut Vec<u8>,
+        bytes: usize,
+    ) -> Result<(), RequestError> {
+        let written = self.encode(out, bytes, false);
         self.damage.get_or_insert_default().check(written)
     }
 
     /// Like [`Self::try_write`], but panics on a damaged value.
     pub fn write(&mut self, out: &mut Vec<u8>, bytes: usize) {
-        expect_intact(self.encode(out, bytes));
+        expect_intact(self.encode(out, bytes, true));
     }
 
-    fn encode(&mut self, out: &mut Vec<u8>, bytes: usize) -> Verified<()> {
+    fn encode(&mut self, out: &mut Vec<u8>, bytes: usize, may_block: bool) -> Verified<()> {
         let start = out.len();
         while out.len() < bytes
-            && let Some(row) = self.rows.next()
+            && let Some(row) = self.next_loaded(may_block)?
         {
             let len = self.row_len(&row);
             out.push(TAG_KVS);
             prost::encode_length_delimiter(len, out).expect("writing to a Vec cannot fail");
             match self.projection {
-                Projection::Record => row.append_to(out)?,
+                Projection::Record => row.append_loaded(out)?,
                 projection => projection
                     .apply(row)?
                     .encode(out)
@@ -151,6 +166,37 @@ impl Listing {
         Ok(())
     }
 
+    /// Takes the next row, once it can be read without waiting for the disk.
+    fn next_loaded(&mut self, may_block: bool) -> Verified<Option<StoredRecord>> {
+        if let Some(cold) = self.next_value().filter(|it| it.is_cold()) {
+            if !may_block {
+                return Ok(None);
+            }
+            self.prefetch();
+            cold.load(Access::Sequential)?;
+        }
+        Ok(self.rows.next())
+    }
+
+    /// Returns the next row, if the response includes its value.
+    fn next_value(&self) -> Option<&StoredRecord> {
+        let next = self.rows.as_slice().first();
+        next.filter(|_| self.projection == Projection::Record)
+    }
+
+    /// Lets the disk read the next values in parallel. Files are in revision order, not in key
+    /// order, so the kernel's read-ahead would load other values.
+    fn prefetch(&self) {
+        let mut bytes = 0;
+        for row in self.rows.as_slice().iter().take(PREFETCH_ROWS) {
+            row.file_value().inspect(|value| value.prefetch());
+            bytes += row.record_len();
+            if bytes >= PREFETCH_BYTES {
+                break;
+            }
+        }
+    }
+
     /// Decodes the next rows into `kvs`, until `budget` is spent or no rows are left.
     pub(super) fn decode_into(
         &mut self,
@@ -159,7 +205,8 @@ impl Listing {
     ) -> Verified<()> {
         kvs.reserve_exact(self.rows.len());
         while !budget.is_spent()
-            && let Some(row) = self.rows.next()
+            && !self.next_value().is_some_and(|it| budget.pauses_for(it))
+            && let Some(row) = self.next_loaded(true)?
         {
             let kv = self.projection.apply(row)?;
             budget.spend(1);
@@ -182,12 +229,25 @@ impl Listing {
     pub(super) fn decode(mut self) -> Verified<pb::RangeResponse> {
         let (mut kvs, mut budget) = (Vec::new(), Budget::UNLIMITED);
         self.decode_into(&mut kvs, &mut budget)?;
-        Ok(pb::RangeResponse {
+        Ok(self.response(kvs))
+    }
+
+    /// Like [`Self::decode`], but returns `None` if a value is cold.
+    pub(super) fn decode_cached(mut self) -> Verified<Option<pb::RangeResponse>> {
+        let mut kvs = Vec::with_capacity(self.rows.len());
+        while let Some(row) = self.next_loaded(false)? {
+            kvs.push(self.projection.apply(row)?);
+        }
+        Ok(self.is_empty().then(|| self.response(kvs)))
+    }
+
+    fn response(&self, kvs: Vec<KeyValue>) -> pb::RangeResponse {
+        pb::RangeResponse {
             header: Some(self.header()),
             kvs,
             more: self.more,
             count: self.count,
-        })
+        }
     }
 
     fn row_len(&self, row: &StoredRecord) -> usize {

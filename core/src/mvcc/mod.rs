@@ -1,4 +1,4 @@
-//! The in-memory multi-version (MVCC) key-value store.
+//! The multi-version (MVCC) key-value store.
 //!
 //! The store owns keys, values, revisions and compaction. It performs no file I/O, and treats
 //! leases as plain IDs on keys. One [`Store`] writes while any number of [`View`]s read, under a
@@ -13,10 +13,9 @@
 //! - The *index* maps each key to its newest row. `versions` finds the older ones.
 //! - The *history* lists all rows in revision order.
 //!
-//! Large values can be stored *out of line*, that is, apart from their record: either compressed,
-//! or *file-backed* in a memory-mapped checkpoint or WAL segment. A background [`Compressor`]
-//! compresses them, and readers decompress them outside the lock. After a restart, large values are
-//! file-backed until they are compressed. Incompressible values stay file-backed (see `offload`).
+//! The values in memory are a cache. An evicted value is *file-backed*: its record refers to a copy
+//! in a memory-mapped checkpoint or WAL segment (see `offload`), which readers access outside the
+//! lock. A file-backed value is *cold* if it is not in the page cache either.
 //!
 //! Unit tests shrink the size constants of all these structures, so that they cross every boundary.
 
@@ -25,10 +24,8 @@ mod arena;
 mod backing_file;
 mod budget;
 mod checksum;
-mod codec;
 mod compact;
 mod compare;
-mod compressor;
 mod counts;
 mod cursor;
 mod damage;
@@ -50,7 +47,7 @@ mod stored_record;
 mod streaming;
 #[cfg(test)]
 mod tests;
-mod training;
+mod usage;
 mod versions;
 mod view;
 
@@ -63,13 +60,12 @@ pub use crate::compat::mvcc::*;
 pub(crate) use backing_file::BackingFile;
 pub(crate) use budget::Budget;
 pub(crate) use compare::PausedCompare;
-pub use compressor::{COMPRESSION_BACKLOG_BYTES_MAX, Compressor};
 pub use counts::Counts;
 pub use cursor::RangeCursor;
 pub(crate) use damage::DamagedValue;
 pub(crate) use index::PREFETCHED_KEYS;
 pub use listing::Listing;
-pub(crate) use offload::{OffloadHandle, ValueLocator};
+pub(crate) use offload::{FileChanges, OffloadHandle, ValueLocator};
 pub(crate) use range::PausedRange;
 pub use restore::RestoreError;
 pub use selection::is_in_order;
@@ -78,6 +74,8 @@ pub(crate) use store::{PausedDelete, PausedTxn};
 pub use store::{Store, WriteTxn};
 pub(crate) use streaming::Relocator;
 pub use streaming::{Canceled, StreamedListing};
+pub use usage::ValueUsage;
+pub(crate) use usage::{SizeClass, Tier};
 pub(crate) use view::StoredRow;
 pub use view::{Pin, View};
 

@@ -1,193 +1,187 @@
-//! Value offloading: frees the memory of large incompressible values, by replacing each value with
-//! a reference to the same bytes in a checkpoint or WAL segment.
+//! Moves values between memory and the files that already contain them, one chunk at a time.
 //!
-//! The store performs no file I/O. A [`ValueLocator`] finds the likely location of each value in a
-//! memory-mapped file. Before the store uses a location, it checks that the bytes there equal the
-//! value. If they differ, the value stays in memory, so a wrong location never corrupts a read.
-//!
-//! Values are processed one chunk (buffer of key versions) at a time. The store is locked only to
-//! get a chunk, and later to swap in the rewritten chunk.
+//! The store opens no files. A [`ValueLocator`] suggests where each value is, and the store checks
+//! the bytes there before it uses them. A wrong location therefore never corrupts a read.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::arena::incompressible::IncompressibleChunk;
-use super::arena::rewrite::{RecordForm, RewriteOutcome, RewrittenChunk};
+use super::arena::rewrite::{FrozenChunk, FrozenRow, Moved};
 use super::backing_file::BackingFile;
-use super::codec::Base;
-use super::record;
 use super::state::Shared;
-use super::stored_record::{StoredRecord, check_file_backed};
+use super::stored_record::{Access, FileValue, Stub, value_len};
+use super::usage::{SizeClass, ValueUsage};
 use crate::types::Index;
 
-/// Finds the on-disk copy of a value in a memory-mapped checkpoint or WAL segment.
+/// Finds copies of values in a checkpoint or in WAL segments. The results must be readable slices
+/// of the returned file.
 pub(crate) trait ValueLocator {
-    /// Restricts later searches of the WAL to the Raft entries `first..=last`. Call this method
-    /// before looking up the values that those entries wrote.
+    /// Announces that the Raft entries `first..=last` wrote the values that are looked up next.
     fn select_entries(&mut self, first: Index, last: Index);
 
-    /// Returns whether a newer file supersedes `source`. If so, values that are currently read from
-    /// `source` should be read from the newer file instead.
-    fn is_outdated(&self, source: &Arc<BackingFile>) -> bool;
+    /// Returns whether the checkpoint supersedes `file`.
+    fn is_outdated(&self, file: &Arc<BackingFile>) -> bool;
 
     /// Looks up the encoded `KeyValue` with this (main, sub) revision in the checkpoint.
-    fn find_record(&self, revision: (i64, i64)) -> Option<(Bytes, &Arc<BackingFile>)>;
+    fn find_record(&mut self, revision: (i64, i64)) -> Option<(Bytes, &Arc<BackingFile>)>;
 
-    /// Searches for `value` in the WAL entries that [`Self::select_entries`] chose. The search
-    /// compares only lengths and checksums, so the caller must verify that the returned bytes equal
-    /// `value`.
-    fn find_value(&mut self, value: &[u8]) -> Option<(Bytes, &Arc<BackingFile>)>;
+    /// Searches the WAL for bytes that probably equal `value`.
+    fn find_value(&mut self, value: &[u8]) -> Option<(&[u8], &Arc<BackingFile>)>;
 }
 
-/// A handle for offloading a store's large incompressible values. Offloading replaces a value in
-/// memory with a reference to the same bytes in a checkpoint or WAL segment. See
-/// [`super::View::offload_handle`].
+/// The changes to a store's files that the offloader cannot see in a directory listing.
+#[derive(Debug, Default)]
+pub(crate) struct FileChanges {
+    /// The files that the store was loaded from.
+    pub(crate) loaded: Vec<Arc<BackingFile>>,
+    /// The index of a checkpoint that a repair has written a second time.
+    pub(crate) rewritten: Option<Index>,
+}
+
+/// A handle for moving a store's values from any thread.
 #[derive(Debug)]
 pub(crate) struct OffloadHandle {
     pub(super) shared: Arc<Shared>,
-    /// The minimum size of a value to offload. Smaller values stay in memory.
-    pub(crate) value_bytes_min: usize,
 }
 
 impl OffloadHandle {
-    /// Returns the total size in bytes of the incompressible values that are waiting to be
-    /// offloaded. Offloading replaces a value in memory with a reference to its copy on disk.
-    pub(crate) fn pending_bytes(&self) -> usize {
-        self.shared.read().arena.offload_queue_bytes()
+    pub(crate) fn usage(&self) -> ValueUsage {
+        self.shared.read().arena.usage()
     }
 
-    /// Frees memory by replacing large values with references to their copies in files. Processes
-    /// the oldest chunk (block of stored key versions) in the queue for this work. Does nothing if
-    /// a Raft entry after `until` wrote to that chunk. Returns whether a chunk was processed.
-    pub(crate) fn offload_next(&self, until: Index, locator: &mut impl ValueLocator) -> bool {
-        let next = self.shared.write_background().arena.next_to_offload(until);
-        next.inspect(|chunk| self.offload_chunk(chunk, locator))
-            .is_some()
+    /// Makes all file-backed values movable, and returns the changes since the last call.
+    pub(crate) fn take_file_changes(&self) -> FileChanges {
+        let mut state = self.shared.write_background();
+        state.arena.freeze_file_backed();
+        std::mem::take(&mut state.file_changes)
     }
 
-    /// Runs one step of a scan over the blocks of memory that hold the store's records. The scan
-    /// visits each incompressible value that was written at or before Raft index `until`:
-    ///
-    /// - If the value is still in memory, it is replaced with a reference to its copy in a file.
-    /// - If the value refers to an outdated file, it is changed to refer to the current checkpoint.
-    ///
-    /// Pass 0 as `from` for the first step. Returns the `from` for the next step, or `None` when
-    /// the scan is complete.
-    pub(crate) fn rescan_step(
+    /// Makes even the newest values movable.
+    pub(crate) fn freeze_all(&self) {
+        self.shared.write_background().arena.freeze_all();
+    }
+
+    /// Allows another attempt for the values that could not be moved.
+    pub(crate) fn requeue(&self) {
+        self.shared.write_background().arena.requeue();
+    }
+
+    /// Evicts the oldest values of `class`, if entries up to `until` wrote them. Returns whether
+    /// there were any.
+    pub(crate) fn evict(
         &self,
-        from: usize,
+        class: SizeClass,
         until: Index,
         locator: &mut impl ValueLocator,
-    ) -> Option<usize> {
-        let step = self
+    ) -> bool {
+        let Some(chunk) = self
             .shared
             .write_background()
             .arena
-            .scan_incompressible(from, until);
-        let (chunk, next) = step?;
-        chunk.inspect(|chunk| self.offload_chunk(chunk, locator));
+            .next_to_evict(class, until)
+        else {
+            return false;
+        };
+        locator.select_entries(chunk.entries.0, chunk.entries.1);
+        self.rewrite(&chunk, |row, out| {
+            (row.file.is_none() && is_in(class, row)).then(|| evict_row(row, locator, out))?
+        });
+        true
+    }
+
+    /// Copies the newest file-backed values of `class` to memory, if they fit in `bytes_max`.
+    /// Returns whether there were any.
+    pub(crate) fn admit(&self, class: SizeClass, bytes_max: usize) -> bool {
+        let Some(chunk) = self
+            .shared
+            .write_background()
+            .arena
+            .next_to_admit(class, bytes_max)
+        else {
+            return false;
+        };
+        self.rewrite(&chunk, |row, out| {
+            let value = FileValue::new(row.stored, row.file.filter(|_| is_in(class, row))?);
+            let read = value
+                .load(Access::Sequential)
+                .and_then(|()| value.append_loaded(out));
+            self.shared
+                .damage
+                .check(read)
+                .ok()
+                .map(|()| Moved::ToMemory)
+        });
+        true
+    }
+
+    /// Runs one step of a scan that points the values in outdated files at the checkpoint. Pass 0
+    /// for the first step. Returns the `from` for the next step, or `None` at the end.
+    pub(crate) fn relocate(&self, from: usize, locator: &mut impl ValueLocator) -> Option<usize> {
+        let is_outdated = |file: &Arc<BackingFile>| locator.is_outdated(file);
+        let (chunk, next) = self.shared.read().arena.find_outdated(from, is_outdated)?;
+        if let Some(chunk) = chunk {
+            locator.select_entries(chunk.entries.0, chunk.entries.1);
+            self.rewrite(&chunk, |row, out| relocate_row(row, locator, out));
+        }
         Some(next)
     }
 
-    fn offload_chunk(&self, chunk: &IncompressibleChunk, locator: &mut impl ValueLocator) {
-        locator.select_entries(chunk.entries.0, chunk.entries.1);
-        let outcome = RewriteOutcome {
-            rewritten: self.rewrite_chunk(chunk, locator),
-            incompressible_bytes: 0,
-        };
-        if outcome.rewritten.is_some() {
-            let mut state = self.shared.write_background();
-            state.arena.install_rewrite(&chunk.contents, outcome);
-        }
-    }
-
-    /// Rebuilds an in-memory chunk of key versions so that its large values become references into
-    /// the current WAL segments or checkpoint file. Returns `None` if no value had to change.
-    fn rewrite_chunk(
+    fn rewrite(
         &self,
-        chunk: &IncompressibleChunk,
-        locator: &mut impl ValueLocator,
-    ) -> Option<RewrittenChunk> {
-        let mut rewritten = RewrittenChunk::default();
-        let mut has_changed = false;
-        for ((record, form), revision) in chunk.contents.records().zip(&chunk.revisions) {
-            let start = rewritten.bytes.len();
-            let (offloaded, base) = match form {
-                RecordForm::Removed => {
-                    rewritten.finish_record(start, None)?;
-                    continue;
-                }
-                RecordForm::Inline(_) => (self.offload_record(record, *revision, locator), None),
-                RecordForm::OutOfLine(base) | RecordForm::AwaitingCompression(base, _) => (
-                    relocate_record(record, base, *revision, locator),
-                    Some(base),
-                ),
-            };
-            has_changed |= offloaded.is_some();
-            let (bytes, base) = match &offloaded {
-                Some(offloaded) => (&offloaded.bytes[..], offloaded.base.as_ref()),
-                None => (record, base),
-            };
-            rewritten.bytes.extend_from_slice(bytes);
-            rewritten.finish_record(start, base.cloned())?;
+        chunk: &FrozenChunk,
+        move_row: impl FnMut(FrozenRow<'_>, &mut Vec<u8>) -> Option<Moved>,
+    ) {
+        if let Some(new) = chunk.rewrite(move_row) {
+            self.shared
+                .write_background()
+                .arena
+                .install_rewrite(chunk, new);
         }
-        has_changed.then(|| rewritten.shrunk())
-    }
-
-    /// Returns a copy of the encoded `KeyValue` `plain` without its value. In place of the value,
-    /// the copy refers to the checkpoint or WAL segment that contains the same bytes. Returns
-    /// `None` if the value is small or is not found in any file.
-    fn offload_record(
-        &self,
-        plain: &[u8],
-        revision: (i64, i64),
-        locator: &mut impl ValueLocator,
-    ) -> Option<StoredRecord> {
-        if plain.len() < self.value_bytes_min {
-            return None;
-        }
-        let value = &plain[record::fields(plain).value];
-        if value.len() < self.value_bytes_min {
-            return None;
-        }
-        // Look for the value in the checkpoint first, and then in the WAL. If both have the value,
-        // the WAL segment will be deleted before the checkpoint, so a reference to the checkpoint
-        // lasts longer.
-        if let Some((found, source)) = locator.find_record(revision).filter(|it| it.0 == plain) {
-            return StoredRecord::file_backed(&found, source);
-        }
-        let (found, source) = locator.find_value(value)?;
-        StoredRecord::file_backed_if_equal(plain, found, source)
     }
 }
 
-/// Returns a copy of the encoded `KeyValue` `current` that refers to its value in the latest
-/// checkpoint file, instead of in an older file. Returns `None` if the value does not need to move,
-/// or if the checkpoint has no identical record.
-fn relocate_record(
-    current: &[u8],
-    base: &Base,
-    revision: (i64, i64),
-    locator: &impl ValueLocator,
-) -> Option<StoredRecord> {
-    let Base::FileBacked { value, source } = base else {
-        return None;
-    };
-    if !source.is_offloaded || !locator.is_outdated(source) {
-        return None;
+fn is_in(class: SizeClass, row: FrozenRow<'_>) -> bool {
+    SizeClass::of(value_len(row.stored)) == class
+}
+
+fn evict_row(
+    row: FrozenRow<'_>,
+    locator: &mut impl ValueLocator,
+    out: &mut Vec<u8>,
+) -> Option<Moved> {
+    let stub = Stub::of_record(row.stored)?;
+    // The checkpoint outlives the WAL segments that it covers, so it comes first.
+    if let Some((found, file)) = locator
+        .find_record(row.revision)
+        .filter(|it| it.0 == row.stored)
+    {
+        return point_at(stub, &found[stub.head.len()..], file, out);
     }
-    let (found, source) = locator.find_record(revision)?;
-    // Use the checkpoint's copy only if it is identical to the current record. First compare the
-    // values (`is_same`). Then compare the encoded record with `current`. That second comparison
-    // covers the other fields, including the checksum from when the value was first moved to a
-    // file.
-    let is_same = record::parse(&found).is_some_and(|fields| found[fields.value] == *value);
-    // If the old file is damaged, only that checksum can verify the new copy.
-    let is_usable = is_same
-        || record::parse(&found)
-            .and(check_file_backed(current, base))
-            .is_some();
-    let stored = is_usable.then(|| StoredRecord::file_backed(&found, source))??;
-    (stored.bytes == current).then_some(stored)
+    let value = &row.stored[stub.head.len()..][..stub.value_len];
+    let (found, file) = locator.find_value(value).filter(|it| it.0 == value)?;
+    point_at(stub, found, file, out)
+}
+
+fn relocate_row(
+    row: FrozenRow<'_>,
+    locator: &mut impl ValueLocator,
+    out: &mut Vec<u8>,
+) -> Option<Moved> {
+    row.file.filter(|file| locator.is_outdated(file))?;
+    let (found, file) = locator.find_record(row.revision)?;
+    // The revision identifies the record and the checksum verifies it, so the old file is not read.
+    let stub = Stub::of_record(&found).filter(|it| *it == Stub::parse(row.stored))?;
+    point_at(stub, &found[stub.head.len()..], file, out)
+}
+
+/// Appends a stub whose value is at the start of `part`, a slice of `file`.
+fn point_at(
+    stub: Stub<'_>,
+    part: &[u8],
+    file: &Arc<BackingFile>,
+    out: &mut Vec<u8>,
+) -> Option<Moved> {
+    stub.write(file.offset_of(part)?, out);
+    Some(Moved::ToFile(Arc::clone(file)))
 }

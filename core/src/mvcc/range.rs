@@ -38,7 +38,7 @@ pub(super) fn range(
 }
 
 /// Executes a range request like [`range`], but returns the key-value pairs in their stored form.
-/// Values are decompressed only if the request sorts by value.
+/// Values are read only if the request sorts by value.
 pub(super) fn list(
     shared: &Arc<Shared>,
     current: Option<i64>,
@@ -111,7 +111,7 @@ struct RangeScan {
     /// The result, still without rows.
     listing: Listing,
     selection: Selection,
-    /// A reusable buffer for the records of one batch.
+    /// The records that `selection` has yet to take.
     batch: Vec<StoredRecord>,
     /// Whether all records are collected, and the scan has started over to count the keys.
     is_counting: bool,
@@ -179,7 +179,7 @@ impl RangeScan {
             shared,
             state: &state,
         };
-        if !self.is_counting {
+        if !self.is_counting && self.batch.is_empty() {
             let wanted = self.selection.wanted(request);
             self.scan
                 .collect(store, keys, wanted, &mut self.batch, budget)?;
@@ -196,7 +196,7 @@ impl RangeScan {
         drop(state);
         let added = self.selection.add(request, &mut self.batch, budget);
         shared.damage.check(added)?;
-        if !self.scan.is_done() {
+        if !self.scan.is_done() || !self.batch.is_empty() {
             return Ok(RangeRead::Scanning(self));
         }
         let (records, more) = self.selection.finish();

@@ -1,8 +1,7 @@
 //! Bulk-loads a store from the rows of a checkpoint's `key` bucket.
 //!
-//! Rows are appended in revision order and then sorted once by key to build the index. Large values
-//! are not copied into memory during the load. The store reads each large value from the checkpoint
-//! file until it has compressed that value into memory.
+//! Rows are appended in revision order and then sorted once by key to build the index. Most values
+//! stay in the file, so that loading needs memory only for the keys.
 
 use std::sync::Arc;
 
@@ -13,7 +12,6 @@ use super::abbreviated_keys;
 use super::arena::{Arena, LARGE_RECORD_BYTES, Lane, Location, NewRow};
 use super::backing_file::BackingFile;
 use super::compact::CompactionJob;
-use super::compressor::VALUE_BYTES_MIN;
 use super::index::{Index, SortableRow};
 use super::record;
 use super::state::State;
@@ -71,13 +69,12 @@ impl Store {
         scheduled: Option<Revision>,
         finished: Option<Revision>,
     ) -> Result<Restored, RestoreError<E>> {
-        let source = BackingFile::new("the checkpoint", None);
-        Self::restore_from(&source, rows, scheduled, finished)
+        Self::restore_from(None, rows, scheduled, finished)
     }
 
     /// Like [`Self::restore`], for rows that are slices of the mapped file `source`.
     pub(crate) fn restore_from<E>(
-        source: &Arc<BackingFile>,
+        source: Option<&Arc<BackingFile>>,
         rows: impl Iterator<Item = Result<Row, E>>,
         scheduled: Option<Revision>,
         finished: Option<Revision>,
@@ -101,8 +98,8 @@ impl Store {
             last = (main, sub);
             let fields =
                 record::parse(&row.key_value).ok_or(RestoreError::Damaged { main, sub })?;
-            let is_large = fields.value.len() >= VALUE_BYTES_MIN;
-            let location = append(&mut state.arena, &row, is_large.then_some(source));
+            let source = source.filter(|_| state.arena.prefers_file(fields.value.len()));
+            let location = append(&mut state.arena, &row, source);
             state.history.push(last, location);
             let row_bytes = state.checkpoint_row_bytes(location);
             state.checkpoint_bytes += row_bytes;
@@ -115,6 +112,8 @@ impl Store {
             let key = &row.key_value[fields.key];
             unsorted.push(key, row.main, location);
         }
+        let source = source.filter(|_| state.arena.has_out_of_line_values);
+        state.file_changes.loaded.extend(source.cloned());
         state.newest = last.0;
         let (rows, prefix_len) = unsorted.finish(&state.arena);
         let newest = link_versions(&mut state, rows, prefix_len, &mut first_dead);
@@ -156,8 +155,8 @@ fn append(arena: &mut Arena, row: &Row, source: Option<&Arc<BackingFile>>) -> Lo
     }
     if encoded.len() >= LARGE_RECORD_BYTES {
         // Copy the record, because a slice would keep the whole checkpoint mapped forever.
-        let (bytes, base) = (Bytes::copy_from_slice(encoded), None);
-        return arena.append_stored(Lane::New, new, StoredRecord { bytes, base });
+        let record = StoredRecord::inline(Bytes::copy_from_slice(encoded));
+        return arena.append_stored(Lane::New, new, record);
     }
     arena.append(Lane::New, new, encoded.len(), |out| {
         out.extend_from_slice(encoded)

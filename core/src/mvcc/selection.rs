@@ -81,6 +81,7 @@ impl Selection {
     }
 
     /// Takes the records out of `batch`, which must follow all earlier batches in key order.
+    /// Leaves some in `batch` if a cold value pauses the read.
     pub(super) fn add(
         &mut self,
         request: &pb::RangeRequest,
@@ -95,7 +96,11 @@ impl Selection {
             self.in_key_order.append(batch);
             return Ok(());
         }
-        for record in batch.drain(..) {
+        let by_value = request.sort_target() == SortTarget::Value;
+        let cold = batch
+            .iter()
+            .position(|it| by_value && budget.pauses_for(it));
+        for record in batch.drain(..cold.unwrap_or(batch.len())) {
             self.arrived += 1;
             let rank = (self.rank(request, &record, budget)?, self.arrived);
             self.sorted.insert(rank, record);
@@ -115,7 +120,7 @@ impl Selection {
         (records, more)
     }
 
-    /// Decompresses the record's value only if the request sorts by value.
+    /// Reads the record's value only if the request sorts by value.
     fn rank(
         &self,
         request: &pb::RangeRequest,

@@ -18,6 +18,7 @@ use super::budget::Budget;
 use super::damage::DamageList;
 use super::history::History;
 use super::index::{Index, IndexPosition};
+use super::offload::FileChanges;
 use super::record::{self, Fields};
 use super::stored_record::StoredRecord;
 use super::streaming::Registry;
@@ -232,6 +233,7 @@ pub(super) struct State {
     pub(super) checkpoint_bytes: u64,
     /// The number of times that a snapshot has replaced the store's contents.
     pub(super) epoch: u64,
+    pub(super) file_changes: FileChanges,
 }
 
 impl State {
@@ -252,6 +254,7 @@ impl State {
             hashes: VecDeque::new(),
             checkpoint_bytes: 0,
             epoch: 0,
+            file_changes: FileChanges::default(),
         }
     }
 
@@ -479,13 +482,20 @@ impl State {
         old_lease
     }
 
-    /// Appends a new version of `key` whose `KeyValue` is already encoded.
-    pub(super) fn put_stored(&mut self, revision: (i64, i64), key: &[u8], record: StoredRecord) {
+    /// Like [`Self::put`], but `encode` builds the record from its revisions and version.
+    pub(super) fn put_stored(
+        &mut self,
+        revision: (i64, i64),
+        key: &[u8],
+        encode: impl FnOnce(Fields) -> StoredRecord,
+    ) -> i64 {
         let found = self.index.find(&self.arena, key);
         let newest = found.map_or(Location::NONE, |position| self.index.row(position));
+        let (metadata, old_lease) = self.metadata_after(newest, revision.0);
         let row = NewRow::new(newest, revision, false);
-        let location = self.arena.append_stored(Lane::New, row, record);
+        let location = self.arena.append_stored(Lane::New, row, encode(metadata));
         self.link(found, key, revision, location);
+        old_lease
     }
 
     /// Deletes one batch of the keys in `keys`, by appending tombstones whose (main, sub) revisions

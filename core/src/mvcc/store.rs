@@ -1,5 +1,6 @@
 //! The single writer of the MVCC store, and its write transactions.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, RwLockWriteGuard};
 use std::task::Poll;
 
@@ -15,11 +16,10 @@ use super::compare::PausedCompare;
 use super::counts::Counts;
 use super::index::PREFETCHED_KEYS;
 use super::range::{self, PausedRange};
-use super::record::Fields;
 use super::state::{KeyRange, Shared, State};
 use super::stored_record::StoredRecord;
 use super::view::View;
-use super::{compare, compressor, record};
+use super::{compare, record};
 use crate::error::RequestError;
 use crate::sizes::Size;
 use crate::sync::{SMALL_SIZES, race};
@@ -42,12 +42,8 @@ pub struct Store {
     /// Whether the last compaction step was blocked by a reader that still needs the compacted
     /// revisions.
     pub(super) is_compaction_blocked: bool,
-    /// Whether too much data was waiting for compression after the last transaction. If so, the
-    /// store compresses the excess before it begins the next transaction.
-    is_compression_behind: bool,
-    /// The memory-mapped WAL segment that is being replayed, if any. During replay, the store keeps
-    /// each large value as a reference into this segment instead of copying the value.
-    source: Option<Arc<BackingFile>>,
+    /// The mapped files whose entries are being replayed, starting with the one last used.
+    replayed: VecDeque<Arc<BackingFile>>,
     /// The index of the Raft entry that is being applied.
     entry: Index,
     /// Operation counters for metrics. They keep counting when a snapshot replaces the store's
@@ -68,8 +64,7 @@ impl Store {
             shared: Arc::new(Shared::new(State::new())),
             compaction: None,
             is_compaction_blocked: false,
-            is_compression_behind: false,
-            source: None,
+            replayed: VecDeque::new(),
             entry: Index(0),
             counts: Counts::default(),
         }
@@ -121,11 +116,24 @@ impl Store {
         !state.get(key, state.revision).is_tombstone()
     }
 
-    /// Declares that the values of subsequent puts are slices of `source`, a memory-mapped file.
-    /// The store then keeps a reference into the file for each large value, instead of copying the
-    /// value. With `None`, the store copies values again.
-    pub(crate) fn set_backing_file(&mut self, source: Option<Arc<BackingFile>>) {
-        self.source = source;
+    /// Declares that the values of later puts may be slices of `file`, and need not be copied.
+    pub(crate) fn add_replayed_file(&mut self, file: Arc<BackingFile>) {
+        self.shared
+            .write()
+            .file_changes
+            .loaded
+            .push(Arc::clone(&file));
+        self.replayed.push_back(file);
+    }
+
+    /// Forgets the files of [`Self::add_replayed_file`], so that they can be unmapped.
+    pub(crate) fn end_replay(&mut self) {
+        self.replayed.clear();
+    }
+
+    /// Reports that a repair has replaced the checkpoint with another one at the same `index`.
+    pub(crate) fn on_checkpoint_rewritten(&mut self, index: Index) {
+        self.shared.write().file_changes.rewritten = Some(index);
     }
 
     /// Sets the index of the Raft entry that subsequent writes come from.
@@ -147,9 +155,6 @@ impl Store {
 
     /// Continues a write transaction that [`WriteTxn::pause`] has interrupted.
     pub(crate) fn resume(&mut self, paused: PausedTxn) -> WriteTxn<'_> {
-        if std::mem::take(&mut self.is_compression_behind) {
-            compressor::catch_up(&self.shared);
-        }
         let start_revision = self.shared.revision();
         WriteTxn {
             shared: &self.shared,
@@ -159,8 +164,7 @@ impl Store {
             changes_at_lock: 0,
             txn_counts: paused.counts,
             counts: &mut self.counts,
-            is_compression_behind: &mut self.is_compression_behind,
-            source: self.source.as_ref(),
+            replayed: &mut self.replayed,
             entry: self.entry,
         }
     }
@@ -226,8 +230,7 @@ pub struct WriteTxn<'a> {
     txn_counts: Counts,
     /// The store's counters, to which `txn_counts` is added on drop.
     counts: &'a mut Counts,
-    is_compression_behind: &'a mut bool,
-    source: Option<&'a Arc<BackingFile>>,
+    replayed: &'a mut VecDeque<Arc<BackingFile>>,
     entry: Index,
 }
 
@@ -259,17 +262,23 @@ impl<'a> WriteTxn<'a> {
         self.find(key).map(StoredRecord::decode)
     }
 
-    /// Like [`Self::get`]. A damaged value is an error if `needs_value` is set, and else omitted.
-    pub(crate) fn try_get(
-        &self,
+    /// Like [`Self::get`], but omits the value unless `needs_value` is set. Pauses for a cold value,
+    /// and fails on a damaged one.
+    pub(crate) fn poll_get(
+        &mut self,
         key: &[u8],
         needs_value: bool,
-    ) -> Result<Option<KeyValue>, RequestError> {
-        let read = self.find(key).map(StoredRecord::try_decode).transpose();
-        match self.shared.damage.check(read) {
-            Err(_) if !needs_value => Ok(self.find(key).map(StoredRecord::decode_without_value)),
-            read => read,
+        budget: &mut Budget,
+    ) -> Poll<Result<Option<KeyValue>, RequestError>> {
+        let record = match self.find(key) {
+            Some(record) if needs_value => record,
+            found => return Poll::Ready(Ok(found.map(StoredRecord::decode_without_value))),
+        };
+        self.guard.take_if(|_| record.is_file_backed());
+        if budget.pauses_for(&record) {
+            return Poll::Pending;
         }
+        Poll::Ready(self.shared.damage.check(record.try_decode()).map(Some))
     }
 
     fn find(&self, key: &[u8]) -> Option<StoredRecord> {
@@ -303,30 +312,35 @@ impl<'a> WriteTxn<'a> {
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> LeaseId {
         self.count_put(key, value);
         if key.len() + value.len() >= LARGE_RECORD_BYTES {
-            return self.put_large(key, lease, |metadata| {
-                let mut encoded = Vec::with_capacity(record::len_max(key, value));
-                record::encode(&mut encoded, key, metadata, value);
-                encoded.shrink_to_fit();
-                let (bytes, base) = (Bytes::from(encoded), None);
-                StoredRecord { bytes, base }
-            });
+            return self.put_large(key, value, lease);
         }
         let revision = self.next_revision();
         LeaseId(self.state().put(revision, key, value, lease.0))
     }
 
-    /// Like [`Self::put`], but can store a large `value` by reference instead of copying it. The
-    /// value is stored by reference only while a backing file is set ([`Store::set_backing_file`]).
-    /// In that case, `value` must be a slice of the memory-mapped file.
-    pub(crate) fn put_shared(&mut self, key: &[u8], value: &Bytes, lease: LeaseId) -> LeaseId {
-        let is_large = value.len() >= compressor::VALUE_BYTES_MIN;
-        let Some(source) = self.source.filter(|_| is_large) else {
+    /// Like [`Self::put`], but can leave `value` in a file; see [`Store::add_replayed_file`].
+    pub(crate) fn put_shared(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> LeaseId {
+        let Some(file) = self.file_for(value) else {
             return self.put(key, value, lease);
         };
         self.count_put(key, value);
-        self.put_large(key, lease, |metadata| {
-            StoredRecord::file_backed_put(key, metadata, value.clone(), source)
-        })
+        let revision = self.next_revision();
+        LeaseId(self.state().put_stored(revision, key, |mut metadata| {
+            metadata.lease = lease.0;
+            StoredRecord::file_backed_put(key, &metadata, value, &file)
+        }))
+    }
+
+    fn file_for(&mut self, value: &[u8]) -> Option<Arc<BackingFile>> {
+        if self.replayed.is_empty() || !self.state().arena.prefers_file(value.len()) {
+            return None;
+        }
+        let found = self
+            .replayed
+            .iter()
+            .position(|it| it.offset_of(value).is_some())?;
+        self.replayed.rotate_left(found);
+        self.replayed.front().cloned()
     }
 
     /// Deletes the keys in a range, and returns how many were deleted. Calls `on_delete` with each
@@ -394,20 +408,17 @@ impl<'a> WriteTxn<'a> {
         self.txn_counts.put_bytes += (key.len() + value.len()) as u64;
     }
 
-    /// Writes a key with a large value. The write lock is released while `encode` builds the stored
-    /// `KeyValue`, so that the encoding does not block readers.
-    fn put_large(
-        &mut self,
-        key: &[u8],
-        lease: LeaseId,
-        encode: impl FnOnce(&Fields) -> StoredRecord,
-    ) -> LeaseId {
+    /// Writes a large value, which is copied without the lock so that readers are not blocked.
+    fn put_large(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> LeaseId {
         self.guard = None;
         let revision = self.next_revision();
         let (mut metadata, old_lease) = self.shared.read().next_metadata(key, revision.0);
         metadata.lease = lease.0;
-        let record = encode(&metadata);
-        self.state().put_stored(revision, key, record);
+        let mut encoded = Vec::with_capacity(record::len_max(key, value));
+        record::encode(&mut encoded, key, &metadata, value);
+        encoded.shrink_to_fit();
+        self.state()
+            .put_stored(revision, key, |_| StoredRecord::inline(encoded.into()));
         LeaseId(old_lease)
     }
 
@@ -442,7 +453,6 @@ impl Drop for WriteTxn<'_> {
             state.revision = revision;
             race!(EarlyUnlock => let state = { self.guard = None; self.state() });
             shared.publish(state);
-            *self.is_compression_behind = compressor::is_behind(&state.arena);
         }
     }
 }

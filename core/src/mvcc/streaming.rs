@@ -1,6 +1,6 @@
 //! Prevents slow readers of range responses from pinning deleted files on disk.
 //!
-//! A range response ([`Listing`]) can refer to large values in a checkpoint or WAL segment instead
+//! A range response ([`Listing`]) can refer to values in a checkpoint or WAL segment instead
 //! of copying them. A deleted file keeps its disk space while such a reference exists, and each
 //! stalled client could pin a different checkpoint. The [`Relocator`] therefore revisits the unsent
 //! rows (key-value pairs) of every open response:
@@ -316,7 +316,7 @@ fn relocate(
     projection: Projection,
     should_copy: bool,
 ) -> Option<StoredRecord> {
-    let in_memory = |bytes| StoredRecord { bytes, base: None };
+    let in_memory = StoredRecord::inline;
     if projection != Projection::Record {
         return Some(in_memory(
             projection.apply(row.clone()).ok()?.encode_to_vec().into(),

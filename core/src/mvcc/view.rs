@@ -9,14 +9,14 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::arena::batch::RowBatch;
 use super::budget::Budget;
-use super::compressor::{Compressor, VALUE_BYTES_MIN};
 use super::damage::{Verified, expect_intact};
 use super::hasher::Hasher;
 use super::listing::Listing;
 use super::offload::OffloadHandle;
 use super::range::{self, TotalCount};
 use super::state::{KeyRange, Shared, State};
-use super::stored_record::StoredRecord;
+use super::stored_record::{Access, StoredRecord};
+use super::usage::ValueUsage;
 use super::{HashKv, Row, compare, hash};
 use crate::error::RequestError;
 use crate::repair::FileDamage;
@@ -81,6 +81,13 @@ impl View {
         (revision.0 > state.compacted).then(|| state.find(key, revision.0 - 1))?
     }
 
+    /// Starts loading the cold values of the watch event for `row`. Returns whether to wait for them.
+    pub(crate) fn load_in_background(&self, row: &StoredRow, with_previous: bool) -> bool {
+        let previous = || self.find_before(row.key(), Revision(row.main));
+        row.record.load_in_background(Access::Sequential)
+            || with_previous && previous().is_some_and(|it| it.load_in_background(Access::Random))
+    }
+
     /// Reads the value of a row of this store.
     pub(crate) fn load(&self, row: StoredRow) -> Result<Row, RequestError> {
         self.shared.damage.check(row.load())
@@ -92,8 +99,21 @@ impl View {
         range::range(&self.shared, None, request)
     }
 
-    /// Executes a range request like [`Self::range`], but defers decompressing and encoding the
-    /// rows.
+    /// Like [`Self::range`], but returns `None` if the read might have to wait for the disk.
+    pub fn range_if_cached(
+        &self,
+        request: &pb::RangeRequest,
+    ) -> Result<Option<pb::RangeResponse>, RequestError> {
+        if request.sort_target() == pb::range_request::SortTarget::Value
+            && self.has_out_of_line_values()
+        {
+            return Ok(None);
+        }
+        let listing = range::list(&self.shared, None, request, TotalCount::Exact)?;
+        self.shared.damage.check(listing.decode_cached())
+    }
+
+    /// Executes a range request like [`Self::range`], but defers reading and encoding the values.
     pub fn list(&self, request: &pb::RangeRequest) -> Result<Listing, RequestError> {
         range::list(&self.shared, None, request, TotalCount::Exact)
             .map(|listing| listing.deferred(&self.shared.damage))
@@ -225,28 +245,24 @@ impl View {
         rows.iter().find(is_unindexed).map(|row| Revision(row.main))
     }
 
-    /// Like [`Self::history`], but does not decompress the rows.
+    /// Like [`Self::history`], but does not read the values.
     pub(crate) fn stored_history(&self, from: (i64, i64), limit: usize) -> Vec<StoredRow> {
         committed_rows(&self.shared.read(), from, limit)
     }
 
-    /// Returns whether the store has ever compressed a value, or replaced one with a reference to a
-    /// memory-mapped file. Such a value is slower to read: each read takes a few microseconds.
+    /// Returns whether the store has ever had a file-backed value, which is slower to read.
     pub fn has_out_of_line_values(&self) -> bool {
         self.shared.read().arena.has_out_of_line_values
     }
 
-    /// Returns a compressor for this store's large values.
-    pub fn compressor(&self) -> Compressor {
-        Compressor::new(Arc::clone(&self.shared))
+    /// Returns the size of the values in memory and in files.
+    pub fn value_usage(&self) -> ValueUsage {
+        self.shared.read().arena.usage()
     }
 
-    /// Returns a handle for replacing this store's incompressible values with references to their
-    /// copies in a checkpoint or WAL segment.
     pub(crate) fn offload_handle(&self) -> OffloadHandle {
         OffloadHandle {
             shared: Arc::clone(&self.shared),
-            value_bytes_min: VALUE_BYTES_MIN,
         }
     }
 
@@ -297,6 +313,11 @@ impl View {
         self.shared.read().size_bytes()
     }
 
+    /// Returns the number of stored versions of all keys.
+    pub fn row_count(&self) -> usize {
+        self.shared.read().history.row_count()
+    }
+
     /// Returns the heap memory used by the rows, the key index and the history, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let state = self.shared.read();
@@ -337,7 +358,7 @@ impl Pin {
         self.stored_history(from, limit).map(decode_rows)
     }
 
-    /// Like [`Self::history`], but does not decompress the rows.
+    /// Like [`Self::history`], but does not read the values.
     pub(crate) fn stored_history(&self, from: (i64, i64), limit: usize) -> Option<Vec<StoredRow>> {
         let (mut rows, mut next) = (Vec::new(), Some(from));
         while let Some(from) = next {
@@ -355,7 +376,7 @@ impl Pin {
     }
 
     /// Extends the CRC-32C `crc` with the bbolt key and the record of every row of
-    /// [`Self::history`], without decompressing values. Returns `None` if a Raft snapshot has
+    /// [`Self::history`], without reading values. Returns `None` if a Raft snapshot has
     /// replaced the store.
     pub(crate) fn append_checksum(&self, crc: u32) -> Option<u32> {
         let mut hasher = Hasher::continuing(crc);
@@ -427,7 +448,7 @@ impl Drop for Pin {
     }
 }
 
-/// One version of a key in the MVCC history. Its value is decompressed only on demand, because
+/// One version of a key in the MVCC history. Its value is read only on demand, because
 /// scans often need only the key.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredRow {

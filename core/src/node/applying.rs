@@ -17,7 +17,7 @@ use crate::consensus::{self, JOINT_CONSENSUS_UNSUPPORTED};
 use crate::error::RequestError;
 use crate::member::is_removal_of;
 use crate::member::version::major_minor;
-use crate::mvcc::{BackingFile, PREFETCHED_KEYS};
+use crate::mvcc::PREFETCHED_KEYS;
 use crate::types::{Index, MemberId, Term, Ticket, Time};
 
 impl Node {
@@ -50,12 +50,10 @@ impl Node {
             return;
         };
         self.cx.metrics.begin_batch(last > self.cx.recovered_last);
-        // At startup, the payloads of replayed entries are slices of memory-mapped WAL segments.
-        // Tell the store that these payloads are backed by a file, so that it keeps references to
-        // large values instead of copying them.
         let is_replayed = self.cx.state.index < self.cx.recovered_last;
-        let source = is_replayed.then(|| BackingFile::new("member/wal", None));
-        self.cx.state.store.set_backing_file(source);
+        if !is_replayed {
+            self.cx.state.store.end_replay();
+        }
         for (number, entry) in entries.iter().enumerate() {
             if number.is_multiple_of(PREFETCHED_KEYS) && !is_replayed {
                 self.prefetch_keys(&entries[number..]);

@@ -20,6 +20,12 @@ const AGE_MIN: Duration = Duration::from_secs(30);
 /// at most this many bytes per second. A small store is checkpointed once a change has been unsaved
 /// for [`AGE_MIN`]. A large store waits longer, to stay within the limit.
 const AGE_BYTES_PER_SECOND: u64 = 256 << 10;
+/// A store is quiet while the WAL since its checkpoint is this many times smaller than the data.
+/// Its checkpoints would mostly rewrite unchanged data, so they are this many times rarer.
+const QUIET_FACTOR: u64 = 16;
+/// A restart holds all entries since the checkpoint in memory, without their payloads. Their number
+/// is limited to this, or to a quarter of the store's rows if that is more.
+const ENTRIES_MAX: usize = 2_000_000;
 /// The initial delay before a failed checkpoint is retried. The delay doubles after each failure,
 /// up to [`RETRY_DELAY_MAX`]. Retries are delayed because each attempt could fill the disk. Only an
 /// explicit request for a checkpoint skips the delay.
@@ -35,6 +41,8 @@ pub(super) struct Checkpoints {
     bytes_since: u64,
     /// The store's size when the latest checkpoint started.
     data_bytes: u64,
+    /// The number of entries after which the next checkpoint is due.
+    entries_left: usize,
     /// The index, term and membership of the latest durable checkpoint, or `None` if there is no
     /// checkpoint that can be sent to a follower.
     record: Option<SnapshotRecord>,
@@ -134,6 +142,7 @@ impl Checkpoints {
         self.bytes_since = if is_stale { u64::MAX } else { 0 };
         self.stale_since = None;
         self.data_bytes = cx.state.store.size_bytes();
+        self.entries_left = entries_max(cx.state.store.view().row_count());
         cx.consensus.offer_checkpoint(self.record.as_ref());
     }
 
@@ -157,6 +166,7 @@ impl Checkpoints {
 
     pub(super) fn on_entry_applied(&mut self, payload_bytes: usize) {
         self.bytes_since = self.bytes_since.saturating_add(payload_bytes as u64 + 64);
+        self.entries_left = self.entries_left.saturating_sub(1);
     }
 
     /// Records that the entry at `index` lowered the cluster version. This forces a new checkpoint,
@@ -178,6 +188,7 @@ impl Checkpoints {
             self.stale_since = None;
             self.bytes_since = 0;
             self.data_bytes = cx.state.store.size_bytes();
+            self.entries_left = entries_max(cx.state.store.view().row_count());
             self.in_flight = Some(snapshot_record(&cx.state));
             cx.consensus.offer_checkpoint(None);
             let job = Box::new(cx.state.checkpoint());
@@ -200,14 +211,17 @@ impl Checkpoints {
             return false;
         }
         let stale_since = *self.stale_since.get_or_insert(cx.now);
+        // A failed checkpoint has reset `bytes_since`, so the store only seems quiet.
+        let is_quiet = self.bytes_since < self.data_bytes / QUIET_FACTOR && self.backoff.is_none();
         let size_estimate = self.data_bytes.saturating_add(self.bytes_since);
-        let is_old = cx.now >= stale_since.after(age_max(size_estimate));
+        let is_old = cx.now >= stale_since.after(age_max(size_estimate, is_quiet));
         // Write a checkpoint once the entries applied since the last checkpoint are as large as the
         // store was at that checkpoint. The threshold is at least `checkpoint_bytes_min`.
         //
         // The store's current size would not work as the threshold. In an insert-only workload, the
         // store grows as fast as the Raft log, so the threshold might never be reached.
-        let is_log_long = self.bytes_since >= self.data_bytes.max(cx.config.checkpoint_bytes_min);
+        let is_log_long = self.bytes_since >= self.data_bytes.max(cx.config.checkpoint_bytes_min)
+            || self.entries_left == 0;
         let is_needed =
             cx.consensus.wants_checkpoint() || self.is_behind_downgrade() || self.can_repair(cx);
         is_requested || is_old || is_log_long || is_needed
@@ -229,6 +243,9 @@ impl Checkpoints {
     pub(super) fn on_written(&mut self, cx: &mut Context, index: Index, purge_before: Index) {
         let record = self.take_in_flight(index);
         self.backoff = None;
+        if index == self.durable_index {
+            cx.state.store.on_checkpoint_rewritten(index);
+        }
         self.durable_index = index;
         self.record = Some(record.clone());
         // Dropping a damaged segment is worth another snapshot for a follower that needs it.
@@ -302,6 +319,29 @@ fn repair_index(damage: &FileDamage) -> Index {
 
 /// Returns how long a change can remain unsaved before a checkpoint becomes due. The delay grows
 /// with `data_bytes`, the size of the store.
-fn age_max(data_bytes: u64) -> Duration {
-    Duration::from_secs(data_bytes / AGE_BYTES_PER_SECOND).max(AGE_MIN)
+fn age_max(data_bytes: u64, is_quiet: bool) -> Duration {
+    let bytes_per_second = match is_quiet {
+        true => AGE_BYTES_PER_SECOND / QUIET_FACTOR,
+        false => AGE_BYTES_PER_SECOND,
+    };
+    Duration::from_secs(data_bytes / bytes_per_second).max(AGE_MIN)
+}
+
+fn entries_max(rows: usize) -> usize {
+    ENTRIES_MAX.max(rows / 4)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timed_checkpoints_of_a_quiet_store_write_little() {
+        assert_eq!(age_max(400_000, true), AGE_MIN);
+        for data_bytes in [10 << 20, 1 << 30] {
+            let per_day = |is_quiet| data_bytes * 86_400 / age_max(data_bytes, is_quiet).as_secs();
+            assert!(per_day(true) < 1_500_000_000);
+            assert!(per_day(false) > 20_000_000_000);
+        }
+    }
 }

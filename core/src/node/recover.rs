@@ -10,7 +10,7 @@ use crate::disk::Content;
 use crate::lease::{self, Lessor};
 use crate::member::bootstrap_change;
 use crate::museum::failpoint;
-use crate::mvcc::View;
+use crate::mvcc::{BackingFile, View};
 use crate::repair::REMEDY;
 use crate::request_ids;
 use crate::types::{Index, MemberId};
@@ -97,6 +97,16 @@ impl Recovered {
     /// Returns a read handle for the recovered store.
     pub fn view(&self) -> View {
         self.state.store.view()
+    }
+
+    /// Lets replay leave values in the WAL `segments`, of which the log entries are slices.
+    pub(crate) fn with_segments(mut self, segments: Vec<(&str, Content, Index)>) -> Self {
+        for (path, content, last) in segments {
+            self.state
+                .store
+                .add_replayed_file(BackingFile::new(path, content, last));
+        }
+        self
     }
 
     /// Returns the hard state, the log entries and the applied state, for offline tools that run no

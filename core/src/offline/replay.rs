@@ -1,6 +1,5 @@
 //! Offline log replay: applies Raft entries to a checkpoint without running a node.
 
-use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::raftpb::{ConfChange, Entry, EntryType};
 
@@ -11,7 +10,7 @@ use crate::checkpoint::{CheckpointError, Contents, Job, MemberRecord};
 use crate::consensus::JOINT_CONSENSUS_UNSUPPORTED;
 use crate::disk::{Content, Disk};
 use crate::lease::{self, Lessor};
-use crate::mvcc::View;
+use crate::mvcc::{BackingFile, View};
 use crate::types::{Index, Revision, Term, Time};
 
 /// The quota value that disables the quota check. Replay needs no quota: a write that exceeds the
@@ -49,6 +48,14 @@ impl Replay {
             state,
             learners_max,
         }
+    }
+
+    /// Declares that later entries may be slices of the mapped file `content`. Most of their values
+    /// then stay in that file instead of being copied to memory.
+    pub fn add_file(&mut self, path: &str, content: Content) {
+        self.state
+            .store
+            .add_replayed_file(BackingFile::new(path, content, Index(0)));
     }
 
     /// The index of the last applied entry.
@@ -137,7 +144,7 @@ impl Replay {
         match entry.kind() {
             Ok(EntryType::EntryNormal) if entry.payload().is_empty() => {}
             Ok(EntryType::EntryNormal) => {
-                let request = entry::read(Bytes::copy_from_slice(&entry.payload()))
+                let request = entry::read(entry.payload())
                     .map_err(|error| entry::apply_error(index, entry::not_a_request(&error)))?;
                 if let Some(request) = request {
                     let _ = state.apply(Time(0), NO_QUOTA, &request, ResponseMode::Unwanted)?;

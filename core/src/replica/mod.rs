@@ -35,7 +35,7 @@ pub use checkpoints::{
     load_received_snapshot, snapshot_to_send, verify_checkpoint, write_checkpoint,
 };
 pub use dry_run::{DryRun, DryRunFile, ReadDisk};
-pub use offload::Offloader;
+pub use offload::{CacheBudget, Offloader};
 pub use open::{
     EmptyDisk, ExistingData, OpenError, Opened, PreloadedCheckpoint, open, preload_checkpoint,
     prepare,

@@ -188,6 +188,7 @@ impl<D: Disk> ExistingData<D> {
     pub fn recover(mut self, lease: lease::Config) -> Result<(Recovered, Replica<D>), OpenError> {
         let recovered =
             Recovered::from_files(self.image, self.log, self.replica.base.take(), lease)?;
+        let recovered = recovered.with_segments(self.replica.wal.mapped_segments());
         Ok((recovered, self.replica))
     }
 
@@ -197,6 +198,7 @@ impl<D: Disk> ExistingData<D> {
         preloaded: PreloadedCheckpoint,
     ) -> Result<(Recovered, Replica<D>), OpenError> {
         let recovered = Recovered::from_state(preloaded.0, self.log, self.replica.base.take())?;
+        let recovered = recovered.with_segments(self.replica.wal.mapped_segments());
         Ok((recovered, self.replica))
     }
 }

@@ -325,7 +325,7 @@ impl DiskFile for TestFile {
     }
 
     fn content(&self) -> Result<Content, DiskError> {
-        self.read().map(Content::from)
+        self.read().map(super::TestPager::content)
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {

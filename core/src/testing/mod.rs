@@ -7,6 +7,7 @@ mod disk;
 #[cfg(test)]
 mod fixtures;
 pub mod fuzz;
+mod pager;
 mod power_loss;
 #[cfg(test)]
 pub(crate) mod requests;
@@ -14,4 +15,5 @@ pub(crate) mod requests;
 pub use disk::{TestDisk, TestFile};
 #[cfg(test)]
 pub(crate) use fixtures::{contents, hex};
+pub use pager::{TestPager, evict_all};
 pub use power_loss::{Loss, Random};

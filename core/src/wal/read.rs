@@ -8,7 +8,7 @@ use super::frame::{self, ParsedFrame};
 use super::log::Span;
 use super::record::{self, Mismatch, RecordBody};
 use super::segment::Segment;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Content, Disk, DiskFile};
 use crate::types::Index;
 use crate::wal::Wal;
 
@@ -43,6 +43,16 @@ impl<D: Disk> Wal<D> {
             })?;
         }
         Ok(entries)
+    }
+
+    /// Returns the path, content and last index of each segment that recovery or a read has mapped.
+    pub fn mapped_segments(&self) -> Vec<(&str, Content, Index)> {
+        let later = self.segments.iter().skip(1);
+        let lasts = later.map(|it| Index(it.first.0.saturating_sub(1)));
+        let segments = self.segments.iter().zip(lasts.chain([self.log.last()]));
+        segments
+            .filter_map(|(it, last)| Some((&*it.path, it.cached.clone()?.0, last)))
+            .collect()
     }
 
     /// Releases the memory that caches the contents of WAL segments. A segment is cached when

@@ -179,6 +179,11 @@ impl Backlog {
             && main <= last
             && batch.accepts(main)
         {
+            let first = || events::read(view, (main, start), 1).pop();
+            let may_end = source.may_be_cold && main != batch.last_revision;
+            if may_end && first().is_some_and(|row| source.awaits_disk(view, &row, batch)) {
+                break;
+            }
             self.spans.pop_front();
             for sub in (start..end).step_by(PULL_ROWS_MAX.get()) {
                 let count = usize::try_from(end - sub).unwrap_or(usize::MAX);
@@ -227,7 +232,9 @@ impl Backlog {
                     }
                 }
                 if (source.wants)(&row) {
-                    if !batch.accepts(row.main) {
+                    if !batch.accepts(row.main)
+                        || matches.is_empty() && source.awaits_disk(view, &row, batch)
+                    {
                         return rows_read;
                     }
                     self.credit += CREDIT_PER_EVENT.get();
@@ -252,9 +259,16 @@ impl Backlog {
 pub(super) struct Source<'a> {
     pub(super) wants: &'a dyn Fn(&StoredRow) -> bool,
     pub(super) prev_kv: bool,
+    pub(super) may_be_cold: bool,
 }
 
 impl Source<'_> {
+    /// Returns whether to end `batch` before `row`, which must be its revision's first event.
+    fn awaits_disk(&self, view: &View, row: &StoredRow, batch: &mut Batch) -> bool {
+        batch.awaits_disk = self.may_be_cold && view.load_in_background(row, self.prev_kv);
+        batch.awaits_disk
+    }
+
     /// Moves `rows` to `batch`.
     fn decode(&self, view: &View, rows: &mut Vec<StoredRow>, batch: &mut Batch) {
         for row in rows.drain(..) {

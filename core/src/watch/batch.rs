@@ -12,6 +12,8 @@ pub(super) struct Batch {
     pub(super) last_revision: i64,
     /// The reason why an event is missing. The batch must then not be sent.
     pub(super) error: Option<RequestError>,
+    /// Whether the batch ends before a value that is still being read from the disk.
+    pub(super) awaits_disk: bool,
     revisions: usize,
     bytes_left: usize,
 }
@@ -22,6 +24,7 @@ impl Batch {
             events: Vec::new(),
             last_revision: 0,
             error: None,
+            awaits_disk: false,
             revisions: 0,
             bytes_left: bytes_max,
         }

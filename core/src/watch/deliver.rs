@@ -75,8 +75,8 @@ impl Hub {
             self.lagging = true;
             return;
         }
-        self.dispatch_rows(view, rows);
-        self.set_dispatch_position(next);
+        let cold = self.dispatch_rows(view, rows);
+        self.set_dispatch_position(cold.unwrap_or(next));
         self.lagging = self.revision < target;
         if !self.lagging {
             self.pin = Some(pin);
@@ -157,10 +157,18 @@ impl Hub {
 
     /// Adds `rows` to the pending events of the live watchers that they match. All rows are matched
     /// before any is decoded, so that none is decoded only for a watcher that then falls behind.
-    fn dispatch_rows(&mut self, view: &View, rows: Vec<StoredRow>) {
+    ///
+    /// Stops at a row whose values are still being read from the disk, and returns its revision.
+    fn dispatch_rows(&mut self, view: &View, rows: Vec<StoredRow>) -> Option<(i64, i64)> {
+        let (may_be_cold, mut cold) = (view.has_out_of_line_values(), None);
         let (mut found, mut matched) = (Vec::new(), Vec::new());
         for row in rows {
             self.index.find(row.key(), &mut found);
+            let needs_prev_kv = || found.iter().any(|key| self.watchers[key].prev_kv);
+            if may_be_cold && !found.is_empty() && view.load_in_background(&row, needs_prev_kv()) {
+                cold = Some((row.main, row.sub));
+                break;
+            }
             self.dispatch_row(row, &found, &mut matched);
             found.clear();
         }
@@ -181,6 +189,7 @@ impl Hub {
                 self.cache.clear();
             }
         }
+        cold
     }
 
     /// Adds `row` to the pending events of each watcher in `found` whose start revision and filters
@@ -389,10 +398,14 @@ impl Hub {
         let source = Source {
             wants: &|row| watcher.passes_filters(row.tombstone) && watcher.keys.contains(row.key()),
             prev_kv: watcher.prev_kv,
+            may_be_cold: view.has_out_of_line_values(),
         };
         let mut batch = Batch::new(self.config.response_bytes_max);
         let rows = backlog.read(view, last, *rows_left, &mut batch, &source);
         *rows_left = rows_left.saturating_sub(rows.max(1));
+        if batch.awaits_disk {
+            *rows_left = 0;
+        }
         // Check the compact revision after reading, to detect a compaction that raced with the
         // read.
         let compacted = view.compact_revision().0;

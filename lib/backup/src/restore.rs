@@ -83,6 +83,11 @@ impl Restore {
         Ok(restore)
     }
 
+    /// Declares that later segments are slices of a mapped file; see [`Replay::add_file`].
+    pub fn add_file(&mut self, path: &str, content: Content) {
+        self.replay.add_file(path, content);
+    }
+
     /// Returns the segment to pass to [`Restore::apply`], or `None` if no more are needed. Segments
     /// are requested in the order of the plan's recipe, so the caller can prefetch them.
     pub fn next_segment(&self) -> Option<&Object> {

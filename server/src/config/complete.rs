@@ -18,6 +18,8 @@ pub(crate) struct MemberConfig {
     pub(crate) repair: Repair,
     /// `None` if the member may serve clients while authentication is disabled.
     pub(crate) required_auth: Option<RequiredAuth>,
+    /// `--value-cache-bytes`, or `None` for the default budget.
+    pub(crate) value_cache_bytes: Option<usize>,
     /// The preallocated size of a WAL segment.
     #[cfg_attr(madsim, expect(dead_code, reason = "the simulator chooses the size"))]
     pub(crate) segment_bytes: u64,
@@ -27,7 +29,7 @@ pub(crate) struct MemberConfig {
 /// result of `config::parse` to `run::run`. Dropping them would silently disable `--require-auth`.
 /// Only the conversions below can read them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct InTransit(Repair, Option<RequiredAuth>);
+pub(super) struct InTransit(Repair, Option<RequiredAuth>, Option<usize>);
 
 impl MemberConfig {
     pub(super) fn new(settings: &Settings, origin: Origin) -> Result<Self, ConfigError> {
@@ -35,12 +37,20 @@ impl MemberConfig {
             base: Config::new(settings, origin, default_host)?,
             repair: Repair::new(settings),
             required_auth: RequiredAuth::new(settings),
+            value_cache_bytes: match settings.unsigned("value-cache-bytes") {
+                0 => None,
+                bytes => Some(usize::try_from(bytes).unwrap_or(usize::MAX)),
+            },
             segment_bytes: wal::Options::default().segment_bytes,
         })
     }
 
     pub(super) fn into_public(mut self) -> Config {
-        self.base.announced.in_transit = Some(InTransit(self.repair, self.required_auth));
+        self.base.announced.in_transit = Some(InTransit(
+            self.repair,
+            self.required_auth,
+            self.value_cache_bytes,
+        ));
         self.base
     }
 }
@@ -48,12 +58,13 @@ impl MemberConfig {
 impl From<Config> for MemberConfig {
     fn from(mut base: Config) -> Self {
         let carried = base.announced.in_transit.take();
-        let InTransit(repair, required_auth) =
+        let InTransit(repair, required_auth, value_cache_bytes) =
             carried.expect("a caller can get a `Config` only from `parse`");
         Self {
             base,
             repair,
             required_auth,
+            value_cache_bytes,
             segment_bytes: wal::Options::default().segment_bytes,
         }
     }

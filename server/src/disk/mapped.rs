@@ -10,6 +10,7 @@ use memmap2::Advice;
 use quorate_core::disk::Content;
 
 use super::mappings::Mapping;
+use super::pager::MappedPager;
 use super::truncation;
 use crate::sys;
 
@@ -86,7 +87,9 @@ impl Mapped {
             on_release();
             released.release();
         };
-        Content::new(self.bytes(), release).with_prefetch(move |part| self.prefetch(part))
+        Content::new(self.bytes(), release)
+            .with_pager(MappedPager::new(self.bytes()))
+            .with_prefetch(move |part| self.prefetch(part))
     }
 
     /// Asks the kernel to load only `part` of the mapped file into the page cache. Without this

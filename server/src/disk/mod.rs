@@ -13,6 +13,7 @@
 mod directories;
 mod mapped;
 mod mappings;
+mod pager;
 pub(crate) mod sigbus;
 pub(crate) mod space;
 mod truncation;

@@ -506,8 +506,10 @@ fn truncated_mapped_file_is_named_in_the_fatal_log() {
         sigbus::install_handler().unwrap();
         let mut disk = MmapDisk::open(directory).unwrap();
         let view = recover_with_value(&mut disk, &[7; 5_000]);
+        let map = disk.map(DATABASE).unwrap();
         disk.open(DATABASE).unwrap().truncate(0).unwrap();
-        view.get(b"key");
+        eprintln!("{}", view.find_damaged_value().unwrap());
+        std::hint::black_box(map.bytes()[0]);
         return;
     }
     let directory = tempfile::tempdir().unwrap();
@@ -524,6 +526,10 @@ fn truncated_mapped_file_is_named_in_the_fatal_log() {
         data.join(DATABASE).display()
     );
     assert!(stderr.contains(&line), "{stderr}");
+    assert!(
+        stderr.contains("cannot be read from the disk"),
+        "a value must raise no signal"
+    );
     assert_eq!(member.status.signal(), Some(libc::SIGBUS));
 }
 

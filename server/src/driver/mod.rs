@@ -1,10 +1,10 @@
 //! The threads that run the sans-IO Raft node and perform its I/O. The consensus thread owns the
-//! node, and hands work to the WAL, checkpoint, snapshot and compression threads.
+//! node, and hands work to the WAL, checkpoint, snapshot and eviction threads.
 
 mod availability;
 pub(crate) mod checkpointer;
-pub(crate) mod compression;
 pub(crate) mod consensus;
+pub(crate) mod eviction;
 pub(crate) mod incremental_sync;
 mod inline;
 pub(crate) mod peers;

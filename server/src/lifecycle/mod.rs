@@ -77,7 +77,6 @@ pub(crate) async fn run(
     if config.memory_mlock {
         crate::memory::lock().map_err(StartError::Memory)?;
     }
-    monitor::warn_if_quota_cannot_fit(config.quota_bytes);
     let listeners = Listeners::bind(config).await?;
     let vitals = Arc::default();
     let _watchdog = Watchdog::start(&vitals, certificates::files(config))?;

@@ -1,7 +1,7 @@
 //! Rejects writes before the member reaches a memory limit.
 //!
-//! A thread samples memory usage. When memory is low, the thread sets a flag that makes this member
-//! reject writes. Sampling never waits for consensus.
+//! A thread samples memory usage. When memory is low, the value cache shrinks first. If that is not
+//! enough, this member rejects writes. Sampling never waits for consensus.
 //!
 //! A separate task raises the NOSPACE alarm, which also stops writes that arrive through other
 //! members. The task clears the alarm once memory has been freed.
@@ -40,21 +40,6 @@ const ALARM_INTERVAL: Duration = Duration::from_millis(200);
 /// While the member is rejecting writes for lack of memory, it tells the allocator at this interval
 /// to return free memory to the kernel.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Logs a warning if the process would reach a memory limit before the store reaches its storage
-/// quota. The member would then reject writes although the quota is not used up.
-pub(crate) fn warn_if_quota_cannot_fit(quota_bytes: i64) {
-    let sample = Limits::new().sample(0, 0);
-    if let Some(sample) = sample.filter(|sample| !sample.fits_quota(quota_bytes)) {
-        warn!(
-            limit = sample.source,
-            "limit-bytes" = sample.limit_bytes,
-            "quota-backend-bytes" = quota_bytes,
-            remedy = "raise the memory limit or lower --quota-backend-bytes; see quorateutl sizing",
-            "the quota may not fit in the memory limit; writes will be rejected when memory runs low"
-        );
-    }
-}
 
 /// Checks memory usage once before returning, and then keeps monitoring it in the background until
 /// the result is dropped.
@@ -100,6 +85,13 @@ impl Sampler {
         let interval = self.policy.observe(sample, data_bytes);
         let is_full = self.policy.is_full();
         let (used, threshold) = sample.map_or((0, 0), |it| (it.used_bytes, it.threshold_bytes()));
+        let cache_space =
+            |it: Sample| it.cache_space_bytes(state.view.value_usage().cached_bytes() as u64);
+        state
+            .metrics
+            .vitals
+            .memory
+            .set_cache_space(sample.map_or(0, cache_space));
         state.metrics.vitals.memory.set(used, threshold, is_full);
         if is_full != was_full {
             log_change(sample.filter(|_| is_full));

@@ -12,6 +12,10 @@ const HEADROOM_BYTES_MIN: u64 = 48 << 20;
 /// the general memory headroom.
 const TOMBSTONE_BYTES: u64 = 64;
 
+/// The gap that the value cache leaves below the threshold, so that eviction starts well before
+/// writes would be rejected. It covers the open WAL segment, whose values cannot be evicted.
+const EVICTION_MARGIN_BYTES: u64 = 128 << 20;
+
 /// The highest expected rate of memory growth. Memory usage is sampled often enough that, even at
 /// this rate, usage cannot pass the threshold for rejecting writes before the next sample is due.
 const GROWTH_BYTES_PER_MS: u64 = 1 << 20;
@@ -69,12 +73,11 @@ impl Sample {
         samples.into_iter().min_by_key(slack)
     }
 
-    /// Returns whether enough memory is free to hold a full storage quota of data without rejecting
-    /// writes. A negative `quota_bytes` means that there is no quota, and then the result is
-    /// `false`.
-    pub(super) fn fits_quota(&self, quota_bytes: i64) -> bool {
-        let free_bytes = self.threshold_bytes().saturating_sub(self.used_bytes);
-        u64::try_from(quota_bytes).is_ok_and(|quota_bytes| quota_bytes <= free_bytes)
+    /// Returns the memory that is left for the value cache, which now holds `cached_bytes`.
+    pub(super) fn cache_space_bytes(&self, cached_bytes: u64) -> u64 {
+        let other_bytes = self.used_bytes.saturating_sub(cached_bytes);
+        self.threshold_bytes()
+            .saturating_sub(other_bytes + EVICTION_MARGIN_BYTES)
     }
 }
 
@@ -248,9 +251,9 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_fits_only_below_the_threshold() {
-        let fits = |quota: i64| sample(1000, 0, 10).fits_quota(quota << 20);
-        assert_eq!([700, 800, -1].map(fits), [true, false, false]);
+    fn the_cache_gets_what_other_usage_leaves() {
+        let space = |used| sample(1000, 0, used).cache_space_bytes(100 * MIB) / MIB;
+        assert_eq!([122, 700, 749].map(space), [600, 22, 0]);
     }
 
     #[test]

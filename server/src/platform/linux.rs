@@ -7,7 +7,9 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-pub(crate) use crate::sys::linux::{lock_memory, lock_segment, set_time_slice, unlock_segment};
+pub(crate) use crate::sys::linux::{
+    is_cached, load_pages, lock_memory, lock_segment, set_time_slice, unlock_segment,
+};
 
 /// `BTRFS_SUPER_MAGIC`.
 const BTRFS: u32 = 0x9123_683e;

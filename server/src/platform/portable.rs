@@ -27,6 +27,15 @@ pub(crate) fn disable_direct(_: &File) -> io::Result<bool> {
     Ok(false)
 }
 
+/// Reading a cold value then blocks its thread.
+pub(crate) fn is_cached(_: &[u8]) -> bool {
+    true
+}
+
+pub(crate) fn load_pages(_: &[u8]) -> bool {
+    true
+}
+
 pub(crate) fn is_copy_on_write(_: &File) -> bool {
     false
 }

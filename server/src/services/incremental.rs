@@ -2,7 +2,7 @@
 //! at a time, as HTTP/2 flow control allows.
 //!
 //! The first chunk starts with the gRPC length prefix and the response header. The last chunk ends
-//! with the `more` and `count` fields. The total length is known before any value is decompressed,
+//! with the `more` and `count` fields. The total length is known before any value is read,
 //! so a response needs almost no memory, however large it is and however slow the client.
 //!
 //! tonic can encode only whole messages. A service therefore returns an empty placeholder message
@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{Stream, StreamExt as _};
 use http::Response;
 use http_body::Frame;
@@ -25,9 +26,9 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::OrStatus as _;
 use super::framing::{prefix, trailers};
 use super::leader_watch::ResponseStream;
+use super::{OrStatus as _, kv};
 use crate::event_loop::EventLoop;
 use crate::event_loop::scheduler;
 
@@ -79,6 +80,8 @@ pub(super) struct MessageEncoder {
     tail: Vec<u8>,
 }
 
+type Chunk = Result<Option<Bytes>, Status>;
+
 impl MessageEncoder {
     /// Prepares to encode `response`. Fails if it exceeds gRPC's 4 GiB message limit.
     pub(super) fn new(response: LazyRangeResponse, kind: ResponseKind) -> Result<Self, Status> {
@@ -109,7 +112,8 @@ impl MessageEncoder {
     }
 
     /// Encodes the next chunk, or returns `None` once the message is complete.
-    fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    /// Unless `may_block` is set, the chunk ends before a cold value, and can therefore be empty.
+    fn next_chunk(&mut self, may_block: bool) -> Chunk {
         let chunk = self.rows.with_rows(|rows| {
             if self.head.is_empty() && rows.is_empty() && self.tail.is_empty() {
                 return Ok(None);
@@ -117,8 +121,12 @@ impl MessageEncoder {
             let remaining = self.head.len() + rows.encoded_len() + self.tail.len();
             let mut chunk = Vec::with_capacity(remaining.min(CHUNK_BYTES + LAST_ROW_BYTES));
             chunk.append(&mut self.head);
-            rows.try_write(&mut chunk, tunable("range chunk", CHUNK_BYTES, 1))
-                .or_status()?;
+            let write = if may_block {
+                Listing::try_write
+            } else {
+                Listing::try_write_cached
+            };
+            write(rows, &mut chunk, tunable("range chunk", CHUNK_BYTES, 1)).or_status()?;
             if rows.is_empty() {
                 chunk.append(&mut self.tail);
             }
@@ -172,6 +180,7 @@ pub(super) fn take_body(event_loop: &EventLoop, response: &mut Response<Body>) -
         event_loop: event_loop.clone(),
         messages: Some(messages),
         current: None,
+        cold: None,
     }))
 }
 
@@ -182,6 +191,44 @@ struct IncrementalBody {
     messages: Option<ResponseStream<MessageEncoder>>,
     /// The message that is being sent.
     current: Option<MessageEncoder>,
+    /// The read from the disk that has taken `current`, and that returns it with its next chunk.
+    cold: Option<BoxFuture<'static, Result<(MessageEncoder, Chunk), Status>>>,
+}
+
+impl IncrementalBody {
+    /// Returns the next chunk of the current message, or `None` if there is no such chunk.
+    fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Chunk> {
+        if let Some(cold) = &mut self.cold {
+            let read = ready!(cold.as_mut().poll(context));
+            self.cold = None;
+            let (message, chunk) = read?;
+            self.current = Some(message);
+            return Poll::Ready(chunk);
+        }
+        let Some(message) = &mut self.current else {
+            return Poll::Ready(Ok(None));
+        };
+        // If this connection has used up its time slice, let the thread's other connections run.
+        if scheduler::poll_expired(&self.event_loop, context) {
+            return Poll::Pending;
+        }
+        let chunk = message.next_chunk(false)?;
+        // Keep a stalled client from holding on to the files of the unsent values.
+        if message.rows.with_rows(|rows| rows.is_empty()) == Ok(false) {
+            message.rows.track(&self.event_loop.state().view);
+        }
+        let is_cold = chunk.as_ref().is_some_and(Bytes::is_empty);
+        let Some(mut message) = self.current.take_if(|_| is_cold) else {
+            return Poll::Ready(Ok(chunk));
+        };
+        let state = Arc::clone(self.event_loop.state());
+        let read = move || {
+            let chunk = message.next_chunk(true);
+            Ok((message, chunk))
+        };
+        self.cold = Some(Box::pin(async move { kv::read_cold(&state, read).await }));
+        self.poll_chunk(context)
+    }
 }
 
 impl http_body::Body for IncrementalBody {
@@ -194,29 +241,12 @@ impl http_body::Body for IncrementalBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
         loop {
-            if let Some(message) = &mut this.current {
-                // If this connection has used up its time slice, let the thread's other connections
-                // run before encoding the next chunk.
-                if scheduler::poll_expired(&this.event_loop, context) {
-                    return Poll::Pending;
-                }
-                match message.next_chunk() {
-                    Ok(Some(chunk)) => {
-                        // A full-sized chunk means that more rows may be left to send. Their values
-                        // can be stored in a mapped checkpoint file. If the client stalled, the
-                        // rows would keep that file on disk even after a newer checkpoint replaced
-                        // it. So register the rows with the store, which can then move their values
-                        // out of the old file.
-                        if chunk.len() >= CHUNK_BYTES {
-                            message.rows.track(&this.event_loop.state().view);
-                        }
-                        return Poll::Ready(Some(Ok(Frame::data(chunk))));
-                    }
-                    Ok(None) => this.current = None,
-                    Err(failure) => {
-                        (this.current, this.messages) = (None, None);
-                        return Poll::Ready(Some(Ok(Frame::trailers(trailers(Some(&failure))))));
-                    }
+            match ready!(this.poll_chunk(context)) {
+                Ok(Some(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk)))),
+                Ok(None) => this.current = None,
+                Err(failure) => {
+                    (this.current, this.messages) = (None, None);
+                    return Poll::Ready(Some(Ok(Frame::trailers(trailers(Some(&failure))))));
                 }
             }
             let Some(messages) = &mut this.messages else {
@@ -269,7 +299,8 @@ mod tests {
             let header = Some(rows.header());
             let mut message =
                 MessageEncoder::new(LazyRangeResponse { header, rows }, kind).unwrap();
-            let chunks: Vec<_> = std::iter::from_fn(|| message.next_chunk().unwrap()).collect();
+            let chunks: Vec<_> =
+                std::iter::from_fn(|| message.next_chunk(false).unwrap()).collect();
             let longest = chunks.iter().map(Bytes::len).max();
             assert!(longest < Some(CHUNK_BYTES + LAST_ROW_BYTES));
             let bytes = chunks.concat();

@@ -1,6 +1,7 @@
 //! The KV service: ranges, puts, deletes, transactions, compaction.
 
 use std::future::ready;
+use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt as _};
 use quorate_core::auth::{Identity, Rules, permit_read_txn};
@@ -26,8 +27,8 @@ use crate::spans::{StreamedRange, TraceContext};
 use crate::state::ServerState;
 
 /// The maximum number of keys that the IO thread reads for one range request if the values might
-/// need decompression. Larger ranges are read on the blocking thread pool.
-const INLINE_DECOMPRESS_KEYS_MAX: i64 = 32;
+/// be file-backed. Larger ranges are read on the blocking thread pool.
+const INLINE_FILE_BACKED_KEYS_MAX: i64 = 32;
 
 /// A range response with at most this many keys is built in memory as a complete protobuf message,
 /// which is cheaper for small responses. A larger response is encoded in chunks, directly from the
@@ -179,6 +180,13 @@ enum RangeResult {
     Lazy(LazyRangeResponse),
 }
 
+/// The reason why a range cannot be read on the IO thread.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NotInline {
+    Large,
+    Cold,
+}
+
 /// Validates, authorizes and executes a range request. If `allow_lazy` is set, a large result may
 /// be returned as [`RangeResult::Lazy`].
 async fn execute_range(
@@ -199,9 +207,17 @@ async fn execute_range(
     };
     let permit = caller.permit(may_read).await?;
     let mut result = match try_read_inline(state, range, allow_lazy)? {
-        Some(result) => result,
+        Ok(result) => result,
         // Boxed so that this rare path does not enlarge the future of a single-key read.
-        None => Box::pin(read_on_blocking_pool(caller, range.clone(), allow_lazy)).await?,
+        Err(reason) => {
+            Box::pin(read_on_blocking_pool(
+                caller,
+                range.clone(),
+                allow_lazy,
+                reason,
+            ))
+            .await?
+        }
     };
     state.fill(match &mut result {
         RangeResult::Materialized(response, _) => &mut response.header,
@@ -278,37 +294,44 @@ pub(crate) async fn compact_internal(event_loop: &EventLoop, revision: i64) -> R
 }
 
 /// Reads a range directly on the IO thread if it is small enough not to stall the thread's other
-/// connections. Returns `None` if the range must be read on the blocking thread pool.
+/// connections.
 fn try_read_inline(
     state: &ServerState,
     range: &pb::RangeRequest,
     allow_lazy: bool,
-) -> Result<Option<RangeResult>, Status> {
+) -> Result<Result<RangeResult, NotInline>, Status> {
     let keys = keys_max(range, state)?;
     let is_lazy = allow_lazy && keys > MATERIALIZED_KEYS_MAX && is_in_order(range);
-    let decompresses_many =
-        !is_lazy && keys > INLINE_DECOMPRESS_KEYS_MAX && state.view.has_out_of_line_values();
-    if keys > state.limits.inline_range_keys_max || decompresses_many {
-        return Ok(None);
+    let copies_many =
+        !is_lazy && keys > INLINE_FILE_BACKED_KEYS_MAX && state.view.has_out_of_line_values();
+    if keys > state.limits.inline_range_keys_max || copies_many {
+        return Ok(Err(NotInline::Large));
     }
-    let result = match is_lazy {
-        true => lazy_result(state.view.list(range).or_status()?),
-        false => RangeResult::Materialized(state.view.range(range).or_status()?, None),
-    };
-    Ok(Some(result))
+    if is_lazy {
+        return Ok(Ok(lazy_result(state.view.list(range).or_status()?)));
+    }
+    let response = state.view.range_if_cached(range).or_status()?;
+    Ok(response
+        .map(|it| RangeResult::Materialized(it, None))
+        .ok_or(NotInline::Cold))
 }
 
-/// Reads a large range on the blocking thread pool.
+/// Reads a range on the blocking thread pool.
 ///
-/// The read first waits for a semaphore permit, because it might decompress many values. Each event
+/// A large read first waits for a semaphore permit, because it might copy many values. Each event
 /// loop has only one permit, so it builds only one large response at a time. If the result is a
 /// [`RangeResult::Materialized`], the result holds the permit until the response is encoded.
 async fn read_on_blocking_pool(
     caller: &Caller,
     range: pb::RangeRequest,
     allow_lazy: bool,
+    reason: NotInline,
 ) -> Result<RangeResult, Status> {
     let view = caller.state().view.clone();
+    if reason == NotInline::Cold {
+        let response = read_cold(caller.state(), move || view.range(&range)).await?;
+        return Ok(RangeResult::Materialized(response, None));
+    }
     let encode_permit = scheduler::acquire_encoding_permit(caller.event_loop()).await;
     if allow_lazy {
         return Ok(lazy_result(run_blocking(move || view.list(&range)).await?));
@@ -345,6 +368,19 @@ fn keys_max(range: &pb::RangeRequest, state: &ServerState) -> Result<i64, Status
 fn is_compressed<T>(request: &Request<T>) -> bool {
     let metadata = request.metadata();
     metadata.contains_key(compression::ACCEPT_ENCODING)
+}
+
+/// Runs a read that waits for the disk on the blocking thread pool.
+pub(super) async fn read_cold<T: Send + 'static>(
+    state: &ServerState,
+    read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
+) -> Result<T, Status> {
+    let permit = Arc::clone(&state.cold_reads).acquire_owned().await;
+    run_blocking(move || {
+        let _permit = permit;
+        read()
+    })
+    .await
 }
 
 /// Runs a long read on the blocking thread pool, so that it does not stall the IO thread's other

@@ -35,6 +35,9 @@ use crate::http::HttpEndpoints;
 use crate::metrics::Metrics;
 use crate::spans::CallTracer;
 
+/// This many concurrent reads keep an SSD busy. Each needs a thread with its own stack.
+const COLD_READS_MAX: usize = 32;
+
 /// The shared, read-mostly state of a running member.
 #[derive(Debug)]
 pub struct ServerState {
@@ -58,6 +61,8 @@ pub struct ServerState {
     /// each snapshot in progress keeps compaction from removing the revisions that the snapshot
     /// reads.
     pub(crate) backup_permit: Arc<Semaphore>,
+    /// Limits the threads that wait for values from the disk.
+    pub(crate) cold_reads: Arc<Semaphore>,
     pub(crate) snapshot_transfers: Transfers<SnapshotStream>,
     /// Whether a peer has reported that this member was removed from the cluster. The report can
     /// arrive before the removal appears in the local Raft log.
@@ -117,6 +122,7 @@ impl ServerState {
             pages,
             database,
             backup_permit: Arc::new(Semaphore::new(1)),
+            cold_reads: Arc::new(Semaphore::new(COLD_READS_MAX)),
             snapshot_transfers: Transfers::default(),
             is_removed: watch::Sender::new(false),
             repair: RepairChannels::default(),

@@ -1,6 +1,6 @@
 //! The system calls that only Linux has. Other modules use them through `platform`.
 
-use std::ffi::{c_int, c_long};
+use std::ffi::{c_int, c_long, c_void};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -17,6 +17,52 @@ pub(crate) fn lock_memory() -> io::Result<()> {
     mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?;
     IS_MEMORY_LOCKED.store(true, Ordering::Relaxed);
     Ok(())
+}
+
+/// Returns whether all of `part`, a slice of a mapped file, is in the page cache.
+pub(crate) fn is_cached(part: &[u8]) -> bool {
+    const PAGES_MAX: usize = 64;
+    part.chunks((PAGES_MAX - 1) * page_size()).all(|chunk| {
+        let ((start, length), mut pages) = (page_range(chunk), [1_u8; PAGES_MAX]);
+        // SAFETY: The call writes one byte for each page, and the chunk spans at most `PAGES_MAX`.
+        // If it fails, as under a seccomp filter, the pages count as cached.
+        unsafe { libc::mincore(start, length, pages.as_mut_ptr()) };
+        pages.iter().fold(1, |all, page| all & page) == 1
+    })
+}
+
+/// Reads `part`, a slice of a mapped file, into the page cache. Returns `false` where an access
+/// would raise `SIGBUS`. Kernels before 5.14 cannot report that, and raise the signal.
+pub(crate) fn load_pages(part: &[u8]) -> bool {
+    use rustix::io::{Errno, retry_on_intr};
+    use rustix::mm::{Advice, madvise};
+
+    let (start, length) = page_range(part);
+    // SAFETY: The range is mapped, and populating it changes no contents.
+    match retry_on_intr(|| unsafe { madvise(start, length, Advice::LinuxPopulateRead) }) {
+        Ok(()) => true,
+        Err(Errno::FAULT | Errno::HWPOISON) => false,
+        Err(_) => {
+            for byte in part.iter().step_by(page_size()).chain(part.last()) {
+                std::hint::black_box(*byte);
+            }
+            true
+        }
+    }
+}
+
+/// Returns the address and length of `part`, extended to the start of its first page.
+fn page_range(part: &[u8]) -> (*mut c_void, usize) {
+    let before = part.as_ptr().addr() % page_size();
+    (
+        part.as_ptr().wrapping_sub(before).cast_mut().cast(),
+        before + part.len(),
+    )
+}
+
+fn page_size() -> usize {
+    // SAFETY: The call takes only a number.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
 }
 
 /// Takes an exclusive open file description (OFD) lock without blocking. OFD locks are independent

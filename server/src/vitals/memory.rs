@@ -3,12 +3,19 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The latest sample of memory usage. All fields are zero or false while no memory limit is known.
+use quorate_core::mvcc::ValueUsage;
+use quorate_core::replica::CacheBudget;
+
+/// The latest sample of memory usage. The private fields are zero or false without a memory limit.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     used_bytes: AtomicU64,
     threshold_bytes: AtomicU64,
     is_full: AtomicBool,
+    cache_space_bytes: AtomicU64,
+    pub(crate) cache_budget_bytes: AtomicU64,
+    pub(crate) cached_bytes: AtomicU64,
+    pub(crate) file_backed_bytes: AtomicU64,
 }
 
 impl Memory {
@@ -25,6 +32,26 @@ impl Memory {
     /// The memory usage at which writes are rejected.
     pub(crate) fn threshold_bytes(&self) -> u64 {
         self.threshold_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The memory that the value cache can have without causing writes to be rejected.
+    pub(crate) fn cache_space_bytes(&self) -> u64 {
+        self.cache_space_bytes.load(Ordering::Relaxed)
+    }
+
+    #[cfg(not(madsim))]
+    pub(crate) fn set_cache_space(&self, bytes: u64) {
+        self.cache_space_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_cache(&self, budget: CacheBudget, usage: ValueUsage) {
+        for (gauge, bytes) in [
+            (&self.cache_budget_bytes, budget.bytes()),
+            (&self.cached_bytes, usage.cached_bytes()),
+            (&self.file_backed_bytes, usage.file_backed_bytes()),
+        ] {
+            gauge.store(bytes as u64, Ordering::Relaxed);
+        }
     }
 
     #[cfg(not(madsim))]

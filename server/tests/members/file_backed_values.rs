@@ -1,4 +1,4 @@
-//! Tests that a member serves large, incompressible values from its memory-mapped files.
+//! Tests that a member serves values from its memory-mapped files.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -22,7 +22,7 @@ fn flip(file: &File, number: u64) {
 }
 
 #[tokio::test]
-async fn incompressible_values_are_served_from_mapped_files() {
+async fn large_values_are_served_from_mapped_files() {
     let member = Member::single().with_args(&["--unsafe-no-fsync"]).started();
 
     let mut value = vec![0_u8; VALUE_BYTES];
@@ -48,7 +48,7 @@ async fn a_damaged_value_fails_only_its_read() {
     let member = Member::single().with_args(&flags).started();
     let mut value = vec![0_u8; VALUE_BYTES];
     SmallRng::seed_from_u64(1).fill(&mut value[..]);
-    // The newest 49 values stay in memory, and more than one must move.
+    // The newest 33 values stay in memory, and more than one must move.
     for number in 0..56 {
         member.put(&number.to_string(), &value).await;
     }
@@ -101,4 +101,17 @@ async fn a_member_that_the_quorum_needs_fetches_damaged_values_despite_a_frozen_
     assert!(members[leader].has_key("other").await);
     let expected = members[leader].hash_kv(revision).await;
     assert_eq!(member.hash_kv(revision).await, expected);
+}
+
+#[tokio::test]
+async fn the_flag_limits_the_cache() {
+    let flags = ["--unsafe-no-fsync", "--value-cache-bytes=1"];
+    let member = Member::single().with_args(&flags).started();
+    member.put("key", vec![7; VALUE_BYTES]).await;
+    member.defragment().await;
+    wait_for_maps(&member, "the value is evicted", |it| {
+        it.contains("/snap/db")
+    })
+    .await;
+    assert!(member.get("key").await.unwrap() == vec![7; VALUE_BYTES]);
 }

@@ -15,8 +15,8 @@ use crate::quota::NO_SPACE;
 /// which leaves about 50 MB for data.
 const MEMORY_LIMIT: &str = "ulimit -d 430000";
 
-/// Builds a put with a 900-byte value. The store compresses only values of 1 KiB or more, so this
-/// value takes up its full size in memory.
+/// Builds a put with a 900-byte value. Such values exceed [`MEMORY_LIMIT`] before the first WAL
+/// segment is closed, so none can be evicted.
 fn put(key: &str) -> pb::PutRequest {
     requests::put(key, [b'v'; 900])
 }
@@ -48,7 +48,6 @@ async fn free_and_write(member: &Member) {
 #[tokio::test]
 async fn a_full_member_serves_reads_and_deletes_and_then_accepts_writes_again() {
     let member = Member::single().with_shell_setup(MEMORY_LIMIT).started();
-    member.wait_for_log("the quota may not fit in the memory limit");
     member.grant_lease(7).await;
     fill(&member).await;
     member.wait_for_log("memory is near its limit");
@@ -69,6 +68,24 @@ async fn a_limited_member_stops_writes_through_others_and_clears_its_alarm_after
     members[1].start();
     assert!(members[1].has_key("k0/0").await);
     free_and_write(&members[0]).await;
+}
+
+#[tokio::test]
+async fn values_that_exceed_the_limit_are_written_and_loaded() {
+    let member = Member::single().with_args(&["--unsafe-no-fsync"]);
+    let mut member = member.with_shell_setup("ulimit -d 750000").started();
+    let value = |number: usize| vec![number as u8; 1000];
+    for batch in 0..3200 {
+        let put = |number| requests::put(&format!("k{batch}/{number}"), value(batch + number));
+        let puts = (0..128).map(put).map(Request::RequestPut);
+        member.kv().txn(requests::txn(puts)).await.unwrap();
+    }
+    member.kill();
+    member.start();
+    for batch in (0..3200).step_by(100) {
+        assert!(member.get(&format!("k{batch}/0")).await.unwrap() == value(batch));
+    }
+    member.put("after", "value").await;
 }
 
 #[test]

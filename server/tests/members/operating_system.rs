@@ -165,7 +165,7 @@ async fn no_thread_runs_below_the_priority_of_the_process() {
 
     let process_nice = rustix::process::getpriority_process(None).unwrap();
     let threads = nice_values(&member);
-    for expected in ["backup", "checkpoints", "packing", "tls", "tokio"] {
+    for expected in ["backup", "checkpoints", "eviction", "tls", "tokio"] {
         let exists = threads.iter().any(|(name, _)| name.starts_with(expected));
         assert!(exists, "no {expected} thread in {threads:?}");
     }

@@ -115,7 +115,7 @@ topologySpreadConstraints: []
 priorityClassName: ""
 # On shutdown, a member transfers leadership and writes a checkpoint. This takes at most ten seconds.
 terminationGracePeriodSeconds: 30
-# Quorate keeps its data in memory. Request more than the database size in use; `quorateutl sizing` gives an estimate.
+# Quorate keeps its keys and a cache of values in memory; `quorateutl sizing` gives an estimate.
 resources: {}
 containerPorts:
   client: 2379

@@ -2,7 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -21,8 +21,11 @@ use crate::restore::DIGEST_BYTES;
 /// The number of Raft log segments that are fetched from the backup target concurrently.
 const CONCURRENT_READS: usize = 8;
 
-/// Rebuilds the state that `plan` selects. If the backup is remote, its snapshot is downloaded to a
-/// temporary file in the directory `scratch`.
+/// A Raft log that is larger than this is replayed from a [`Spool`].
+const IN_MEMORY_BYTES_MAX: u64 = 64 << 20;
+
+/// Rebuilds the state that `plan` selects. A remote snapshot and a large Raft log are copied to
+/// temporary files in the directory `scratch`.
 pub(super) async fn rebuild(
     storage: &BackupTarget,
     plan: Plan,
@@ -38,13 +41,51 @@ pub(super) async fn rebuild(
     let mut restore = Restore::begin(plan, snapshot, first).map_err(Failure::general)?;
     let total = recipe.segments.iter().skip(1).map(|it| it.bytes).sum();
     let mut progress = Progress::begin("replaying the Raft log", Unit::Bytes, total);
+    let spool = (total > IN_MEMORY_BYTES_MAX).then(|| Spool::new(scratch, total));
+    let mut spool = spool.transpose().map_err(|error| copy_error(&error))?;
+    if let Some(spool) = &spool {
+        restore.add_file(
+            "the temporary copy of the Raft log",
+            spool.map.clone().into(),
+        );
+    }
     while let Some(object) = restore.next_segment() {
         progress.add(object.bytes);
         let content = contents.next().await.expect("every segment is fetched");
-        let content = content.map_err(Failure::general)?;
+        let mut content = content.map_err(Failure::general)?;
+        if let Some(spool) = &mut spool {
+            content = spool.append(content).map_err(|error| copy_error(&error))?;
+        }
         restore.apply(content).map_err(Failure::general)?;
     }
     restore.finish().map_err(Failure::general)
+}
+
+/// A mapped temporary file for log segments, so that their values need no heap memory.
+struct Spool {
+    file: File,
+    map: Bytes,
+    used: usize,
+}
+
+impl Spool {
+    fn new(directory: &Path, bytes: u64) -> std::io::Result<Self> {
+        let file = create_unlinked_file(directory)?;
+        file.set_len(bytes)?;
+        let map = Mapped::new(&file)?.bytes();
+        Ok(Self { file, map, used: 0 })
+    }
+
+    /// Returns a mapped copy of `segment`, or `segment` itself if it is larger than was listed.
+    fn append(&mut self, segment: Bytes) -> std::io::Result<Bytes> {
+        let range = self.used..self.used + segment.len();
+        if range.end > self.map.len() {
+            return Ok(segment);
+        }
+        self.file.write_all_at(&segment, range.start as u64)?;
+        self.used = range.end;
+        Ok(self.map.slice(range))
+    }
 }
 
 /// Verifies a snapshot and maps it into memory. A remote snapshot is first downloaded to `scratch`.
@@ -105,7 +146,7 @@ pub(super) async fn verify_snapshot(
 
 fn copy_error(error: &std::io::Error) -> Failure {
     Failure::general(format!(
-        "cannot write a temporary copy of the full snapshot: {error}"
+        "cannot write a temporary copy of the backup: {error}"
     ))
 }
 
@@ -118,5 +159,23 @@ enum FetchError {
 impl From<BackupTargetError> for FetchError {
     fn from(error: BackupTargetError) -> Self {
         Self::Storage(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spooled_segments_are_slices_of_one_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut spool = Spool::new(directory.path(), 6).unwrap();
+        let segments = ["one", "two", "too many"];
+        let copies = segments.map(|it| spool.append(it.into()).unwrap());
+        assert_eq!(copies, segments);
+        assert_eq!(
+            copies.map(|it| spool.map.element_offset(&it[0])),
+            [Some(0), Some(3), None]
+        );
     }
 }

@@ -44,7 +44,7 @@ pub fn put(
     })
 }
 
-/// Applies a put, unless it has to wait for a damaged value.
+/// Applies a put, unless it has to wait for a cold or damaged value.
 pub(crate) fn poll_put(
     store: &mut Store,
     step: &mut Step<'_>,

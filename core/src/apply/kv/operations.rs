@@ -19,7 +19,7 @@ use crate::types::{LeaseId, Revision};
 pub enum ResponseMode {
     /// A client is waiting, so the response must be complete.
     Wanted,
-    /// The response will be discarded, so it may omit range results and the deleted key-values.
+    /// The response will be discarded, so it may omit range results and previous values.
     Unwanted,
 }
 
@@ -168,7 +168,8 @@ pub(super) fn put_in_txn(
     let mut previous = None;
     if request.ignore_value || request.ignore_lease || request.prev_kv {
         let is_returned = request.prev_kv && step.mode == ResponseMode::Wanted;
-        let read = txn.try_get(&request.key, request.ignore_value || is_returned);
+        let needs_value = request.ignore_value || is_returned;
+        let read = ready!(txn.poll_get(&request.key, needs_value, budget));
         previous = ready!(step.progress.stall_on_damage(read))?;
     }
     // `ignore_value` and `ignore_lease` require the key to exist, but `previous` can still be

@@ -42,7 +42,10 @@ fn leaf() -> impl Strategy<Value = pb::RequestOp> {
         count_only: options.4 && options.0 == 0,
         ..range_request(&key, &end)
     });
-    let put = (key(), 0..3_i64).prop_map(|(key, lease)| put_request(&key, "new", lease));
+    let put = (key(), 0..3_i64, any::<bool>()).prop_map(|(key, lease, prev_kv)| pb::PutRequest {
+        prev_kv,
+        ..put_request(&key, "new", lease)
+    });
     prop_oneof![
         range.prop_map(Request::RequestRange),
         put.prop_map(Request::RequestPut),
@@ -58,6 +61,13 @@ fn txn(operation: BoxedStrategy<pb::RequestOp>) -> impl Strategy<Value = pb::Txn
         target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),
         key: key.into(),
         range_end: end.into(),
+    });
+    let compare = (compare, any::<bool>()).prop_map(|(mut compare, by_value)| {
+        if by_value {
+            compare.set_target(pb::compare::CompareTarget::Value);
+            compare.target_union = Some(pb::compare::TargetUnion::Value("p".into()));
+        }
+        compare
     });
     let branch = || vec(operation.clone(), 0..4);
     (vec(compare, 0..3), branch(), branch()).prop_map(|(compare, success, failure)| {
@@ -85,7 +95,11 @@ fn state_with_keys() -> State {
         state.lessor.grant(Time(0), LeaseId(id), 60).unwrap();
     }
     for number in 0..30 {
-        let put = put_request(&format!("k{number:02}"), "old", number % 3);
+        let put = put_request(
+            &format!("k{number:02}"),
+            ["old", "stale"][number as usize % 2],
+            number % 3,
+        );
         super::put(&mut state.store, &mut state.lessor, &put).unwrap();
     }
     state
@@ -103,6 +117,8 @@ proptest! {
     #[test]
     fn steps_have_the_same_result_as_one_call(requests in vec(request(), 1..4), rows in 1..9_usize) {
         let (mut whole, mut stepped) = (state_with_keys(), state_with_keys());
+        // Half of the values are then cold, which ends steps too.
+        crate::testing::evict_all(&stepped.store.view());
         for request in &requests {
             let expected = whole.apply(Time(0), NO_QUOTA, request, ResponseMode::Wanted);
             let (before, mut applying) = (visible(&stepped), Applying::new(ResponseMode::Wanted));

@@ -74,7 +74,7 @@ pub(super) enum PageKind {
 /// A leaf or branch page, including its overflow pages.
 #[derive(Clone, Debug)]
 pub(super) struct Page {
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
     pub(super) location: PageLocation,
     pub(super) kind: PageKind,
     /// The number of elements. All their 16-byte headers are known to be inside the page.

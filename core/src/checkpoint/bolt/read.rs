@@ -188,34 +188,6 @@ impl Bucket {
         self.items_with_tracking(None)
     }
 
-    /// Looks up `key` by descending the B+tree, reading only one leaf.
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, DatabaseError> {
-        let mut items = self.items()?;
-        loop {
-            let page = &items.stack.last().expect("the root is on the stack").page;
-            // Binary search for the last element whose key is at most `key`. If there is none,
-            // `low` stays at the first element.
-            let (mut low, mut high) = (0, page.count);
-            while high - low > 1 {
-                let middle = low.midpoint(high);
-                let found = match page.kind {
-                    PageKind::Leaf => page.item(middle)?.key,
-                    PageKind::Branch => page.child(middle)?.0,
-                };
-                *if found <= key { &mut low } else { &mut high } = middle;
-            }
-            match page.kind {
-                PageKind::Branch => items.descend(low)?,
-                PageKind::Leaf if page.count == 0 => return Ok(None),
-                PageKind::Leaf => {
-                    let item = page.item(low)?;
-                    let is_match = item.key == key && item.flags != ITEM_BUCKET;
-                    return Ok(is_match.then_some(item.value));
-                }
-            }
-        }
-    }
-
     /// Returns an iterator over the bucket's items. If `visited` is `Some`, the iterator adds each
     /// page that it enters to that set.
     pub(super) fn items_with_tracking(
@@ -292,6 +264,42 @@ impl Iterator for Items {
 }
 
 impl Items {
+    /// Looks up `key`, starting at the leaf of the previous lookup. `load` is called before a page
+    /// is read, and returns whether it is readable. Must not be mixed with iteration.
+    pub(crate) fn seek(&mut self, key: &[u8], load: impl Fn(&[u8]) -> bool) -> Option<Bytes> {
+        while self.stack.len() > 1 && !self.stack.last()?.contains(key) {
+            self.stack.pop();
+        }
+        loop {
+            let page = &self.stack.last()?.page;
+            if page.count == 0 || !load(&page.bytes) {
+                return None;
+            }
+            // Binary search for the last element whose key is at most `key`. If there is none,
+            // `low` stays at the first element.
+            let (mut low, mut high) = (0, page.count);
+            while high - low > 1 {
+                let middle = low.midpoint(high);
+                let found = match page.kind {
+                    PageKind::Leaf => page.item(middle).ok()?.key,
+                    PageKind::Branch => page.child(middle).ok()?.0,
+                };
+                *if found <= key { &mut low } else { &mut high } = middle;
+            }
+            if page.kind == PageKind::Leaf {
+                let item = page.item(low).ok()?;
+                return (item.key == key && item.flags != ITEM_BUCKET).then_some(item.value);
+            }
+            let child = usize::try_from(page.child(low).ok()?.1).ok()?;
+            let mut pages = self
+                .database
+                .bytes
+                .chunks(self.database.page_size() as usize);
+            pages.nth(child).filter(|first| load(first))?;
+            self.descend(low).ok()?;
+        }
+    }
+
     /// Like `next`, but continues after an error. Also returns the offset of the item's page.
     pub(crate) fn next_despite_damage(&mut self) -> Option<Result<(Item, usize), DatabaseError>> {
         // One damaged key must not make the following ones seem out of order.
@@ -395,8 +403,12 @@ impl Items {
 }
 
 impl Frame {
+    fn contains(&self, key: &[u8]) -> bool {
+        *key >= *self.lower && self.upper.as_deref().is_none_or(|upper| key < upper)
+    }
+
     fn check_key(&self, index: usize, key: &Bytes) -> Result<(), DatabaseError> {
-        if *key < self.lower || self.upper.as_ref().is_some_and(|upper| key >= upper) {
+        if !self.contains(key) {
             let problem =
                 format!("the key of element {index} is outside the key range of its parent page");
             return Err(self.page.location.damaged(PAGE_HEADER_BYTES, problem));

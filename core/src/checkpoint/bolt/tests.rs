@@ -404,8 +404,11 @@ fn a_single_key_is_found_in_a_tree_of_any_depth() {
         let (bytes, _) = write(&Buckets::from([(b"key".to_vec(), pairs.clone())]));
         let database = Database::open(bytes.into()).unwrap();
         let bucket = database.bucket(b"key").unwrap().unwrap();
-        for key in (0..=2 * count).map(key) {
-            let found = bucket.get(&key).unwrap();
+        let mut cursor = bucket.items().unwrap();
+        assert_eq!(cursor.seek(&key(1), |_| false), None);
+        let jumps = (0..count).map(|number| number * 997 % count);
+        for key in (0..=2 * count).chain(jumps).map(key) {
+            let found = cursor.seek(&key, |_| true);
             assert_eq!(found.as_deref(), pairs.get(&key).map(Vec::as_slice));
         }
     }

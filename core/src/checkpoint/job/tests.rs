@@ -147,8 +147,7 @@ fn data_hash_equals_the_hash_of_the_encoded_file() {
         store.begin().put(key.as_bytes(), &value, LeaseId(0));
         if number == 100 {
             store.begin().delete_range(b"key-1", b"key-2", |_, _| ());
-            let mut compressor = store.view().compressor().eager();
-            while compressor.step() {}
+            crate::testing::evict_all(&store.view());
         }
     }
     store.compact(Revision(80)).unwrap();

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::encode::revision_bytes;
 use super::{bucket, read};
 use crate::checkpoint::DatabaseError;
-use crate::checkpoint::bolt::{Bucket, Database};
+use crate::checkpoint::bolt::{Database, Items};
 use crate::types::Index;
 
 /// A checkpoint (`db` file) opened for point lookups of MVCC rows. The file's checksum is not
@@ -14,23 +14,27 @@ use crate::types::Index;
 pub(crate) struct Lookup {
     /// The checkpoint's applied index.
     pub(crate) index: Index,
-    rows: Option<Bucket>,
+    rows: Option<Items>,
 }
 
 impl Lookup {
     pub(crate) fn open(bytes: Bytes) -> Result<Self, DatabaseError> {
         let database = Database::open(bytes)?;
+        let rows = database.bucket(bucket::KEY.as_bytes())?;
         Ok(Self {
             index: read(&database)?.0.consistent_index,
-            rows: database.bucket(bucket::KEY.as_bytes())?,
+            rows: rows.map(|it| it.items()).transpose()?,
         })
     }
 
     /// Returns the encoded `KeyValue` that was put at revision `(main, sub)`. Returns `None` if the
     /// file has no such put, for example after a compaction, or if a B+tree page that the lookup
-    /// reads is corrupt.
-    pub(crate) fn get_put(&self, main: i64, sub: i64) -> Option<Bytes> {
-        let found = self.rows.as_ref()?.get(&revision_bytes(main, sub));
-        found.ok().flatten()
+    /// reads is corrupt or rejected by `load`. Lookups of nearby revisions are fastest.
+    pub(crate) fn get_put(
+        &mut self,
+        (main, sub): (i64, i64),
+        load: impl Fn(&[u8]) -> bool,
+    ) -> Option<Bytes> {
+        self.rows.as_mut()?.seek(&revision_bytes(main, sub), load)
     }
 }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Arena, Data, Header, Location};
-use crate::mvcc::codec::Base;
+use crate::mvcc::backing_file::BackingFile;
 use crate::mvcc::damage::DamagedValue;
-use crate::mvcc::stored_record::{StoredRecord, check_file_backed};
+use crate::mvcc::stored_record::{FileValue, StoredRecord};
 
 /// A batch of history rows (stored key versions). The batch is captured while the store's lock is
 /// held, and can be read after the lock is released.
@@ -31,7 +31,7 @@ struct Run {
     /// The row headers of a contiguous range of the chunk, from this `Run`'s first row to its last.
     /// The range can include rows that do not belong to the `Run`.
     headers: Vec<Header>,
-    bases: Vec<Option<Arc<Base>>>,
+    files: Vec<Option<Arc<BackingFile>>>,
     main_base: i64,
     /// The encoded `KeyValue`s, one for each row that `headers` describes.
     bytes: Bytes,
@@ -46,9 +46,9 @@ pub(in crate::mvcc) struct BatchRow<'a> {
     pub(in crate::mvcc) location: Location,
     pub(in crate::mvcc) main: i64,
     pub(in crate::mvcc) sub: i64,
-    /// The row's bytes in its chunk, which exclude an out-of-line value.
+    /// The row's bytes in its chunk, which exclude a file-backed value.
     pub(in crate::mvcc) stored: &'a [u8],
-    pub(in crate::mvcc) base: Option<&'a Arc<Base>>,
+    pub(in crate::mvcc) file: Option<&'a Arc<BackingFile>>,
     /// The buffer that contains `stored`.
     buffer: &'a Bytes,
 }
@@ -58,7 +58,7 @@ impl BatchRow<'_> {
     pub(in crate::mvcc) fn record(self) -> StoredRecord {
         StoredRecord {
             bytes: self.buffer.slice_ref(self.stored),
-            base: self.base.cloned(),
+            file: self.file.cloned(),
         }
     }
 }
@@ -81,9 +81,9 @@ impl Arena {
             chunk.range(first.slot()).start,
             chunk.range(last.slot()).end,
         );
-        let bases = chunk.bases.iter().take(last.slot() + 1).skip(first.slot());
+        let files = chunk.files.iter().take(last.slot() + 1).skip(first.slot());
         Run {
-            bases: bases.cloned().collect(),
+            files: files.cloned().collect(),
             rows: rows.len(),
             first_slot: first.slot(),
             headers: chunk.headers[first.slot()..=last.slot()].to_vec(),
@@ -101,11 +101,11 @@ impl Arena {
 impl RowBatch {
     /// Reads the file-backed values, and returns those that have changed on disk.
     pub(in crate::mvcc) fn damaged_values(&self) -> Vec<DamagedValue> {
-        let mut bases = self.runs.iter().flat_map(|run| run.bases.iter().flatten());
-        if !bases.any(|base| base.is_file_backed()) {
+        if self.runs.iter().all(|run| run.files.is_empty()) {
             return Vec::new();
         }
-        let check = |row: BatchRow<'_>| Some(*check_file_backed(row.stored, row.base?)?);
+        let check =
+            |row: BatchRow<'_>| Some(*FileValue::new(row.stored, row.file?).verify().err()?);
         self.rows().filter_map(check).collect()
     }
 
@@ -131,7 +131,7 @@ impl Run {
             main: self.main_base + i64::from(header.main),
             sub: header.sub(),
             stored: &self.bytes[header.offset() - self.start..end - self.start],
-            base: self.bases.get(at).and_then(Option::as_ref),
+            file: self.files.get(at).and_then(Option::as_ref),
             buffer: &self.bytes,
         }
     }

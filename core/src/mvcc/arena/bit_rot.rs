@@ -2,10 +2,11 @@
 //! a file on demand. A real server memory-maps the file, so corrupting the file corrupts the values
 //! too. The simulator does not memory-map its files, so it must corrupt the loaded values directly.
 
-use std::sync::Arc;
+use bytes::Bytes;
 
-use super::Arena;
-use crate::mvcc::codec::Base;
+use super::{Arena, allocated};
+use crate::mvcc::backing_file::BackingFile;
+use crate::mvcc::stored_record::{FileValue, value_len};
 
 impl Arena {
     /// Simulates bit rot by flipping one bit in a value that is read from the file at `path`. See
@@ -15,23 +16,25 @@ impl Arena {
         path: &str,
         mut random_below: impl FnMut(usize) -> usize,
     ) -> bool {
-        let chunks = self.chunks.iter_mut().flatten();
-        let bases = chunks.flat_map(|chunk| chunk.bases.iter_mut().flatten());
-        let is_in_file =
-            |base: &&mut Arc<Base>| base.source().is_some_and(|it| path.starts_with(&it.name));
-        let mut candidates: Vec<_> = bases.filter(is_in_file).collect();
+        let mut candidates = Vec::new();
+        for (number, chunk) in self.chunks.iter().enumerate() {
+            for (slot, file) in chunk.iter().flat_map(|it| &it.files).enumerate() {
+                let file = file.clone().filter(|it| path.starts_with(&it.name));
+                candidates.extend(file.map(|file| (number, slot, file)));
+            }
+        }
         if candidates.is_empty() {
             return false;
         }
-        let base = candidates.swap_remove(random_below(candidates.len()));
-        let Base::FileBacked { value, source } = &**base else {
-            unreachable!("a value with a backing file is file-backed")
-        };
-        let (mut value, source) = (value.to_vec(), Arc::clone(source));
-        let bit = random_below(8 * value.len());
-        value[bit / 8] ^= 1 << (bit % 8);
-        let value = value.into();
-        *base = Arc::new(Base::FileBacked { value, source });
+        let (number, slot, file) = candidates.swap_remove(random_below(candidates.len()));
+        let chunk = allocated(self.chunks[number].as_mut());
+        let stored = &chunk.bytes()[chunk.range(slot)];
+        let (offset, len) = (FileValue::new(stored, &file).offset, value_len(stored));
+        let mut bytes = file.content.bytes()[..offset + len].to_vec();
+        let bit = random_below(8 * len);
+        bytes[offset + bit / 8] ^= 1 << (bit % 8);
+        let copy = BackingFile::new(&file.name, Bytes::from(bytes).into(), file.obsolete_at);
+        chunk.files[slot] = Some(copy);
         true
     }
 }

@@ -6,21 +6,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{CHUNK_BYTES, CHUNK_ROWS_MAX, Location, NewRow, SAMPLE_INTERVAL};
-use crate::mvcc::codec::Base;
+use crate::mvcc::backing_file::BackingFile;
+use crate::mvcc::stored_record::value_len;
+use crate::mvcc::usage::{SizeClass, Tier, ValueUsage};
 use crate::types::Index;
 
 #[derive(Debug)]
 pub(super) struct Chunk {
     pub(super) data: Data,
     pub(super) headers: Vec<Header>,
-    /// The values that are stored outside the chunk, either compressed or in a file. The vector has
-    /// one element per row (key version), in the same order as `headers`. If a row's element is
-    /// `None` or missing, the row's value is in `data`.
-    pub(super) bases: Vec<Option<Arc<Base>>>,
-    /// The total size of this chunk's values that are read from a file instead of being held in
-    /// memory. These bytes count toward the chunk's capacity, because they might have to fit into
-    /// the chunk later: if the compressor cannot compress such a value, it copies the value into
-    /// the chunk.
+    /// The file that holds each row's value. If the element is `None` or missing, `data` holds it.
+    pub(super) files: Vec<Option<Arc<BackingFile>>>,
+    /// The size of the file-backed values that were appended. They count toward the capacity,
+    /// because they may be copied into the chunk later.
     pub(super) file_backed_bytes: usize,
     /// The number of rows (versions of keys) in the chunk that have not been removed. The chunk is
     /// freed when this count reaches zero.
@@ -29,13 +27,10 @@ pub(super) struct Chunk {
     /// pair.
     pub(super) main_base: i64,
     pub(super) main_max: i64,
-    /// The Raft indexes of the entries that wrote the chunk's first row and its last row. A row is
-    /// one version of a key. The index is 0 for a row that was loaded from a checkpoint, or that
-    /// compaction moved here from another chunk.
+    /// The range of the Raft entries that wrote the rows. Rows from a checkpoint count as entry 0.
     pub(super) entries: (Index, Index),
-    /// Whether the chunk has large incompressible values, either still in memory or already
-    /// replaced with references to a file.
-    pub(super) is_incompressible: bool,
+    /// The result of [`Self::count_values`] when the chunk was frozen or last rewritten.
+    pub(super) usage: ValueUsage,
 }
 
 impl Chunk {
@@ -44,13 +39,13 @@ impl Chunk {
         Self {
             data,
             headers: Vec::new(),
-            bases: Vec::new(),
+            files: Vec::new(),
             file_backed_bytes: 0,
             rows: 0,
             main_base,
             main_max: i64::MIN,
             entries: Default::default(),
-            is_incompressible: false,
+            usage: ValueUsage::default(),
         }
     }
 
@@ -74,8 +69,8 @@ impl Chunk {
         }
     }
 
-    pub(super) fn base(&self, slot: usize) -> Option<&Arc<Base>> {
-        self.bases.get(slot)?.as_ref()
+    pub(super) fn file(&self, slot: usize) -> Option<&Arc<BackingFile>> {
+        self.files.get(slot)?.as_ref()
     }
 
     pub(super) fn range(&self, slot: usize) -> std::ops::Range<usize> {
@@ -84,6 +79,16 @@ impl Chunk {
             .get(slot + 1)
             .map_or(self.bytes().len(), Header::offset);
         self.headers[slot].offset()..end
+    }
+
+    pub(super) fn count_values(&self) -> ValueUsage {
+        let mut usage = ValueUsage::default();
+        for slot in (0..self.headers.len()).filter(|slot| !self.headers[*slot].is_removed()) {
+            let len = value_len(&self.bytes()[self.range(slot)]);
+            let tier = self.file(slot).map_or(Tier::Memory, |_| Tier::File);
+            *usage.get_mut(tier, SizeClass::of(len)) += len;
+        }
+        usage
     }
 
     pub(super) fn freeze(&mut self) {
@@ -96,6 +101,7 @@ impl Chunk {
             }
             self.data = Data::Frozen(Bytes::from(bytes));
             self.headers.shrink_to_fit();
+            self.files = self.files.drain(..).collect();
         }
     }
 }
@@ -105,7 +111,7 @@ pub(super) fn push_header(
     number: usize,
     row: NewRow,
     depth: u32,
-    entry: Index,
+    (first, last): (Index, Index),
     offset: usize,
 ) -> Location {
     let sub = u32::try_from(row.sub).expect("a transaction has less than 2^31 changes");
@@ -115,9 +121,9 @@ pub(super) fn push_header(
     let main = chunk.relative(row.main).expect("checked by `has_capacity`");
     let location = Location::new(number, chunk.headers.len(), row.tombstone);
     if chunk.headers.is_empty() {
-        chunk.entries.0 = entry;
+        chunk.entries.0 = first;
     }
-    chunk.entries.1 = entry;
+    chunk.entries = (chunk.entries.0.min(first), chunk.entries.1.max(last));
     chunk.headers.push(Header {
         previous: row.previous,
         main,

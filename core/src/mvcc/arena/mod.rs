@@ -2,32 +2,32 @@
 //!
 //! A chunk holds about 256 KiB of *records*. A record is the encoded `KeyValue` of one row. For
 //! each record, the chunk also has a mutable 16-byte header with the revision, the record's offset
-//! and a link to the key's previous row. A value that is compressed or in a file is stored apart
-//! from its record, as a [`Base`]. The key index and the revision history refer to rows by
+//! and a link to the key's previous row. A file-backed value is left out of its record (see
+//! `stored_record`). The key index and the revision history refer to rows by
 //! [`Location`]. Compaction decides which rows to remove.
 //!
 //! Records are immutable. While a chunk is still being filled, readers copy records out of it. A
 //! full chunk is *frozen*, and readers share its buffer as reference-counted [`Bytes`].
 //!
-//! Compressing values, or offloading them (replacing them with references to a file), gives a
-//! frozen chunk a new, smaller buffer; see [`rewrite`]. Existing readers keep the old buffer.
+//! Moving values between memory and files gives a frozen chunk a new buffer; see [`rewrite`].
+//! Existing readers keep the old buffer.
 
 pub(super) mod batch;
 mod bit_rot;
 mod chunk;
-pub(super) mod incompressible;
+mod queues;
 pub(super) mod rewrite;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use self::chunk::{Chunk, Data, Header, push_header};
-use self::incompressible::OffloadQueue;
-use super::codec::{Base, Dictionary};
+use self::queues::Queues;
+use super::backing_file::BackingFile;
 use super::record::{self, Fields};
-use super::stored_record::{self, StoredRecord};
+use super::stored_record::{self, StoredRecord, Stub};
 use crate::sizes::Size;
 use crate::sync::SMALL_SIZES;
 use crate::types::Index;
@@ -121,27 +121,15 @@ pub(super) struct Arena {
     /// rows, and the other holds rows that survived a compaction. A new chunk preallocates about as
     /// many row headers as the previous chunk of its lane had.
     filled_rows: [usize; 2],
-    /// Full chunks that await compression, as (chunk number, length), oldest first. An entry can
-    /// refer to a chunk that has since been freed.
-    compression_queue: VecDeque<(usize, usize)>,
-    /// The total length of the chunks in `compression_queue`.
-    backlog_bytes: usize,
-    /// A queue of the IDs of full chunks that await compression, oldest first. Until these chunks
-    /// are compressed, their values are read from a file. The chunks therefore use almost no
-    /// memory, and do not count toward `backlog_bytes`.
-    file_backed_queue: VecDeque<usize>,
-    /// The chunks that still hold incompressible values in memory. Each such value is waiting to be
-    /// replaced with a reference to its copy in a checkpoint or WAL segment.
-    offload_queue: OffloadQueue,
+    queues: Queues,
     /// The chunks that have lost rows, and that compaction has yet to consider for evacuation.
     thinned: BTreeSet<usize>,
     /// The index of the Raft entry that is being applied, or 0 if there is none. New rows (key
     /// versions) are recorded as coming from this entry.
     pub(super) entry: Index,
-    /// The current zstd dictionary for compressing new values.
-    pub(super) dictionary: Option<Arc<Dictionary>>,
-    /// Whether any value has ever been stored outside the arena's chunks, either in compressed form
-    /// or in a file.
+    /// The entries of the chunk that compaction is copying rows from.
+    survivor_entries: (Index, Index),
+    /// Whether any value has ever been file-backed.
     pub(super) has_out_of_line_values: bool,
 }
 
@@ -155,7 +143,10 @@ impl Arena {
         len_max: usize,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Location {
-        let (number, entry) = (self.chunk_for(lane, len_max, row.main), self.entry_of(lane));
+        let (number, entries) = (
+            self.chunk_for(lane, len_max, row.main),
+            self.entries_of(lane),
+        );
         let depth = self.depth_after(row.previous);
         let chunk = allocated(self.chunks[number].as_mut());
         let Data::Filling(bytes) = &mut chunk.data else {
@@ -167,7 +158,7 @@ impl Arena {
             bytes.len() - offset <= len_max,
             "the record is at most `len_max` bytes long"
         );
-        push_header(chunk, number, row, depth, entry, offset)
+        push_header(chunk, number, row, depth, entries, offset)
     }
 
     /// Appends a row (one version of a key). `record` holds the row's already encoded bytes. A
@@ -179,57 +170,46 @@ impl Arena {
         row: NewRow,
         record: StoredRecord,
     ) -> Location {
-        let StoredRecord { bytes, base } = record;
-        let file_backed = base.as_ref().filter(|base| base.is_file_backed());
-        let file_backed_bytes = file_backed.map_or(0, |base| base.value_len());
+        let StoredRecord { bytes, file } = record;
+        let file_backed_bytes = file
+            .as_ref()
+            .map_or(0, |_| stored_record::value_len(&bytes));
         let len = bytes.len() + file_backed_bytes;
         let is_large = len >= LARGE_RECORD_BYTES;
         let location = if is_large {
             let number = self.insert_chunk(Chunk::new(Data::Frozen(bytes), row.main));
-            let (depth, entry) = (self.depth_after(row.previous), self.entry_of(lane));
+            let (depth, entries) = (self.depth_after(row.previous), self.entries_of(lane));
             let chunk = allocated(self.chunks[number].as_mut());
             chunk.headers.reserve_exact(1);
-            push_header(chunk, number, row, depth, entry, 0)
+            push_header(chunk, number, row, depth, entries, 0)
         } else {
             self.append(lane, row, len, |out| out.extend_from_slice(&bytes))
         };
-        if base.is_some() {
+        if file.is_some() {
             self.has_out_of_line_values = true;
             let chunk = self.chunk_mut(location);
-            chunk.is_incompressible |= base.as_ref().is_some_and(|base| base.is_offloaded());
-            chunk.bases.resize(location.slot(), None);
-            chunk.bases.push(base);
+            chunk.files.resize(location.slot(), None);
+            chunk.files.push(file);
             chunk.file_backed_bytes += file_backed_bytes;
         }
         if is_large {
-            self.on_frozen(location.chunk());
+            self.register(location.chunk());
         }
         location
     }
 
-    fn entry_of(&self, lane: Lane) -> Index {
+    fn entries_of(&self, lane: Lane) -> (Index, Index) {
         match lane {
-            Lane::New => self.entry,
-            Lane::Survivors => Index(0),
+            Lane::New => (self.entry, self.entry),
+            Lane::Survivors => self.survivor_entries,
         }
     }
 
-    fn on_frozen(&mut self, number: usize) {
-        let chunk = allocated(self.chunks[number].as_ref());
-        if chunk.file_backed_bytes > 0 {
-            return self.file_backed_queue.push_back(number);
-        }
-        self.compression_queue
-            .push_back((number, chunk.bytes().len()));
-        self.backlog_bytes += chunk.bytes().len();
+    fn file(&self, location: Location) -> Option<&Arc<BackingFile>> {
+        self.chunk(location).file(location.slot())
     }
 
-    fn base(&self, location: Location) -> Option<&Arc<Base>> {
-        self.chunk(location).base(location.slot())
-    }
-
-    /// Returns the bytes that the row occupies in its chunk. If the row's value is compressed or is
-    /// in a file, the result does not include the value.
+    /// Returns the row's record, or its stub if the value is file-backed.
     fn stored(&self, location: Location) -> &[u8] {
         let chunk = self.chunk(location);
         &chunk.bytes()[chunk.range(location.slot())]
@@ -244,8 +224,8 @@ impl Arena {
             Data::Filling(bytes) => Bytes::copy_from_slice(&bytes[range]),
             Data::Frozen(bytes) => bytes.slice(range),
         };
-        let base = chunk.base(location.slot()).cloned();
-        StoredRecord { bytes, base }
+        let file = chunk.file(location.slot()).cloned();
+        StoredRecord { bytes, file }
     }
 
     /// Appends the encoded `KeyValue` at each location in `rows` to `records`. Each `StoredRecord`
@@ -276,28 +256,27 @@ impl Arena {
         self.share(location).into_key()
     }
 
-    /// Parses the row's revisions, version and lease without decompressing its value.
+    /// Parses the row's revisions, version and lease.
     pub(super) fn metadata(&self, location: Location) -> Fields {
-        stored_record::fields(self.stored(location), self.base(location).is_some())
+        stored_record::fields(self.stored(location), self.file(location).is_some())
     }
 
-    /// Returns the length of the encoded `KeyValue` at `location`, counting its value at the
-    /// uncompressed size.
+    /// Returns the length of the encoded `KeyValue` at `location`, including its value.
     pub(super) fn record_len(&self, location: Location) -> usize {
         let stored = self.stored(location);
-        if self.base(location).is_some() {
-            stored_record::record_len(stored)
+        if self.file(location).is_some() {
+            Stub::parse(stored).record_len()
         } else {
             stored.len()
         }
     }
 
     /// Extends `crc` with the CRC-32C of the key version at `location`. The CRC covers the original
-    /// encoded `KeyValue`, even if the value is stored compressed.
+    /// encoded `KeyValue`, even if the value is file-backed.
     pub(super) fn append_checksum(&self, crc: u32, location: Location) -> u32 {
         let stored = self.stored(location);
-        if self.base(location).is_some() {
-            stored_record::append_checksum(crc, stored)
+        if self.file(location).is_some() {
+            Stub::parse(stored).append_checksum(crc)
         } else {
             crc32c::crc32c_append(crc, stored)
         }
@@ -383,6 +362,7 @@ impl Arena {
     /// Copies a row to the chunk that collects surviving rows ([`Lane::Survivors`]). The caller
     /// must redirect all references to the copy, and then remove the original.
     pub(super) fn copy_to_survivors(&mut self, old: Location, row: NewRow) -> Location {
+        self.survivor_entries = self.chunk(old).entries;
         self.append_stored(Lane::Survivors, row, self.share(old))
     }
 
@@ -392,8 +372,8 @@ impl Arena {
         let number = location.chunk();
         let chunk = self.chunk_mut(location);
         chunk.headers[location.slot()].mark_removed();
-        if let Some(base) = chunk.bases.get_mut(location.slot()) {
-            *base = None;
+        if let Some(file) = chunk.files.get_mut(location.slot()) {
+            *file = None;
         }
         chunk.rows -= 1;
         if chunk.rows == 0 && !self.filling.contains(&Some(number)) {
@@ -403,21 +383,16 @@ impl Arena {
         }
     }
 
-    /// Returns the heap memory used by chunks and compressed values, in bytes, including removed
-    /// rows that are not freed yet. Takes time linear in the number of compressed and file-backed
-    /// values.
+    /// Returns the heap memory used by chunks, including removed rows that are not freed yet.
     pub(super) fn memory_bytes(&self) -> usize {
-        let share = |base: &Arc<Base>| {
-            (size_of::<Base>() + base.compressed_len()).div_ceil(Arc::strong_count(base))
-        };
         let chunk_bytes = |chunk: &Chunk| {
             let data = match &chunk.data {
                 Data::Filling(bytes) => bytes.capacity(),
                 Data::Frozen(bytes) => bytes.len(),
             };
             data + chunk.headers.capacity() * size_of::<Header>()
-                + chunk.bases.capacity() * size_of::<Option<Arc<Base>>>()
-                + chunk.bases.iter().flatten().map(share).sum::<usize>()
+                + chunk.files.capacity() * size_of::<Option<Arc<BackingFile>>>()
+                + size_of::<Chunk>()
         };
         self.chunks.iter().flatten().map(chunk_bytes).sum()
     }
@@ -443,7 +418,7 @@ impl Arena {
     }
 
     /// Makes the chunk that is being filled immutable, even if it is not full, and queues it for
-    /// compression. An empty chunk is freed instead.
+    /// eviction. An empty chunk is freed instead.
     ///
     /// Up to two chunks are filled at a time: one with new key versions, and one with versions that
     /// survived a compaction. `lane` selects one of the two. If that chunk does not exist, this
@@ -458,13 +433,13 @@ impl Arena {
         if chunk.rows == 0 {
             self.free_chunk(number);
         } else {
-            self.on_frozen(number);
+            self.register(number);
         }
     }
 
     fn free_chunk(&mut self, number: usize) {
-        let chunk = allocated(self.chunks[number].take());
-        self.offload_queue.remove(chunk.entries.1, number);
+        self.unregister(number);
+        allocated(self.chunks[number].take());
         self.thinned.remove(&number);
         self.free_numbers.push(number);
     }

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::range;
 use crate::error::RequestError;
-use crate::mvcc::{Compressor, Store, View};
+use crate::mvcc::{Store, View};
 use crate::types::{LeaseId, Revision};
 
 const KEYS: usize = 60;
@@ -26,9 +26,13 @@ fn write_all(store: &mut Store, number: usize) {
     assert_eq!(txn.end().0, number as i64 + 1);
 }
 
-fn compress_until_done(mut compressor: Compressor, done: &AtomicBool) {
+fn move_values_until_done(view: View, done: &AtomicBool) {
     while !done.load(Ordering::Acquire) {
-        compressor.step();
+        crate::testing::evict_all(&view);
+        while view
+            .offload_handle()
+            .admit(crate::mvcc::SizeClass::Tiny, usize::MAX)
+        {}
     }
 }
 
@@ -89,8 +93,8 @@ fn ranges_see_whole_transactions_during_writes_and_compaction() {
                 scope.spawn(move || read(&view, done))
             })
             .collect();
-        for compressor in [store.view().compressor(), store.view().compressor().eager()] {
-            scope.spawn(|| compress_until_done(compressor, done));
+        for view in [store.view(), store.view()] {
+            scope.spawn(|| move_values_until_done(view, done));
         }
         for number in 1..=TXNS {
             write_all(&mut store, number);
@@ -122,8 +126,8 @@ fn hash_during_snapshot_installs_matches_one_snapshot() {
     let done = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         let view = store.view();
-        let compressor = view.compressor().eager();
-        scope.spawn(|| compress_until_done(compressor, done));
+        let other = store.view();
+        scope.spawn(|| move_values_until_done(other, done));
         let reader = scope.spawn(move || {
             while !done.load(Ordering::Acquire) {
                 assert!(known.contains(&hash(&view)));

@@ -1,6 +1,6 @@
 //! Tests of the MVCC store: unit tests, model-based tests and concurrency tests.
 
-mod compression;
+mod cold_values;
 mod concurrency;
 mod cost;
 mod model;

@@ -8,8 +8,8 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::history;
 use super::model::{Model, ModelRow};
-use crate::mvcc::{BackingFile, Compressor, Listing, Pin, Row, Store};
-use crate::types::{LeaseId, Revision};
+use crate::mvcc::{BackingFile, Listing, Pin, Row, SizeClass, Store};
+use crate::types::{Index, LeaseId, Revision};
 
 #[derive(Clone, Debug)]
 enum Change {
@@ -36,8 +36,9 @@ enum Step {
     Hash(i64),
     /// Protects the stored key versions from compaction, until the next `Pin` or `Restore` step.
     Pin,
-    /// `Compress(index, steps)` calls `step` on the background compressor `index`, `steps` times.
-    Compress(usize, usize),
+    Evict,
+    /// Copies the values of this many chunks to memory, for each size class.
+    Admit(usize),
 }
 
 /// Generates keys from a small set with long common prefixes.
@@ -108,7 +109,8 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (request(), -1..20i64).prop_map(|(request, back)| Step::Range(request, back)),
         3 => (0..15i64).prop_map(Step::Hash),
         1 => Just(Step::Pin),
-        6 => (0..COMPRESSORS, 1..6usize).prop_map(|(compressor, chunks)| Step::Compress(compressor, chunks)),
+        3 => Just(Step::Evict),
+        3 => (1..6usize).prop_map(Step::Admit),
     ]
 }
 
@@ -134,13 +136,8 @@ fn encode_incrementally(mut listing: Listing) -> Vec<u8> {
     out
 }
 
-/// The number of value compressors in the test. One compresses every value, and the others use the
-/// production policy to decide what to compress. Each compressor trains its own dictionaries.
-const COMPRESSORS: usize = 3;
-
 struct Harness {
     store: Store,
-    compressors: Vec<Compressor>,
     model: Model,
     pin: Option<(Pin, Vec<Row>)>,
 }
@@ -194,9 +191,10 @@ impl Harness {
                     assert_eq!(actual, expected, "hash at {revision}");
                 }
             }
-            Step::Compress(compressor, chunks) => {
-                for _ in 0..*chunks {
-                    self.compressors[*compressor].step();
+            Step::Evict => crate::testing::evict_all(&self.store.view()),
+            Step::Admit(chunks) => {
+                for class in SizeClass::ALL.repeat(*chunks) {
+                    self.store.view().offload_handle().admit(class, usize::MAX);
                 }
             }
             Step::Pin => {
@@ -214,14 +212,22 @@ impl Harness {
         let mut sub = 0;
         // In every third transaction, make the store refer to large values in a file instead of
         // copying them. WAL replay uses the store in the same way.
-        let source = (main % 3 == 0).then(|| BackingFile::new("the log", None));
-        self.store.set_backing_file(source);
+        let values = changes.iter().flat_map(|change| match change {
+            Change::Put { value, .. } => value.clone(),
+            Change::Delete { .. } => Vec::new(),
+        });
+        let mut log = bytes::Bytes::from_iter(values);
+        if main % 3 == 0 {
+            self.store
+                .add_replayed_file(BackingFile::new("the log", log.clone().into(), Index(1)));
+        }
         let mut txn = self.store.begin();
         for change in changes {
             match change {
                 Change::Put { key, value, lease } => {
                     let before = self.model.at(main).get(key).map_or(0, |kv| kv.lease);
-                    let old_lease = txn.put_shared(key, &value.clone().into(), LeaseId(*lease));
+                    let old_lease =
+                        txn.put_shared(key, &log.split_to(value.len()), LeaseId(*lease));
                     assert_eq!(old_lease, LeaseId(before));
                     self.model.put(main, &mut sub, key, value, *lease);
                 }
@@ -317,9 +323,7 @@ proptest! {
     #[test]
     fn store_equals_the_model(steps in proptest::collection::vec(step(), 1..120)) {
         let store = Store::new();
-        let compressor = || store.view().compressor();
-        let compressors = vec![compressor(), compressor(), compressor().eager()];
-        let mut harness = Harness { store, compressors, model: Model::new(), pin: None };
+        let mut harness = Harness { store, model: Model::new(), pin: None };
         for step in &steps {
             harness.apply(step);
         }

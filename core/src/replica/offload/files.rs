@@ -1,9 +1,8 @@
-//! The memory-mapped files that hold *offloaded* values. These are large values that the store
-//! reads from disk instead of keeping them on the heap. The mapped files are the newest checkpoint,
-//! the WAL segments that are no longer written to, and any older file that the store still reads a
-//! value from.
+//! The memory-mapped files that back values: the newest checkpoint, the closed WAL segments, and any
+//! older file that the store still reads a value from.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::cell::Cell;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,8 +11,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
 use crate::checkpoint::{DATABASE, DIRECTORY, Lookup, snap};
-use crate::disk::Disk;
-use crate::mvcc::{BackingFile, ValueLocator};
+use crate::disk::{Content, Disk};
+use crate::mvcc::{BackingFile, FileChanges, ValueLocator};
 use crate::sizes::Size;
 use crate::types::Index;
 use crate::wal::{self, ClosedSegment};
@@ -31,53 +30,96 @@ const SEGMENTS_MAX: Size = Size::new("files segments", 4);
 pub(super) struct BackingFiles<D> {
     disk: D,
     log: wal::Options,
-    pub(super) value_bytes_min: usize,
     /// The name of the newest `.snap` file when the directory was last listed, or `None` before the
     /// first listing. A `.snap` file is written after each checkpoint, so a new name means that
     /// there is a new checkpoint.
     snap: Option<String>,
     checkpoint: Option<(Lookup, Arc<BackingFile>)>,
     closed: Vec<ClosedSegment>,
-    /// The closed WAL segments that might contain the values currently being offloaded. Offloading
-    /// replaces a value in memory with a reference to its copy in a file.
+    /// The index of a checkpoint that was written twice, so that its first file is outdated.
+    rewritten: Option<Index>,
+    /// The first of the entries whose values are being looked up.
+    first_selected: Index,
+    window: LoadedWindow,
+    /// The segments with the selected entries that may still have to be indexed.
     candidates: Vec<ClosedSegment>,
-    /// One lookup table for each recently read WAL segment. A table locates the large values in its
+    /// One lookup table for each recently read WAL segment. A table locates the values in its
     /// segment. At most [`SEGMENTS_MAX`] tables are kept.
     indexed: VecDeque<IndexedSegment>,
-    /// All memory-mapped files, oldest first. Each file is paired with the index of its last Raft
-    /// entry.
+    /// All memory-mapped files, oldest first.
     ///
     /// A file stays in this list until nothing else refers to it, so this list always drops the
     /// last reference. Dropping that reference unmaps the file and, if the file was deleted, frees
     /// its disk space. The store's readers and writers must not block on that work.
-    mapped: Vec<(Index, Arc<BackingFile>)>,
+    mapped: Vec<Arc<BackingFile>>,
 }
 
-/// An index of the large values in a WAL segment, keyed by length and checksum.
+/// An index of the values in a WAL segment.
 #[derive(Debug)]
 struct IndexedSegment {
     closed: ClosedSegment,
-    source: Arc<BackingFile>,
-    values: BTreeMap<(usize, u32), Bytes>,
+    file: Arc<BackingFile>,
+    /// The fingerprint and offset of each value, sorted.
+    values: Vec<(u32, u32)>,
+}
+
+/// The addresses that were last loaded for the current chunk. Its values are mostly adjacent in a
+/// file, so they need not cost a system call each.
+#[derive(Debug, Default)]
+struct LoadedWindow(Cell<(usize, usize)>);
+
+impl LoadedWindow {
+    const BYTES: usize = 128 << 10;
+
+    /// Returns whether `part`, a slice of `content`, is readable.
+    fn load(&self, content: &Content, part: &[u8]) -> bool {
+        let (start, loaded) = (part.as_ptr().addr(), self.0.get());
+        if loaded.0 <= start && start + part.len() <= loaded.1 {
+            return true;
+        }
+        let rest = &content.bytes()[start - content.bytes().as_ptr().addr()..];
+        let window = &rest[..Self::BYTES.clamp(part.len(), rest.len())];
+        if !content.is_cached(window) {
+            return content.load(part);
+        }
+        self.0.set((start, start + window.len()));
+        true
+    }
 }
 
 impl<D: Disk> BackingFiles<D> {
-    pub(super) fn new(disk: D, log: wal::Options, value_bytes_min: usize) -> Self {
+    pub(super) fn new(disk: D, log: wal::Options) -> Self {
         Self {
             disk,
             log,
-            value_bytes_min,
             snap: None,
             checkpoint: None,
             closed: Vec::new(),
+            rewritten: None,
+            first_selected: Index(0),
+            window: LoadedWindow::default(),
             candidates: Vec::new(),
             indexed: VecDeque::new(),
             mapped: Vec::new(),
         }
     }
 
-    pub(super) fn is_unused(&self) -> bool {
-        self.mapped.is_empty()
+    /// Returns whether there were any changes.
+    pub(super) fn apply(&mut self, changes: FileChanges) -> bool {
+        let has_changes = changes.rewritten.is_some() || !changes.loaded.is_empty();
+        self.mapped.splice(..0, changes.loaded);
+        if changes.rewritten.is_some() {
+            self.rewritten = changes.rewritten;
+            self.close();
+        }
+        has_changes
+    }
+
+    /// Gives up the files that were opened for lookups, until the next [`Self::refresh`].
+    pub(super) fn close(&mut self) {
+        (self.snap, self.checkpoint) = (None, None);
+        self.closed.clear();
+        self.indexed.clear();
     }
 
     #[cfg(test)]
@@ -85,7 +127,7 @@ impl<D: Disk> BackingFiles<D> {
         self.mapped.len()
     }
 
-    pub(super) fn checkpoint_index(&self) -> Option<Index> {
+    fn checkpoint_index(&self) -> Option<Index> {
         self.checkpoint
             .as_ref()
             .map(|(checkpoint, _)| checkpoint.index)
@@ -100,37 +142,37 @@ impl<D: Disk> BackingFiles<D> {
     /// Returns whether any value is still read from an obsolete file. A WAL segment or an older
     /// checkpoint is obsolete if the newest checkpoint covers all of its Raft entries.
     pub(super) fn has_outdated(&self) -> bool {
-        let Some((checkpoint, newest)) = &self.checkpoint else {
-            return false;
-        };
-        let mut in_use = self.mapped.iter().filter(|it| is_in_use(&it.1));
-        in_use.any(|(last, source)| *last <= checkpoint.index && !Arc::ptr_eq(source, newest))
+        self.mapped
+            .iter()
+            .any(|it| is_in_use(it) && self.is_outdated(it))
     }
 
     /// Releases the resident pages of all mapped files.
     pub(super) fn release(&self) {
-        self.mapped.iter().for_each(|(_, source)| source.release());
+        self.mapped.iter().for_each(|file| file.release());
     }
 
-    /// Looks for new WAL segments and a new checkpoint on disk, and unmaps a few of the files that
-    /// are no longer used. Returns whether there is a new checkpoint.
+    /// Looks for new WAL segments and a new checkpoint on disk. Returns whether it found the latter.
     pub(super) fn refresh(&mut self) -> bool {
         self.closed = wal::closed_segments(&self.disk, &self.log).unwrap_or_default();
         let is_new = self.open_new_checkpoint().is_some();
         let index = self.checkpoint_index();
         self.indexed.retain(|it| Some(it.closed.last) > index);
-        // Unmap only a few files at a time. Unmapping a deleted file frees its disk space, and
-        // freeing a lot of space at once can stall the disk.
-        let unmap_max = self.mapped.len().div_ceil(8);
-        let unused = self.mapped.extract_if(.., |it| !is_in_use(&it.1));
-        unused.take(unmap_max).for_each(drop);
         is_new
     }
 
-    /// Returns a [`ValueLocator`] that looks for values only in the checkpoint, not in WAL
-    /// segments.
-    pub(super) fn checkpoint_only(&self) -> impl ValueLocator {
-        CheckpointOnly(self.checkpoint.as_ref())
+    /// Unmaps a few unused files. That frees the disk space of deleted ones, and freeing a lot at
+    /// once can stall the disk.
+    pub(super) fn unmap_unused(&mut self) {
+        let unmap_max = self.mapped.len().div_ceil(8);
+        // The checkpoint that the store was loaded from is mapped twice. The later mapping must go
+        // last, because only `Disk::map` frees a deleted file gradually.
+        let mut kept = Vec::new();
+        let unused = self.mapped.extract_if(.., |it| {
+            kept.extend(is_in_use(it).then_some(it.obsolete_at));
+            !is_in_use(it) && !kept.contains(&it.obsolete_at)
+        });
+        unused.take(unmap_max).for_each(drop);
     }
 
     /// The name of the newest `.snap` file, empty if there is none. `None` if the listing fails.
@@ -153,29 +195,30 @@ impl<D: Disk> BackingFiles<D> {
         if self.checkpoint_index() == Some(checkpoint.index) {
             return None;
         }
-        let source = BackingFile::for_offloading(DATABASE, content);
-        self.mapped.push((checkpoint.index, Arc::clone(&source)));
-        self.checkpoint = Some((checkpoint, source));
+        let file = BackingFile::new(DATABASE, content, checkpoint.index.next());
+        self.mapped.push(Arc::clone(&file));
+        self.checkpoint = Some((checkpoint, file));
         Some(())
     }
 
-    fn read_segment(&mut self, closed: ClosedSegment) -> Option<()> {
-        let content = self.disk.map(&closed.path).ok()?;
-        let mut values = BTreeMap::new();
-        let data = wal::entries_in(content.bytes()).filter_map(|entry| entry.data);
-        let large = data.filter(|data| data.len() >= self.value_bytes_min);
-        for request in large.filter_map(|data| decode(data).ok()) {
-            let large = values_of(request).filter(|it| it.len() >= self.value_bytes_min);
-            values.extend(large.map(|value| (fingerprint(&value), value)));
+    fn index_segment(&mut self, closed: ClosedSegment) -> Option<()> {
+        let file = BackingFile::new(&closed.path, self.disk.map(&closed.path).ok()?, closed.last);
+        let (bytes, mut values) = (file.content.bytes(), Vec::new());
+        if file.content.load(bytes) {
+            let requests = wal::entries_in(bytes).filter_map(|entry| decode(entry.data?).ok());
+            values.extend(requests.flat_map(values_of).filter_map(|value| {
+                let offset = u32::try_from(file.offset_of(&value)?).ok()?;
+                Some((fingerprint(&value), offset))
+            }));
         }
-        let source = BackingFile::for_offloading(&closed.path, content);
-        self.mapped.push((closed.last, Arc::clone(&source)));
+        values.sort_unstable();
+        self.mapped.push(Arc::clone(&file));
         if self.indexed.len() == SEGMENTS_MAX.get() {
             self.indexed.pop_front();
         }
         self.indexed.push_back(IndexedSegment {
             closed,
-            source,
+            file,
             values,
         });
         Some(())
@@ -184,6 +227,7 @@ impl<D: Disk> BackingFiles<D> {
 
 impl<D: Disk> ValueLocator for BackingFiles<D> {
     fn select_entries(&mut self, first: Index, last: Index) {
+        (self.first_selected, self.window) = (first, LoadedWindow::default());
         // Skip the entries that the checkpoint already covers, because the WAL segments that hold
         // those entries can be purged at any time.
         let first = first.max(self.checkpoint_index().map_or(first, Index::next));
@@ -197,51 +241,45 @@ impl<D: Disk> ValueLocator for BackingFiles<D> {
         self.candidates = overlapping.cloned().collect();
     }
 
-    fn is_outdated(&self, source: &Arc<BackingFile>) -> bool {
-        self.checkpoint_only().is_outdated(source)
+    fn is_outdated(&self, file: &Arc<BackingFile>) -> bool {
+        self.checkpoint
+            .as_ref()
+            .is_some_and(|(checkpoint, newest)| {
+                let is_replaced = self.rewritten == Some(checkpoint.index)
+                    && file.obsolete_at == newest.obsolete_at
+                    && !Arc::ptr_eq(file, newest);
+                file.obsolete_at <= checkpoint.index || is_replaced
+            })
     }
 
-    fn find_record(&self, revision: (i64, i64)) -> Option<(Bytes, &Arc<BackingFile>)> {
-        put_at(self.checkpoint.as_ref(), revision)
+    fn find_record(&mut self, revision: (i64, i64)) -> Option<(Bytes, &Arc<BackingFile>)> {
+        let (checkpoint, file) = self.checkpoint.as_mut()?;
+        if checkpoint.index < self.first_selected {
+            return None;
+        }
+        let load = |page: &[u8]| self.window.load(&file.content, page);
+        Some((checkpoint.get_put(revision, load)?, file))
     }
 
-    fn find_value(&mut self, value: &[u8]) -> Option<(Bytes, &Arc<BackingFile>)> {
+    fn find_value(&mut self, value: &[u8]) -> Option<(&[u8], &Arc<BackingFile>)> {
         while let Some(closed) = self.candidates.pop() {
-            if self.indexed.iter().all(|it| it.closed != closed) {
-                self.read_segment(closed);
+            match self.indexed.iter().position(|it| it.closed == closed) {
+                Some(at) => self.indexed.make_contiguous()[at..].rotate_left(1),
+                None => _ = self.index_segment(closed),
             }
         }
         let wanted = fingerprint(value);
-        let mut read = self.indexed.iter().rev();
-        read.find_map(|it| Some((it.values.get(&wanted)?.clone(), &it.source)))
+        self.indexed
+            .iter()
+            .rev()
+            .find_map(|IndexedSegment { file, values, .. }| {
+                let at = values.binary_search_by_key(&wanted, |it| it.0).ok()?;
+                let found = file.content.bytes()[values[at].1 as usize..].get(..value.len())?;
+                self.window
+                    .load(&file.content, found)
+                    .then_some((found, file))
+            })
     }
-}
-
-struct CheckpointOnly<'a>(Option<&'a (Lookup, Arc<BackingFile>)>);
-
-impl ValueLocator for CheckpointOnly<'_> {
-    fn select_entries(&mut self, _: Index, _: Index) {}
-
-    fn is_outdated(&self, source: &Arc<BackingFile>) -> bool {
-        self.0
-            .is_some_and(|(_, newest)| !Arc::ptr_eq(source, newest))
-    }
-
-    fn find_record(&self, revision: (i64, i64)) -> Option<(Bytes, &Arc<BackingFile>)> {
-        put_at(self.0, revision)
-    }
-
-    fn find_value(&mut self, _: &[u8]) -> Option<(Bytes, &Arc<BackingFile>)> {
-        None
-    }
-}
-
-fn put_at(
-    checkpoint: Option<&(Lookup, Arc<BackingFile>)>,
-    (main, sub): (i64, i64),
-) -> Option<(Bytes, &Arc<BackingFile>)> {
-    let (checkpoint, source) = checkpoint?;
-    Some((checkpoint.get_put(main, sub)?, source))
 }
 
 /// Returns whether `source` has any reference other than the one in [`BackingFiles::mapped`].
@@ -249,8 +287,9 @@ fn is_in_use(source: &Arc<BackingFile>) -> bool {
     Arc::strong_count(source) > 1
 }
 
-fn fingerprint(value: &[u8]) -> (usize, u32) {
-    (value.len(), crc32c::crc32c(value))
+/// A collision only keeps a value in memory until the next checkpoint.
+fn fingerprint(value: &[u8]) -> u32 {
+    crc32fast::hash(value)
 }
 
 /// Returns the value of every put in `request`. For a transaction, this includes the puts in both
@@ -258,10 +297,10 @@ fn fingerprint(value: &[u8]) -> (usize, u32) {
 fn values_of(request: pb::InternalRaftRequest) -> impl Iterator<Item = Bytes> {
     let put = request.put.map(Request::RequestPut);
     let txn = request.txn.map(Request::RequestTxn);
-    let mut stack: Vec<_> = put.into_iter().chain(txn).collect();
+    let (mut first, mut stack) = (put.or(txn), Vec::new());
     std::iter::from_fn(move || {
         loop {
-            match stack.pop()? {
+            match first.take().or_else(|| stack.pop())? {
                 Request::RequestPut(put) => return Some(put.value),
                 Request::RequestTxn(txn) => {
                     let operations = txn.success.into_iter().chain(txn.failure);

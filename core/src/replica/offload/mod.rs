@@ -1,26 +1,28 @@
-//! File-backed values: offloads large, incompressible values from the heap to the memory-mapped WAL
-//! and checkpoint.
+//! The value cache: keeps the values on the heap within a budget, and leaves the others to be read
+//! from the memory-mapped WAL and checkpoint.
 //!
 //! A value starts on the heap. Once the WAL segment that contains it is closed, the heap copy can
 //! be replaced by a reference into that segment. When a checkpoint includes the value, the
-//! reference is redirected to that checkpoint, and later to each newer one.
+//! reference is redirected to that checkpoint, and later to each newer one. While the budget has
+//! space, as after a restart, the newest file-backed values are copied to the heap.
 //!
 //! Offloading writes nothing to disk and never affects a response. A purged or replaced file still
 //! uses disk space until all references into it have been redirected to a newer file. If a file is
 //! unreadable, offloading skips it and leaves error handling to the code that needs the file.
 
+mod budget;
 mod files;
 #[cfg(test)]
 mod tests;
 
+pub use self::budget::CacheBudget;
 use self::files::BackingFiles;
 use crate::disk::Disk;
-use crate::mvcc::{OffloadHandle, Relocator, View};
+use crate::mvcc::{OffloadHandle, Relocator, SizeClass, Tier, ValueUsage, View};
 use crate::wal;
 
-/// The maximum total size of the incompressible values that stay on the heap. The newest values are
-/// kept, and older ones are read from disk. Most stores never reach this limit.
-const RESIDENT_BYTES: usize = 32 << 20;
+/// The growth of a full cache after which to look for new files without waiting for the next poll.
+const REFRESH_BYTES: usize = 4 << 20;
 
 /// The number of calls to [`Offloader::poll`] between cleanups. A cleanup releases the
 /// memory-mapped pages that reads have loaded. It also looks for values that are still read from a
@@ -28,14 +30,15 @@ const RESIDENT_BYTES: usize = 32 << 20;
 /// instead.
 const CLEANUP_POLLS: u64 = 20;
 
-/// Saves memory by replacing a store's incompressible values with references into the WAL and
-/// checkpoint files. The store's background compressor determines which values are incompressible.
-/// The offloader can run on any thread.
+/// Moves a store's values between memory and the WAL and checkpoint files. It can run on any thread.
 #[derive(Debug)]
 pub struct Offloader<D> {
     offloads: OffloadHandle,
     files: BackingFiles<D>,
-    resident_bytes: usize,
+    budget: CacheBudget,
+    is_eager: bool,
+    /// The smallest size of the cache since the files were last listed.
+    low_water_bytes: usize,
     /// The position of the running scan, or `None` if no scan is running. A scan visits the values
     /// that the store reads from files, and points them at the newest checkpoint file.
     scan_cursor: Option<usize>,
@@ -54,14 +57,14 @@ pub struct Offloader<D> {
 }
 
 impl<D: Disk> Offloader<D> {
-    /// Creates an offloader, which replaces large values in memory with references into the WAL and
-    /// checkpoint files on `disk`. `view` gives access to the store that holds the values.
+    /// Creates an offloader with the default budget, for the store of `view` and the files on `disk`.
     pub fn new(view: &View, disk: D, log: wal::Options) -> Self {
-        let offloads = view.offload_handle();
         Self {
-            files: BackingFiles::new(disk, log, offloads.value_bytes_min),
-            offloads,
-            resident_bytes: RESIDENT_BYTES,
+            offloads: view.offload_handle(),
+            files: BackingFiles::new(disk, log),
+            budget: CacheBudget::default(),
+            is_eager: false,
+            low_water_bytes: 0,
             scan_cursor: None,
             polls: 0,
             has_read: false,
@@ -70,13 +73,15 @@ impl<D: Disk> Offloader<D> {
         }
     }
 
-    /// Removes the offloader's size and age thresholds. The offloader then replaces even small or
-    /// recent in-memory values with references to files. Tests use this method so that even a small
-    /// store has values that are read from files.
+    /// Sets the budget to zero, and moves even the tiniest and newest values, for tests.
     pub fn eager(mut self) -> Self {
-        (self.offloads.value_bytes_min, self.files.value_bytes_min) = (1, 1);
-        self.resident_bytes = 0;
+        (self.is_eager, self.budget) = (true, CacheBudget::new(0));
         self
+    }
+
+    /// Changes the budget. The values that no closed file holds yet stay in memory regardless.
+    pub fn set_budget(&mut self, budget: CacheBudget) {
+        self.budget = budget;
     }
 
     /// Sets how many bytes of compacted values an unfinished range response may copy to memory
@@ -86,58 +91,84 @@ impl<D: Disk> Offloader<D> {
         self
     }
 
-    /// Refreshes the list of WAL and checkpoint files from which large values can be read, and
+    /// Refreshes the list of WAL and checkpoint files from which values can be read, and
     /// unmaps files that are no longer used. Call this a few times per second.
     pub fn poll(&mut self) {
         self.check_responses();
-        if !self.is_over_budget() && self.files.is_unused() {
-            return;
+        if self.is_eager {
+            self.offloads.freeze_all();
         }
+        let has_changes = self.files.apply(self.offloads.take_file_changes());
         self.polls += 1;
         let is_cleanup_due = self.polls.is_multiple_of(CLEANUP_POLLS);
         if std::mem::take(&mut self.has_read) || is_cleanup_due {
             self.files.release();
         }
-        let has_new_checkpoint = self.files.refresh();
-        // Some values are not held in memory, but refer to a WAL segment or checkpoint file. A scan
-        // of the store redirects these references to the newest checkpoint. Start a scan after each
-        // new checkpoint.
-        //
-        // Also start a scan during the periodic cleanup if values still refer to an old file. The
-        // previous scan might have missed a value, because compaction can move a value into a part
-        // of the store that was already scanned.
-        if has_new_checkpoint
-            || is_cleanup_due && self.scan_cursor.is_none() && self.files.has_outdated()
-        {
+        let usage = self.offloads.usage();
+        if usage.file_backed_bytes() > 0 || self.is_over_budget(&usage) {
+            self.refresh(&usage);
+        } else {
+            self.files.close();
+        }
+        // A scan misses a value that compaction moves to a part that was already scanned.
+        if (is_cleanup_due || has_changes) && self.files.has_outdated() {
+            self.scan_cursor.get_or_insert(0);
+        }
+        self.files.unmap_unused();
+    }
+
+    /// Moves about one chunk of values. A step takes under a millisecond, unless it waits for the
+    /// disk or indexes a WAL segment.
+    ///
+    /// Returns whether the caller should call `step` again before the next [`Self::poll`].
+    pub fn step(&mut self) -> bool {
+        let usage = self.offloads.usage();
+        // Eviction comes first, because only the other tasks can wait without using up memory.
+        let has_worked = self.evict(&usage) || self.admit(&usage) || self.relocate();
+        self.has_read |= has_worked;
+        self.relocator.step() || has_worked
+    }
+
+    fn refresh(&mut self, usage: &ValueUsage) {
+        self.low_water_bytes = usage.cached_bytes();
+        if self.files.refresh() {
+            self.offloads.requeue();
             self.scan_cursor = Some(0);
         }
     }
 
-    /// Does one step of offloading, which replaces large values in memory with references to their
-    /// copies in the WAL or the checkpoint. A step covers one chunk of the store's memory. It takes
-    /// under a millisecond, unless a new WAL segment must be indexed.
-    ///
-    /// Returns whether the caller should call `step` again before the next [`Self::poll`].
-    pub fn step(&mut self) -> bool {
-        let last = self.files.last().filter(|_| self.is_over_budget());
-        let Self {
-            offloads, files, ..
-        } = self;
-        // Advance both of these tasks by one step, so that neither starves:
-        //
-        // - Replace values on the heap with references into files, which frees memory.
-        // - Redirect existing references to the newest checkpoint, which frees old files.
-        let has_offloaded = last.is_some_and(|last| offloads.offload_next(last, files));
-        let scan = self.scan_cursor.zip(files.checkpoint_index());
-        self.scan_cursor = scan.and_then(|(from, until)| {
-            offloads.rescan_step(from, until, &mut files.checkpoint_only())
-        });
-        let has_worked = has_offloaded || self.scan_cursor.is_some();
-        self.has_read |= has_worked;
-        if scan.is_some() && self.scan_cursor.is_none() {
+    fn evict(&mut self, usage: &ValueUsage) -> bool {
+        self.low_water_bytes = self.low_water_bytes.min(usage.cached_bytes());
+        if usage.cached_bytes() - self.low_water_bytes >= REFRESH_BYTES
+            && self.is_over_budget(usage)
+        {
+            self.refresh(usage);
+        }
+        let Some(until) = self.files.last() else {
+            return false;
+        };
+        self.classes().iter().rev().any(|&class| {
+            self.budget.is_exceeded(class, usage)
+                && self.offloads.evict(class, until, &mut self.files)
+        })
+    }
+
+    fn admit(&self, usage: &ValueUsage) -> bool {
+        self.classes().iter().any(|&class| {
+            let bytes_max = self.budget.admissible_bytes(class, usage);
+            bytes_max.min(usage.get(Tier::File, class)) > 0 && self.offloads.admit(class, bytes_max)
+        })
+    }
+
+    fn relocate(&mut self) -> bool {
+        let Some(from) = self.scan_cursor else {
+            return false;
+        };
+        self.scan_cursor = self.offloads.relocate(from, &mut self.files);
+        if self.scan_cursor.is_none() {
             self.relocator.on_store_moved();
         }
-        self.relocator.step() || has_worked
+        true
     }
 
     fn check_responses(&mut self) {
@@ -151,7 +182,17 @@ impl<D: Disk> Offloader<D> {
         self.relocator.tick();
     }
 
-    fn is_over_budget(&self) -> bool {
-        self.offloads.pending_bytes() > self.resident_bytes
+    fn is_over_budget(&self, usage: &ValueUsage) -> bool {
+        self.classes()
+            .iter()
+            .any(|&class| self.budget.is_exceeded(class, usage))
+    }
+
+    /// Returns the size classes whose values are moved, smallest first.
+    fn classes(&self) -> &'static [SizeClass] {
+        match self.is_eager {
+            true => &[SizeClass::Tiny, SizeClass::Small, SizeClass::Large],
+            false => &[SizeClass::Small, SizeClass::Large],
+        }
     }
 }

@@ -12,11 +12,11 @@ use crate::state::Limits;
 
 const KEYS: usize = 3_000;
 
-/// Returns a store in which all but the newest values are compressed.
+/// Returns a store whose values are file-backed. Half of them are cold.
 fn store() -> Store {
     let mut store = Store::new();
     for number in 0..KEYS {
-        let value = format!("object {number} ").repeat(number % 400);
+        let value = format!(" object {number}").repeat(number % 400);
         let mut txn = store.begin();
         txn.put(
             format!("k{number:04}").as_bytes(),
@@ -25,8 +25,7 @@ fn store() -> Store {
         );
         txn.end();
     }
-    let mut compressor = store.view().compressor().eager();
-    while compressor.step() {}
+    quorate_core::testing::evict_all(&store.view());
     assert!(store.view().has_out_of_line_values());
     store
 }

@@ -1,6 +1,8 @@
 //! Renders the health indicators: startup phases, fsync stalls, memory, CPU wait time and
 //! certificate validity.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use crate::clock::stopwatch;
 use crate::metrics::exposition::Exposition;
 use crate::vitals::Vitals;
@@ -34,6 +36,15 @@ pub(super) fn write_vitals(vitals: &Vitals, out: &mut Exposition) {
     out.metric("quorate_memory_threshold_bytes")
         .help("Memory usage at which writes are rejected; 0 without a limit.")
         .gauge(vitals.memory.threshold_bytes());
+    out.metric("quorate_value_cache_budget_bytes")
+        .help("Current limit on the size of the values in memory.")
+        .gauge(vitals.memory.cache_budget_bytes.load(Relaxed));
+    out.metric("quorate_value_cache_bytes")
+        .help("Size of the values in memory that count against the budget.")
+        .gauge(vitals.memory.cached_bytes.load(Relaxed));
+    out.metric("quorate_file_backed_value_bytes")
+        .help("Size of the values that are read from the checkpoint or the WAL.")
+        .gauge(vitals.memory.file_backed_bytes.load(Relaxed));
     out.metric("quorate_log_dropped_lines_total")
         .help("Log lines dropped because an output was stalled or failing.")
         .counter(quorate_daemon::log::dropped_lines());

@@ -494,7 +494,7 @@ impl DiskFile for SimFile {
     }
 
     fn content(&self) -> Result<disk::Content, DiskError> {
-        self.read().map(disk::Content::from)
+        self.read().map(quorate_core::testing::TestPager::content)
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {

@@ -39,7 +39,7 @@ fn lock_released_too_early_is_found() {
 }
 
 #[test]
-fn stale_chunk_after_compression_is_found() {
+fn stale_chunk_after_eviction_is_found() {
     find("StaleRewrite");
 }
 

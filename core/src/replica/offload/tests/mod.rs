@@ -50,7 +50,7 @@ impl Member {
             cluster: ClusterId(7),
         };
         let mut offloader = Offloader::new(&store.view(), disk.clone(), log());
-        offloader.resident_bytes = 0;
+        offloader.set_budget(CacheBudget::new(0));
         Self {
             wal: Wal::create(disk.clone(), log(), metadata).unwrap(),
             disk,
@@ -120,14 +120,16 @@ impl Member {
         }
     }
 
-    /// Runs the compressor and the offloader until both are idle.
+    /// Runs the offloader until it is idle.
     fn run_until_idle(&mut self) {
-        let mut compressor = self.store.view().compressor();
-        while compressor.step() {}
         for _ in 0..3 * CLEANUP_POLLS {
             self.offloader.poll();
             while self.offloader.step() {}
         }
+    }
+
+    fn usage(&self) -> ValueUsage {
+        self.store.view().value_usage()
     }
 
     fn memory_bytes(&self) -> usize {
@@ -152,7 +154,7 @@ impl Member {
 }
 
 #[test]
-fn incompressible_values_are_offloaded_to_closed_segments() {
+fn values_are_offloaded_to_closed_segments() {
     let mut member = Member::new();
     member.put_random(PUTS);
     assert!(member.memory_bytes() > ALL_BYTES);
@@ -162,20 +164,83 @@ fn incompressible_values_are_offloaded_to_closed_segments() {
 }
 
 #[test]
-fn compressible_and_recent_values_stay_in_memory() {
+fn the_newest_values_stay_in_memory_and_reads_do_not_change_that() {
     let mut member = Member::new();
-    member.offloader.resident_bytes = ALL_BYTES / 2;
-    for number in 0..PUTS {
-        member.put("plain", &[number as u8; VALUE_BYTES]);
-    }
+    member.offloader.set_budget(CacheBudget::new(ALL_BYTES / 2));
     member.put_random(PUTS / 3);
     member.checkpoint();
     member.run_until_idle();
     assert_eq!(member.offloader.files.mapped_count(), 0);
 
     member.put_random(PUTS);
+    for _ in 0..2 {
+        member.run_until_idle();
+        assert_eq!(member.usage().cached_bytes(), ALL_BYTES / 2);
+        member.assert_matches_oracle();
+        member.checkpoint();
+    }
+}
+
+#[test]
+fn large_values_are_evicted_before_small_ones() {
+    let mut member = Member::new();
+    for number in 0..PUTS {
+        member.put("small", &[number as u8; 90]);
+    }
+    member.put_random(PUTS);
+    member.checkpoint();
+    member.offloader.offloads.freeze_all();
+    for (budget, evicted) in [(90 * PUTS, ALL_BYTES), (0, ALL_BYTES + 90 * PUTS)] {
+        member.offloader.set_budget(CacheBudget::new(budget));
+        member.run_until_idle();
+        assert_eq!(member.usage().file_backed_bytes(), evicted);
+        member.assert_matches_oracle();
+    }
+}
+
+#[test]
+fn loading_copies_few_values_and_the_cache_then_fills_up_to_its_budget() {
+    let mut member = Member::new();
+    for number in 0..1000 {
+        member.put(&number.to_string(), &[number as u8; 90]);
+    }
+    member.checkpoint();
+    let content = member.disk.map(DATABASE).unwrap();
+    member.store.replace(
+        apply::load_state(content, Default::default())
+            .unwrap()
+            .store,
+    );
+    assert!(member.usage().cached_bytes() < 3_000);
+    member.offloader.set_budget(CacheBudget::new(40_000));
     member.run_until_idle();
-    assert!((ALL_BYTES / 2..ALL_BYTES).contains(&member.memory_bytes()));
+    assert!((27_000..=30_000).contains(&member.usage().cached_bytes()));
+    member.offloader.set_budget(CacheBudget::default());
+    member.run_until_idle();
+    assert_eq!(
+        (member.usage().cached_bytes(), member.disk.live_maps()),
+        (90_000, 0)
+    );
+    member.assert_matches_oracle();
+}
+
+#[test]
+fn values_leave_a_checkpoint_that_a_repair_has_written_again() {
+    let mut member = Member::new();
+    member.put_random(PUTS);
+    member.checkpoint();
+    member.run_until_idle();
+    member.checkpoint();
+    assert!(
+        member
+            .store
+            .view()
+            .corrupt_file_backed_value(DATABASE, |_| 0)
+    );
+    member.store.on_checkpoint_rewritten(Index(member.index));
+    member.run_until_idle();
+    member.assert_matches_oracle();
+    assert_eq!(member.disk.live_maps(), 1);
 }
 
 #[test]
@@ -213,7 +278,6 @@ fn rows_moved_by_compaction_do_not_pin_old_files() {
     member.offloader.poll();
     (0..4).for_each(|_| assert!(member.offloader.step()));
     member.compact();
-    member.offloader.resident_bytes = usize::MAX;
     member.run_until_idle();
     assert_eq!(member.offloader.files.mapped_count(), 1);
     member.assert_matches_oracle();
@@ -229,6 +293,10 @@ fn checkpoint_backs_values_after_a_restart() {
     member
         .store
         .replace(apply::load_state(checkpoint, lease).unwrap().store);
+    member.run_until_idle();
+    assert_eq!(member.usage().file_backed_bytes(), ALL_BYTES);
+    member.put_random(1);
+    member.checkpoint();
     member.run_until_idle();
     assert_eq!(member.offloader.files.mapped_count(), 1);
     assert!(member.memory_bytes() < ALL_BYTES / 6);
@@ -270,10 +338,10 @@ fn checksum_collision_does_not_swap_values() {
     // Build a different value with the same length and checksum. XORing in the CRC polynomial
     // leaves the checksum unchanged.
     let mut other = one.clone();
-    for (byte, bits) in other.iter_mut().zip([0xf1, 0x76, 0xec, 0x05, 0x01]) {
+    for (byte, bits) in other.iter_mut().zip([0x41, 0x06, 0x71, 0xdb, 0x01]) {
         *byte ^= bits;
     }
-    assert_eq!(crc32c::crc32c(&one), crc32c::crc32c(&other));
+    assert_eq!(crc32fast::hash(&one), crc32fast::hash(&other));
     member.put("key", &one);
     member.put("key", &other);
     member.put_random(PUTS);
@@ -285,8 +353,6 @@ fn checksum_collision_does_not_swap_values() {
 fn values_stay_in_memory_if_their_segments_are_deleted() {
     let mut member = Member::new();
     member.put_random(PUTS);
-    let mut compressor = member.store.view().compressor();
-    while compressor.step() {}
     member.offloader.poll();
     for segment in wal::closed_segments(&member.disk, &log()).unwrap() {
         member.disk.remove(&segment.path).unwrap();
@@ -300,9 +366,7 @@ fn values_stay_in_memory_if_their_segments_are_deleted() {
 }
 
 #[test]
-#[should_panic(
-    expected = "member/wal/0000000000000000-0000000000000000.wal is damaged: the 3000-byte value"
-)]
+#[should_panic(expected = "member/wal/0000000000000000-0000000000000000.wal is damaged at offset")]
 fn corrupt_file_backed_value_panics_with_its_path() {
     let mut member = Member::new();
     member.put_random(PUTS);

@@ -40,6 +40,7 @@ const DROPPED_ON_RESTART: [&str; 12] = [
     "replace-members-after",
     "require-auth",
     "scrub-interval",
+    "value-cache-bytes",
 ];
 
 /// A flag parsed from a command line.

@@ -8,9 +8,16 @@ use serde::Serialize;
 use super::facts::major_minor;
 use super::{InspectedMember, config_file, flags, known_facts};
 
-/// The largest data size that the migration check accepts. Quorate keeps its data in memory, and
-/// with more data than this, snapshots and startup take too long.
-const DATA_BYTES_MAX: i64 = 8 << 30;
+/// The largest data size that the migration check accepts. Every checkpoint rewrites all data, and
+/// no larger store has been tested.
+const DATA_BYTES_MAX: i64 = 20 << 30;
+
+/// The data size from which the check reports the memory and disk space that a member needs.
+const LARGE_DATA_BYTES: i64 = 2 << 30;
+/// The memory for the value cache and for requests, as in `quorateutl sizing`.
+const BASE_MEMORY_BYTES: u64 = 1300 << 20;
+/// The memory to provision for a 60-byte key with two revisions.
+const MEMORY_BYTES_PER_KEY: u64 = 1200;
 
 /// The etcd 3 minor versions whose members Quorate can replace in place.
 const SUPPORTED_MINORS: std::ops::RangeInclusive<u64> = 5..=7;
@@ -98,10 +105,16 @@ fn check_member(member: &InspectedMember, notes: &mut ObstacleMap) {
     if facts.status.db_size_in_use > DATA_BYTES_MAX {
         let size = size(facts.status.db_size_in_use as u64);
         let problem =
-            format!("has {size} of data, which is too much for Quorate to keep in memory");
-        let remedy = "reduce the data to less than 8 GiB: delete unneeded keys, then run \
+            format!("has {size} of data, which is more than Quorate has been tested with");
+        let remedy = "reduce the data to less than 20 GiB: delete unneeded keys, then run \
                       `quoratectl compaction REVISION`";
         add(true, &problem, remedy);
+    } else if facts.status.db_size_in_use > LARGE_DATA_BYTES {
+        let memory = size(BASE_MEMORY_BYTES + facts.keys.unwrap_or(0) * MEMORY_BYTES_PER_KEY);
+        let disk = size(3 * facts.status.db_size_in_use as u64);
+        let problem = format!("needs about {memory} of memory and {disk} of disk space");
+        let remedy = "check the host; `quorateutl sizing --from SNAPSHOT` measures the actual data";
+        add(false, &problem, remedy);
     }
     let Some(arguments) = facts.command_line.as_deref().and_then(|line| line.get(1..)) else {
         return add(

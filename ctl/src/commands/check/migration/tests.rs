@@ -106,6 +106,16 @@ fn healthy_cluster_gets_migration_and_rollback_steps() {
 }
 
 #[test]
+fn a_large_store_is_accepted_with_an_estimate_of_its_needs() {
+    let mut members = cluster("3.7.4");
+    let facts = members[0].facts.as_mut().unwrap();
+    (facts.status.db_size_in_use, facts.keys) = (16_000_000_000, Some(1_600_000));
+    let report = Report::new(&members, None, &[]);
+    let expected = "needs about 3.3 GB of memory and 48 GB of disk space";
+    assert!(report.ready && report.obstacles.iter().any(|it| it.problem == expected));
+}
+
+#[test]
 fn rollback_downgrades_one_minor_version_at_a_time() {
     let rollback_for = |version| {
         let report = Report::new(&cluster(version), None, &[]);
@@ -167,7 +177,7 @@ fn blockers_are_reported() {
         let facts = member.facts.as_mut().unwrap();
         facts.status.leader = 0;
         facts.status.errors = vec!["memberID:1 alarm:NOSPACE ".to_owned()];
-        facts.status.db_size_in_use = 20 << 30;
+        facts.status.db_size_in_use = 30 << 30;
         facts.status.downgrade_info = Some(pb::DowngradeInfo {
             enabled: true,
             target_version: "3.6.0".to_owned(),
@@ -182,7 +192,7 @@ fn blockers_are_reported() {
         &unhealthy,
         expect![[r#"
         : a downgrade to 3.6.0 is in progress
-        m1,m2,m3: has 22 GB of data, which is too much for Quorate to keep in memory
+        m1,m2,m3: has 32 GB of data, which is more than Quorate has been tested with
         m1,m2,m3: no leader: this member cannot serve writes or linearizable reads
         m1,m2,m3: storage quota exceeded (alarm NOSPACE): writes are rejected"#]],
     );

@@ -23,7 +23,7 @@ const FAILURES_MAX: u64 = 20;
 const RACES: [(&str, &str); 4] = [
     ("EarlyPublish", "A transaction becomes visible before all of its keys are written"),
     ("EarlyUnlock", "A transaction releases the store's lock before it publishes its revision"),
-    ("StaleRewrite", "A compressed chunk overwrites another chunk that has taken its slot"),
+    ("StaleRewrite", "A rewritten chunk overwrites another chunk that has taken its slot"),
     ("LostWakeup", "A producer runs a queue's worker, and does not wake the consumer afterward"),
 ];
 

@@ -1,5 +1,4 @@
-//! The compressor, offloader and checkpoint threads. The server runs the first two on one thread,
-//! but the core allows any arrangement, including several compressors.
+//! The eviction and checkpoint threads.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -7,7 +6,7 @@ use std::rc::Rc;
 use quorate_core::boundary::Input;
 use quorate_core::checkpoint::{self, DATABASE, Job};
 use quorate_core::mvcc::View;
-use quorate_core::replica::{self, Offloader};
+use quorate_core::replica::{self, CacheBudget, Offloader};
 use quorate_core::testing::{Random, TestDisk};
 use quorate_sim_threads::scheduler::{exercises, fail, spawn, yield_now};
 
@@ -15,30 +14,16 @@ use super::follower::wal_options;
 use super::oracle::{Oracle, expect_equal};
 use crate::queue::Queue;
 
-/// Starts a random selection of compressors and the offloader. Returns whether it includes the
-/// offloader.
+/// Starts the offloader in most runs. Returns whether it did.
 pub(super) fn start(oracle: &Rc<Oracle>, view: &View, disk: &TestDisk, mut random: Random) -> bool {
-    let compressors = [0, 1, 1, 2][random.below(4)];
-    for _ in 0..compressors {
-        let mut compressor = match random.below(3) {
-            0 => view.compressor(),
-            1 => view.compressor().eager(),
-            _ => view.compressor().eager_skipping_half(),
-        };
-        let flushes = 1 << random.below(4);
-        repeat("compressor", oracle, flushes, move || {
-            while compressor.step() {
-                yield_now();
-            }
-        });
-    }
-    let has_offloader = compressors > 0 && random.below(3) > 0;
+    let has_offloader = random.below(4) > 0;
     if has_offloader {
         let offloader = Offloader::new(view, disk.clone(), wal_options()).eager();
         let mut offloader = offloader.with_copy_limit(64 << random.below(10));
         // Slow responses are relocated only after a number of polls.
         let polls = 1 + random.below(20);
-        repeat("offloader", oracle, 2, move || {
+        repeat("offloader", oracle, 1 << random.below(3), move || {
+            offloader.set_budget(CacheBudget::new([0, 0, 256, 1 << 20][random.below(4)]));
             (0..polls).for_each(|_| offloader.poll());
             while offloader.step() {
                 yield_now();

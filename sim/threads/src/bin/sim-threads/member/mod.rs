@@ -1,5 +1,5 @@
 //! The threads of one member. The consensus thread applies a random log, compacts and installs
-//! snapshots, while readers, watches, compressors, the offloader and checkpoints use the store.
+//! snapshots, while readers, watches, the offloader and checkpoints use the store.
 
 mod background;
 mod follower;
