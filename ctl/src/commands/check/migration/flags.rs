@@ -41,6 +41,7 @@ const DROPPED_ON_RESTART: [&str; 13] = [
     "replace-members-after",
     "require-auth",
     "scrub-interval",
+    "value-cache-bytes",
 ];
 
 /// A flag parsed from a command line.
